@@ -57,7 +57,15 @@ E2E_TESTS = "tests/e2e"
 """Tests with networks of real nodes. They mostly wait, so two modules run in parallel."""
 HEAVY_E2E_TESTS = tuple(
     f"{E2E_TESTS}/test_{name}.py"
-    for name in ("amlsim", "kill", "faults", "members", "accidents", "demos", "leader_kills")
+    for name in (
+        "amlsim",
+        "kill",
+        "faults",
+        "members",
+        "failure_injection",
+        "demos",
+        "leader_kills",
+    )
 )
 """End-to-end tests that saturate the machine, and therefore run one at a time."""
 LIFECYCLE = "tests/lifecycle"

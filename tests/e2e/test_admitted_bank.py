@@ -135,7 +135,7 @@ def test_open_wallet_exchanges_requests_with_admitted_bank(
         assert len(founder.history(counterparty=bank.name.upper(), receipts=True)) == 2
 
 
-def test_admitted_bank_request_is_paid_without_record_access(
+def test_request_of_admitted_bank_is_paid_without_access_to_its_record(
     network: RunningNetwork, bank: Applicant
 ) -> None:
     key = LocalSigner.generate()
@@ -236,7 +236,7 @@ def test_doctor_reports_public_seed_of_admitted_bank(
         assert not wallet.has_public_seed(bank.root)
 
 
-def test_running_network_funds_through_admitted_issuer(
+def test_running_network_funds_accounts_through_newly_admitted_issuer(
     network: RunningNetwork, bank: Applicant
 ) -> None:
     bank.admit()
@@ -330,7 +330,9 @@ async def sign_in(network: RunningNetwork, token: str) -> AsyncIterator[Callable
         yield open_page
 
 
-async def test_running_books_serve_admitted_bank(network: RunningNetwork, bank: Applicant) -> None:
+async def test_books_service_serves_admitted_bank_without_restart(
+    network: RunningNetwork, bank: Applicant
+) -> None:
     option = f'<option value="{bank.number}"'
     async with sign_in(network, network.token("regulator")) as open_as_supervisor:
         assert option not in await open_as_supervisor("/payments")

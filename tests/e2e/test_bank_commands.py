@@ -75,7 +75,9 @@ def verify_receipt(outcome: dict[str, Any]) -> str:
     return run_cli("receipt verify r.json").stdout
 
 
-def test_bank_is_admitted_once_and_leaves_when_empty(network: RunningNetwork) -> None:
+def test_bank_is_admitted_once_and_can_leave_when_it_holds_no_funds(
+    network: RunningNetwork,
+) -> None:
     fingerprint = write_descriptor(network, "Elm", 50)
     assert fingerprint in run_cli(f"bank admit Elm.json --dry-run {GOVERNOR}").stdout
     assert "was not confirmed" in run_cli(f"bank admit Elm.json {GOVERNOR}", 2).stderr
@@ -192,7 +194,9 @@ def test_recovered_keys_control_the_bank(
     assert account["keys"] == [new_key.hex()]
 
 
-def test_joint_governor_changes_an_asset_through_an_approval_file(network: RunningNetwork) -> None:
+def test_multisig_governor_changes_an_asset_through_an_approval_file(
+    network: RunningNetwork,
+) -> None:
     cosigners = ("central-bank", "bank-b")
     change = f"bank change-asset EUR --issuer bank-b --supply-cap 5000.00 {GOVERNOR}"
     too_low = run_json(f"bank change-asset EUR --supply-cap 1.00 {GOVERNOR}", 1)

@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 from tallystick.__main__ import app
 from tallystick.testing import running_network
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.e2e.test_people import run_cli
+from tests.e2e.test_personal_data import run_cli
 from tests.unit.cli.whole_command import mount_all_commands
 
 PAGE = Path(__file__).parents[2] / "docs/operations/books-backup.md"

@@ -148,7 +148,7 @@ def test_pages_have_no_serious_accessibility_violations(
     assert violations == []
 
 
-def test_officer_closes_case_on_phone(
+def test_officer_can_close_case_on_mobile_screen(
     browser: Browser, pages: PagesHarness, day: EverydayScenario
 ) -> None:
     officer = pages.token("read:own compliance", day.alice.bank)
@@ -168,7 +168,7 @@ def test_officer_closes_case_on_phone(
             assert not AXE.is_file() or find_axe_violations(tab) == []
 
 
-def test_clerk_manages_payees_on_phone(
+def test_clerk_can_manage_payees_on_mobile_screen(
     browser: Browser, pages: PagesHarness, day: EverydayScenario
 ) -> None:
     """Using the keyboard, the clerk adds a payee, finds it by IBAN, and sees its name next to a

@@ -65,7 +65,7 @@ def wait_for_checkpoint(network: RunningNetwork, name: str, above: int) -> Check
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_checkpoints_agree_and_continue_with_three_of_four(
+def test_checkpoints_agree_and_continue_with_three_of_four_validators(
     engine: EngineName, networks: dict[str, RunningNetwork]
 ) -> None:
     network = networks[engine]

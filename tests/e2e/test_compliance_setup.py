@@ -183,7 +183,7 @@ def test_rerun_keeps_settings_and_covers_new_assets(net, tmp_path, monkeypatch):
     run_until("compliance check", ["ok      ledger"])
 
 
-def test_attester_key_can_stay_in_token(net, hsm, tmp_path, monkeypatch):
+def test_attester_key_can_be_stored_in_hardware_token(net, hsm, tmp_path, monkeypatch):
     enter_bank_folder(net, "bank-d", tmp_path, monkeypatch)
     uri = hsm.uri("bank", "attester")
     key = json.loads(run(f"keys new '{uri}' --json")[1])["public_key"]

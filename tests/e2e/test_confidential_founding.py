@@ -146,7 +146,7 @@ def list_verdicts(name: str) -> list[Verdict]:
         (("--governor", "north", "--bank", "bank-a", "--observer", "bank-a"), "cannot run an obs"),
     ],
 )
-def test_charter_refuses_a_role_that_shows_a_bank_everything(
+def test_charter_refuses_role_that_exposes_all_data_to_a_bank(
     tmp_path: Path, terms: tuple[str, ...], message: str
 ) -> None:
     charter = "network", "charter", tmp_path, "--name", "interbank", "--asset", "USD"

@@ -54,26 +54,26 @@ def scopes(token_file: Path) -> list[str]:
     return json.loads(base64.urlsafe_b64decode(claims + "=="))["scope"].split()
 
 
-def test_init_refuses_another_number_of_validators(tmp_path: Path) -> None:
+def test_init_refuses_validator_count_that_conflicts_with_operators_option(tmp_path: Path) -> None:
     arguments = ["init", str(tmp_path), "--operators", "2", "--members", "7"]
     result = CliRunner().invoke(network_app, arguments)
     assert result.exit_code == 1
     assert "omit --members" in result.output
 
 
-def test_latest_level_replaces_every_public_seed(network: RunningNetwork) -> None:
+def test_upgrade_to_latest_level_replaces_every_public_seed(network: RunningNetwork) -> None:
     for participant in network.file.genesis.participants:
         with network.blocking_wallet(participant.name) as wallet:
             assert not wallet.has_public_seed(wallet.account)
 
 
-def test_bank_pays_without_a_validator(network: RunningNetwork) -> None:
+def test_bank_can_pay_without_running_a_validator(network: RunningNetwork) -> None:
     network.fund(network.account("bank-b"), "20.00")
     with network.blocking_wallet("bank-b") as bank:
         assert bank.pay(network.account("bank-c"), "12.50", "USD")
 
 
-def test_tiers_cannot_share_a_change_with_public_limits(network: RunningNetwork) -> None:
+def test_tiers_and_public_limits_cannot_be_set_in_one_change(network: RunningNetwork) -> None:
     tiers = {"account": [{"account": "bank-d", "tier": 2}]}
     limits = {"limit": [{"asset": "USD", "tier": 0, "one_payment": "5.00"}]}
     rule = {"asset": "USD", "tier": 0, "measure": "amount sent", "per": "payment"}
@@ -108,7 +108,9 @@ def test_doctor_warns_a_bank_that_hosts_a_network_role(network: RunningNetwork) 
     assert errors["confidentiality"].endswith("roles freeze-authority")
 
 
-def test_doctor_reports_each_server_that_leaks(network: RunningNetwork, tmp_path: Path) -> None:
+def test_doctor_reports_each_server_that_exposes_confidential_data(
+    network: RunningNetwork, tmp_path: Path
+) -> None:
     network.start_observer()
     network.start_books("regulator")
     token_file = network.folder / "tokens" / "bank-b.jwt"
@@ -133,7 +135,7 @@ def test_doctor_reports_each_server_that_leaks(network: RunningNetwork, tmp_path
         assert all("state paths" in message for message in errors.values())
 
 
-def test_doctor_reports_a_bank_issuer_with_read_all(
+def test_doctor_reports_bank_identity_provider_with_read_all_scope(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
     issuers = tmp_path / "issuers.toml"
@@ -144,7 +146,9 @@ def test_doctor_reports_a_bank_issuer_with_read_all(
         assert max(finding.verdict for finding in diagnose_node_access(config)) == verdict
 
 
-def test_generators_use_a_banks_own_books(network: RunningNetwork, tmp_path: Path) -> None:
+def test_generated_configs_use_the_banks_own_books_service(
+    network: RunningNetwork, tmp_path: Path
+) -> None:
     addresses = {
         shard.name: shard.url.removeprefix("https://") for shard in network.file.book_shards
     }

@@ -101,7 +101,7 @@ def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
         assert str(bank.balance(names["BLOCKED"]).amounts["USD"]) == "5500.00"
 
 
-def test_closing_gaps_applies_score_rule_to_all_payments(net: RunningNetwork) -> None:
+def test_score_rule_can_be_extended_to_all_payments(net: RunningNetwork) -> None:
     net.raise_level()
     score_rule = {"fraud_score": "75 %", "no_score": "wait", "people_decide": "50000.00"}
     shop = net.account("bank-b")
@@ -191,7 +191,7 @@ def test_bank_rules_need_endorsement_and_stay_confidential(net: RunningNetwork) 
 
 
 @pytest.mark.slow
-def test_books_list_findings_and_replay_limit_change(net: RunningNetwork) -> None:
+def test_books_service_lists_findings_and_simulates_limit_change(net: RunningNetwork) -> None:
     net.raise_to_latest_level()
     shop = net.account("bank-b")
     rule = {"asset": "USD", "tier": 3, "measure": "amount received", "per": "payment"}
@@ -220,7 +220,7 @@ async def _wait_for_finding_amounts(net: RunningNetwork, bank: str, count: int) 
 
 
 @pytest.mark.slow
-def test_payer_cancels_overdue_hold_before_sweep(net: RunningNetwork) -> None:
+def test_payer_can_cancel_overdue_hold_before_expiry_sweep(net: RunningNetwork) -> None:
     net.raise_to_latest_level()
     with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
         assert governor.change({"limit": [REVIEWED]})
@@ -237,7 +237,7 @@ def test_payer_cancels_overdue_hold_before_sweep(net: RunningNetwork) -> None:
 
 
 @pytest.mark.slow
-def test_non_inclusion_proof_hides_neighbour_hold(tmp_path: Path) -> None:
+def test_non_inclusion_proof_does_not_reveal_adjacent_held_payment(tmp_path: Path) -> None:
     with running_network(tmp_path / "net", 1, parameters=Parameters(window_ms=1_000)) as net:
         net.raise_to_latest_level()
         with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:

@@ -24,7 +24,7 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
     if name in ("fraud", "monitoring") and engine == "raft":
         pytest.skip("its past is certified as under PBFT")
     if (name, engine) == ("services", "pbft"):
-        pytest.skip("tests/services/test_back_end.py plays it")
+        pytest.skip("tests/services/test_service_outages.py plays it")
     if (name, engine) == ("audit", "raft"):
         pytest.skip("its history is certified as under PBFT")
     if name == "audit":

@@ -9,7 +9,7 @@ from localnet.network import BUSY_S, LocalNetwork, wait_until
 from tallystick.network.wire.genesis import Parameters
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.testing import RunningNetwork, running_network
-from tests.e2e.test_people import run_cli
+from tests.e2e.test_personal_data import run_cli
 from tests.lifecycle.scene import Site
 from tests.unit.cli.whole_command import mount_all_commands
 
@@ -33,7 +33,7 @@ def prune_past(network: RunningNetwork, height: int, *operators: str) -> None:
     )
 
 
-def test_restored_books_catch_up_only_from_enough_unpruned_validators(
+def test_restored_books_service_needs_enough_unpruned_validators_to_catch_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mount_all_commands()

@@ -32,7 +32,7 @@ def read_content(reply):
     return bytes(msgspec.msgpack.decode(reply.body, type=BlockRangeResponse).run)
 
 
-def test_other_validator_signs_same_summary(network):
+def test_second_validator_signs_same_feed_summary(network):
     page = FEED_PAGE.decode(read_content(get_feed(network, "from=1")))
     reply = get_feed(network, f"from=1&to={len(page.blocks)}&wait_ms=5000", validator=2)
     signed = SIGNED_FEED_SUMMARY.decode(read_content(reply))
@@ -53,7 +53,7 @@ def test_other_validator_signs_same_summary(network):
         ("from=1&version=2", "bank-b", 400),
     ],
 )
-def test_request_is_checked(network, query, caller, status):
+def test_feed_route_validates_query_and_caller(network, query, caller, status):
     assert get_feed(network, query, caller).status == status
 
 

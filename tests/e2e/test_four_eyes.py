@@ -22,7 +22,7 @@ from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.keys import keystore
 from tests.e2e.test_books_pages import AXE, DESKTOP, PHONE, find_axe_violations
-from tests.e2e.test_books_paying import WALLET_SCRIPT, BrowserWallet
+from tests.e2e.test_browser_payments import WALLET_SCRIPT, BrowserWallet
 from tests.unit.wallet.desk import make_wallet_app
 from tests.verifier.conftest import chromium
 
@@ -93,7 +93,7 @@ def treasury(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Treasury]:
         yield treasury
 
 
-def test_command_pays_alone_below_the_limit_and_after_approval_above_it(treasury: Treasury) -> None:
+def test_payment_command_requires_approval_only_above_the_limit(treasury: Treasury) -> None:
     payee, before_minor = treasury.network.account("bank-a").hex(), treasury.balance_minor()
     treasury.run("anna", "pay", payee, "100.00", "USD")
     payment = "pay", payee, "100.01", "USD", "--id", "invoice-1"

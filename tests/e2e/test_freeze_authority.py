@@ -96,7 +96,7 @@ def test_multi_key_reviewer_needs_cosigner_until_made_authority(
             assert [bank.needs_cosigner(plan) for plan in (by_bank, by_order)] == [True, False]
 
 
-def test_rules_sharing_number_have_distinct_labels(net: RunningNetwork) -> None:
+def test_rules_with_same_number_have_distinct_labels(net: RunningNetwork) -> None:
     rule = {
         "asset": "USD",
         "tier": 3,

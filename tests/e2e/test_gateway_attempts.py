@@ -95,7 +95,9 @@ async def wait_until_indexed(hub, id_: bytes) -> None:
 
 
 @pytest.mark.parametrize("name", [CUSTOMER, BANK])
-async def test_later_date_settles_once_whichever_backup_is_restored(net, new_office, uetr, name):
+async def test_retry_with_later_value_date_settles_once_after_any_restore(
+    net, new_office, uetr, name
+):
     first, second, before = (
         payment_on(uetr, -1, name),
         payment_on(uetr, 0, name),
@@ -134,7 +136,7 @@ async def test_rejected_message_is_not_retried_after_restore(net, new_office, ue
     assert await fetch_payee_balance(net) == before + 2_00
 
 
-async def test_retry_dated_too_far_ahead_rejects_its_file(net, new_office, uetr):
+async def test_file_is_rejected_if_retry_is_dated_too_far_ahead(net, new_office, uetr):
     async def file_rejection(hub, text: str) -> str | None:
         rejection = (await hub.gateway.inbox._intake.ingest_file([text.encode()])).bad
         return rejection and rejection.reason
@@ -190,7 +192,7 @@ async def test_new_value_date_is_a_retry_only_after_missed_date(net, new_office,
     assert await fetch_payee_balance(net) == before + 1_00
 
 
-async def test_missed_date_is_reported_only_after_it_is_recorded(
+async def test_missed_value_date_is_reported_only_after_it_is_recorded(
     net, new_office, uetr, monkeypatch
 ):
     async def record_nothing(self, dates):
@@ -238,7 +240,7 @@ async def test_http_lookup_reports_the_latest_attempt(net, new_office, uetr):
         assert await look_up(hub) == "ACSC"
 
 
-async def test_recall_between_attempts_prevents_the_next(net, new_office, uetr):
+async def test_recall_prevents_further_payment_attempts(net, new_office, uetr):
     before = await fetch_payee_balance(net)
     async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
@@ -255,7 +257,9 @@ async def test_recall_of_a_settled_later_attempt_is_not_confirmed(net, new_offic
         assert await hub.answers(about(uetr, RECALL)) == ["RJCR NARR"]
 
 
-async def test_next_business_date_waits_after_the_ledger_rejects_today(net, new_office, uetr):
+async def test_retry_for_next_business_date_is_pending_after_cutoff_rejection(
+    net, new_office, uetr
+):
     async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, 0, currency="USD")) == ["RJCT TM01"]
         assert "cut-off" in hub.responses[0]
@@ -267,14 +271,14 @@ async def test_next_business_date_waits_after_the_ledger_rejects_today(net, new_
         assert await hub.answers(payment_on(uetr, 1, currency="USD")) == ["RJCT DS02"]
 
 
-async def test_attempts_are_limited(net, new_office, uetr):
+async def test_number_of_payment_attempts_is_limited(net, new_office, uetr):
     async with run_gateway(new_office()) as hub:
         for offset in range(-ATTEMPTS_MAX, 0):
             assert await hub.answers(payment_on(uetr, offset)) == ["RJCT TM01"]
         assert await hub.answers(payment_on(uetr, 0)) == ["RJCT AM05"]
 
 
-async def test_later_attempt_of_a_return_counts_against_refunds(net, new_office, uetr):
+async def test_retried_return_reduces_refundable_amount(net, new_office, uetr):
     paid_id, books = derive_payment_id(CUSTOMER, uetr, 2), net.folder / "books" / "books.toml"
     async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
         assert await payer.pay(bank.account, "1.00", "EUR", id=paid_id)
@@ -296,7 +300,7 @@ async def test_later_attempt_of_a_return_counts_against_refunds(net, new_office,
         )
 
 
-async def test_pending_payment_gets_one_warning_at_its_till_time(net, new_office, uetr):
+async def test_pending_payment_gets_one_warning_at_its_requested_deadline(net, new_office, uetr):
     till = f"{datetime.now(UTC) + timedelta(minutes=5):%H:%M:%S}Z"
     times = f"</IntrBkSttlmDt><SttlmTmReq><TillTm>{till}</TillTm></SttlmTmReq>"
     unfunded = payment_on(uetr, 0).replace(">1.00<", ">900.00<").replace("</IntrBkSttlmDt>", times)

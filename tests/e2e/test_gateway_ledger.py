@@ -102,7 +102,7 @@ async def receive_payment(
         ("expired", ["RJCT AB03"], 0),
     ],
 )
-async def test_held_payment_is_pending_until_it_ends(
+async def test_held_payment_is_reported_pending_until_final_outcome(
     net, reviewer, office, tmp_path, uetr, end, answers, moved_minor
 ):
     backup = Path(shutil.copytree(office, tmp_path / "backup"))
@@ -148,19 +148,19 @@ async def test_held_payment_carries_message_root_and_announced_deadline(net, off
     assert (get_payment_reference(signed), signed.valid_until_ms) == (root, announced[0].until_ms)
 
 
-async def test_payment_above_limit_is_rejected_without_may_wait(office, uetr):
+async def test_payment_above_limit_is_rejected_unless_holds_are_allowed(office, uetr):
     async with run_gateway(office) as gateway:
         assert await gateway.answers(build_message(uetr, amount="200.00")) == ["RJCT AM02"]
 
 
 @pytest.mark.parametrize(("amount", "answer"), [("30.01", "RJCT AM09"), ("30.00", "ACSC")])
-async def test_return_counts_earlier_refunds(net, office, books, uetr, amount, answer):
+async def test_earlier_refunds_reduce_returnable_amount(net, office, books, uetr, amount, answer):
     async with run_gateway(office, books=books) as gateway, net.wallet("bank-a") as bank:
         assert await bank.refund(await receive_payment(net, bank, uetr), "20.00")
         assert await gateway.answers(build_message(uetr, RETURN, amount)) == [answer]
 
 
-async def test_refund_counts_earlier_return(net, office, books, uetr):
+async def test_earlier_return_reduces_refundable_amount(net, office, books, uetr):
     async with run_gateway(office, books=books) as gateway, net.wallet("bank-a") as bank:
         payment = await receive_payment(net, bank, uetr)
         assert await gateway.answers(build_message(uetr, RETURN, "20.00")) == ["ACSC"]
@@ -218,7 +218,7 @@ async def test_customer_payment_is_not_both_refunded_and_returned(net, office, b
 
 
 @pytest.mark.parametrize(("end", "returned_minor"), [("let_go", 150_00), ("deny", 0)])
-async def test_bound_token_counts_held_partial_return(
+async def test_refund_with_account_bound_token_accounts_for_held_partial_return(
     net, reviewer, office, books, uetr, end, returned_minor
 ):
     key = LocalSigner.generate()
@@ -250,7 +250,9 @@ async def test_bound_token_counts_held_partial_return(
         assert await shop.refund(payment, "50.00")
 
 
-async def test_bound_token_refund_fails_if_returns_cannot_be_checked(net, uetr, monkeypatch):
+async def test_refund_with_account_bound_token_fails_if_returns_cannot_be_checked(
+    net, uetr, monkeypatch
+):
     async def raise_unreachable(*_):
         raise Unreachable("The books service is down.")
 
@@ -274,7 +276,9 @@ async def test_incoming_return_cannot_be_returned(net, office, books, uetr):
         assert await gateway.answers(build_message(uetr, RETURN, "50.00")) == ["RJCT AG09"]
 
 
-async def test_books_remember_refusal_after_pruning(net, office, books, uetr, monkeypatch):
+async def test_books_service_still_reports_refusal_after_pruning(
+    net, office, books, uetr, monkeypatch
+):
     async def report_all_used(*arguments):
         return set(arguments[-1])
 
@@ -296,7 +300,7 @@ async def test_books_remember_refusal_after_pruning(net, office, books, uetr, mo
         assert await gateway.answers(*orders) == ["RJCT AM02", "RJCT RC04"]
 
 
-async def test_asset_added_after_genesis_is_paid(net, office, uetr):
+async def test_gateway_can_pay_in_asset_added_after_genesis(net, office, uetr):
     asset = {"code": "NOK", "issuer": "central-bank", "supply_cap": "1000.00"}
     async with run_gateway(office) as gateway, net.wallet("central-bank") as governor:
         assert await gateway.answers(build_message(str(uuid.uuid4())).replace("EUR", "NOK")) == [
@@ -307,7 +311,7 @@ async def test_asset_added_after_genesis_is_paid(net, office, uetr):
         assert await gateway.answers(build_message(uetr).replace("EUR", "NOK")) == ["ACSC"]
 
 
-async def test_replaced_key_is_reported_and_new_key_pays(net, tmp_path, uetr, monkeypatch):
+async def test_gateway_reports_replaced_key_and_pays_with_new_key(net, tmp_path, uetr, monkeypatch):
     config_dir = Path(shutil.copytree(net.folder / "hubs" / "bank-c", tmp_path / "office"))
     key, keystore, password = (
         LocalSigner.generate(),

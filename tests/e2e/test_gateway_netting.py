@@ -73,7 +73,7 @@ def write_token_file(net: RunningNetwork, folder: Path, *options: str) -> Path:
 
 @pytest.mark.parametrize("is_root", [True, False])
 @pytest.mark.parametrize("is_bound", [True, False])
-async def test_gateway_pays_with_narrow_token(net, office, uetr, is_root, is_bound):
+async def test_gateway_can_pay_with_narrowly_scoped_token(net, office, uetr, is_root, is_bound):
     account = net.account("bank-a")
     if not is_root:
         account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
@@ -86,7 +86,7 @@ async def test_gateway_pays_with_narrow_token(net, office, uetr, is_root, is_bou
         assert ("<Cd>ACTV<" if is_bound else "may not read calendars") in gateway.responses[0]
 
 
-async def test_may_wait_holds_funded_and_queues_unfunded_payment(net, office):
+async def test_may_wait_option_holds_funded_payment_and_queues_unfunded_one(net, office):
     account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
     reviewer = await asyncio.to_thread(net.open_account, "bank-a", REVIEWER)
     row = {"asset": "EUR", "account": account.hex(), "measure": "amount sent", "per": "payment"}

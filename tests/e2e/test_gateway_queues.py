@@ -202,7 +202,7 @@ async def test_only_settlement_accounts_can_queue(net, office, backup, tmp_path,
         assert await restored.answers(build_message(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
 
 
-async def test_queued_return_counts_against_refunds(net, office, uetr):
+async def test_queued_return_reduces_refundable_amount(net, office, uetr):
     await asyncio.to_thread(net.fund, net.account("bank-b"), "1.00", "EUR")
     async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
         assert await payer.pay(bank.account, "1.00", "EUR", id=derive_payment_id("pacs.008", uetr))
@@ -226,7 +226,7 @@ async def test_queued_return_counts_against_refunds(net, office, uetr):
                 await bank.refund(payment, "1.00")
 
 
-async def test_controls_give_neutral_reasons_and_allow_markers(net, office):
+async def test_controls_give_generic_reasons_and_allow_marker_transactions(net, office):
     key = net.signer("bank-a")
     account = await asyncio.to_thread(net.open_account, "bank-a", key, 3)
     await asyncio.to_thread(net.fund, account, "50.00", "EUR")

@@ -384,7 +384,7 @@ def has_cancellation(statuses):
     return any("CNCL" in status for status in statuses)
 
 
-async def test_recall_stops_cover_of_unanswered_payment(net, office):
+async def test_recall_stops_cover_payment_of_unanswered_message(net, office):
     uetr, balance_before = str(uuid.uuid4()), await fetch_payee_balance(net)
     async with run_gateway(office) as hub:
         assert has_cancellation(await hub.answers(build_covered_payment(uetr), build_recall(uetr)))
@@ -452,7 +452,9 @@ async def test_recall_stops_payment_lost_in_restore(net, office, monkeypatch, kn
     assert await fetch_payee_balance(net) == balance_before
 
 
-async def test_reordered_equal_orders_pay_nothing_after_restore(net, office, monkeypatch):
+async def test_reordered_identical_orders_are_not_paid_again_after_restore(
+    net, office, monkeypatch
+):
     empty_backup, balance_before = back_up_store(office), await fetch_payee_balance(net)
     file = build_customer_file(uuid.uuid4().hex, "1.00", "1.00")
     order = re.findall("<CdtTrfTxInf>.*?</CdtTrfTxInf>", file, re.DOTALL)[0]

@@ -31,7 +31,7 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
         yield network
 
 
-async def test_payment_waits_for_a_removed_token_and_settles_once(
+async def test_payment_waits_for_removed_hardware_token_and_settles_once(
     net: RunningNetwork, hsm: SoftHsm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker, "ERROR_PAUSE_S", 0)
@@ -61,7 +61,7 @@ async def test_payment_waits_for_a_removed_token_and_settles_once(
     assert await fetch_payee_balance(net) == balance_before + 3_00
 
 
-async def test_unreachable_threshold_is_reported_at_start(
+async def test_unreachable_signature_threshold_is_reported_at_startup(
     net: RunningNetwork, tmp_path: Path
 ) -> None:
     office = Path(shutil.copytree(net.folder / "hubs" / "bank-c", tmp_path / "office"))

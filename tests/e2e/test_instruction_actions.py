@@ -165,7 +165,7 @@ def _read_form_mark(holder: User) -> str:
     return html.fromstring(holder.pages.open("/ask").html).forms[-1].fields["mark"]
 
 
-def test_reload_shows_same_request(net: RunningNetwork) -> None:
+def test_page_reload_shows_same_payment_request(net: RunningNetwork) -> None:
     shop = create_user(net, "bank-b")
     page = shop.create_request(amount="5")
     first, second = (shop.submit(page).links("https://") for _ in range(2))
@@ -236,7 +236,7 @@ def test_pages_issue_and_redeem_as_the_delegated_issuer(net: RunningNetwork) -> 
     ("verdict", "result", "left"),
     [("let-go", "was released", "300.00"), ("deny", "was not paid", "1000.00")],
 )
-def test_reviewer_releases_or_denies_held_split(
+def test_reviewer_can_release_or_deny_held_split_payment(
     net: RunningNetwork, verdict: str, result: str, left: str
 ) -> None:
     alice, reviewer = create_user(net, "bank-a", USD="1000.00"), create_staff_user(net, "bank-a")

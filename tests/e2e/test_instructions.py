@@ -125,7 +125,7 @@ async def get_funds(wallet: Wallet, asset: str = "USD") -> tuple[str, str]:
     return str(balance.available[asset]), str(balance.reserved[asset])
 
 
-async def test_guide_marketplace_captures_partially_and_pays_out(
+async def test_marketplace_example_captures_partially_and_pays_out(
     net: RunningNetwork,
 ) -> None:
     guide = load_guide_example("authorize-and-split.md", "market.py")
@@ -453,7 +453,7 @@ async def test_deal_legs_in_two_assets_are_refunded_separately(
         assert (await wallet_b.refund(replace(coupon, receipt=None))).amount == 7
 
 
-async def test_only_one_deal_side_proves_request_payment(net: RunningNetwork) -> None:
+async def test_only_payers_deal_receipt_proves_that_request_was_paid(net: RunningNetwork) -> None:
     party_a, party_b = Customer.new(net, "bank-a", "50.00"), Customer.new(net, "bank-b", "50.00")
     shop = Customer.new(net, "bank-b")
     async with (

@@ -97,7 +97,7 @@ def wait_for(condition: Callable[[], bool], description: str) -> None:
         time.sleep(0.05)
 
 
-def test_posted_message_settles_and_repeats_same_response(
+def test_posted_message_settles_and_duplicate_gets_same_response(
     network: LocalNetwork, hubs: tuple[LocalGateway, LocalGateway]
 ) -> None:
     """The payee's bank receives the same message once the payment has settled."""
@@ -142,7 +142,7 @@ def are_all_settled(hub: LocalGateway, uetrs: list[str]) -> bool:
     return all("ACSC" in statuses_by_uetr.get(uetr, ()) for uetr in uetrs)
 
 
-def test_crashes_mid_file_pay_each_order_once(
+def test_each_order_is_paid_once_despite_crashes_mid_file(
     network: LocalNetwork, hubs: tuple[LocalGateway, LocalGateway]
 ) -> None:
     hub, payee_hub = hubs
@@ -269,7 +269,9 @@ def run_screening_command(hub: LocalGateway, *args: str) -> dict:
 
 
 @pytest.mark.slow
-def test_both_banks_flag_listed_name_in_message(hubs: tuple[LocalGateway, LocalGateway]) -> None:
+def test_both_banks_flag_sanctioned_name_in_message(
+    hubs: tuple[LocalGateway, LocalGateway],
+) -> None:
     """Each bank's gateway passes the names to that bank's fraud service."""
     services = []
     try:

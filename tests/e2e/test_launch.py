@@ -127,7 +127,7 @@ def ceremony(tmp_path: Path) -> Iterator[Ceremony]:
         parties.stop_nodes()
 
 
-def test_joint_governor_launches_network_by_exchanging_files(ceremony: Ceremony) -> None:
+def test_multisig_governor_launches_network_by_exchanging_files(ceremony: Ceremony) -> None:
     terms = "--validator alpha --bank beta:alpha --governor alpha --governor beta --asset USD"
     ceremony.countersign(("alpha", "beta"), *terms.split())
     first_attempt = ceremony.launch_in_new_process("alpha", 0)
@@ -147,7 +147,7 @@ def test_joint_governor_launches_network_by_exchanging_files(ceremony: Ceremony)
     assert not ceremony.has_public_seed("alpha", *seeds["governor"], token="governor")
 
 
-def test_later_bank_launches_after_its_admission(ceremony: Ceremony) -> None:
+def test_new_bank_can_launch_after_its_admission(ceremony: Ceremony) -> None:
     terms = "--validator alpha --bank central:alpha --governor central --asset USD"
     terms += " --engine raft"  # PBFT cannot grow from one validator to two
     ceremony.countersign(("alpha", "central"), *terms.split())

@@ -40,7 +40,7 @@ def collect_names(outcome: Outcome) -> set[str]:
     return {kind, Status(outcome.status).name, Cause(outcome.cause).name, *reasons}
 
 
-def test_every_addition_since_level_6_has_scenario() -> None:
+def test_every_feature_added_since_level_6_has_a_test_scenario() -> None:
     """If this fails, add a scene for the new type, reason, status or cause to `later_additions`."""
     reasons = [reason for reason in RejectReason if reason.on_ledger]
     assert {*SCENARIOS, *UNSTAGED_REASONS} == {

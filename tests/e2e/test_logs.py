@@ -33,7 +33,9 @@ def open_wallet(network: LocalNetwork, participant: str) -> Wallet:
     return Wallet(network.folder, signer, token=network.token(participant))
 
 
-async def test_request_id_finds_payment_outcome_in_log(single_node_network: LocalNetwork) -> None:
+async def test_payment_outcome_can_be_found_in_log_by_request_id(
+    single_node_network: LocalNetwork,
+) -> None:
     async with (
         open_wallet(single_node_network, "central-bank") as issuer,
         open_wallet(single_node_network, NODE) as bank,

@@ -114,7 +114,7 @@ def wait_for_epoch(network: LocalNetwork, epoch: int, names: list[str]) -> None:
 @pytest.mark.timeout(180)
 @pytest.mark.campaign
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
-async def test_spare_replaces_lost_validator_under_load(engine: str, tmp_path: Path) -> None:
+async def test_spare_node_replaces_lost_validator_under_load(engine: str, tmp_path: Path) -> None:
     network = LocalNetwork.init(tmp_path / "network", engine=engine)
     descriptor, api_port = await asyncio.to_thread(prepare_spare, network)
     try:

@@ -147,7 +147,7 @@ async def test_gateway_waits_while_payment_history_is_unavailable(office, monkey
         assert await gateway.process_messages() == ["ACSC"] * (len(texts) - 1) + ["RJCT RC04"]
 
 
-async def test_status_request_selects_payment_among_shared_uetr(office, uetr):
+async def test_status_request_selects_right_payment_when_uetr_is_shared(office, uetr):
     """A customer payment, its cover payment and its return share one UETR."""
     covered_payment = build_message(uetr).replace("INDA", "COVE")
     status_request = build_message(uetr, "pacs.028.001.03")
@@ -178,7 +178,7 @@ async def test_multi_payment_recall_ends_after_last_decision(office, uetr, monke
         assert await gateway.database.read(store.read_backlog) == (0, None)
 
 
-async def test_excessive_validity_fails_at_startup(office):
+async def test_excessive_validity_period_is_rejected_at_startup(office):
     with pytest.raises(OperationalError, match="valid_for_s: this network allows at most"):
         async with run_gateway(office, valid_for_s=10**9):
             pass

@@ -56,7 +56,7 @@ def run_network(command, folder):
             process.kill()
 
 
-def test_quickstart_prints_what_it_shows_and_survives_a_restart(tmp_path):
+def test_quickstart_prints_documented_output_and_survives_a_restart(tmp_path):
     (start, banner), *steps = read_steps()
     (tmp_path / "pay.py").write_text(re.search(r"```python\n(.*?)```", PAGE, re.DOTALL)[1])
     with run_network(f"{start} --base-port {find_free_ports(11)}", tmp_path) as output:

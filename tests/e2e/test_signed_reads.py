@@ -129,7 +129,7 @@ def falsify_values(net, node: int, monkeypatch) -> str:
     return name
 
 
-def test_only_read_all_gets_merkle_paths(net):
+def test_merkle_paths_require_read_all_scope(net):
     for path in list_state_paths(net):
         status, body = get(net, path)
         assert status == 200, path
@@ -173,7 +173,7 @@ def test_record_saved_by_the_command_line_verifies_offline(net, tmp_path):
     assert "of epoch 0 signed" in " ".join(process.stdout.split())
 
 
-def test_cosigners_check_access(net):
+def test_cosigners_enforce_access_control(net):
     height = json.loads(get(net, "/v1/status")[1])["height"]
     for path in list_state_paths(net)[:-1]:
         assert get(net, f"{path}&at={height}")[0] == 200, path
@@ -193,7 +193,7 @@ def test_lagging_cosigner_waits_for_the_block(net, monkeypatch):
     assert get(net, f"{path}0")[0] == 400
 
 
-def test_opening_position_does_not_reveal_block_sizes(net):
+def test_account_opening_position_does_not_reveal_block_sizes(net):
     path = f"/v1/accounts/{net.account('bank-b').hex()}/addresses/{'33' * 20}?opened=1-999"
     status, body = get(net, path)
     assert (status, json.loads(body)["fits"]) == (200, False)
@@ -222,7 +222,9 @@ async def test_gateway_gets_another_banks_keys_without_reading_its_account(net):
         assert await LedgerRootKeys(wallet).of(bank.id) == ((net.signer("bank-b").key,), 1)
 
 
-async def test_live_read_asks_two_validators_and_a_file_three(net, requests, monkeypatch):
+async def test_live_read_queries_two_validators_and_saved_proof_queries_three(
+    net, requests, monkeypatch
+):
     monkeypatch.setattr("tallystick.wallet.verification.cosigners.HEDGE_AFTER_S", 60)
     async with net.wallet("bank-a") as wallet:
         requests.clear()
@@ -245,7 +247,7 @@ async def test_gateway_reads_its_role_and_calendar_from_two_validators(net, requ
         assert sum(name in path for _, path in requests) == 2
 
 
-async def test_record_that_changes_between_the_requests_is_read(net, monkeypatch):
+async def test_read_succeeds_if_record_changes_between_requests(net, monkeypatch):
     """Each request to a co-signer is preceded by a payment from the account."""
     call = Endpoints.call
     async with net.wallet("bank-a") as wallet, net.wallet("bank-a") as payer:
@@ -264,7 +266,7 @@ async def test_record_that_changes_between_the_requests_is_read(net, monkeypatch
 
 
 @pytest.mark.parametrize("node", [0, 1])
-async def test_lying_validator_is_named_and_outvoted(net, node, monkeypatch, caplog):
+async def test_malicious_validator_is_identified_and_outvoted(net, node, monkeypatch, caplog):
     monkeypatch.setattr("tallystick.wallet.verification.cosigners.HEDGE_AFTER_S", 60)
     async with net.wallet("bank-a") as wallet:
         truth = (await wallet.record("asset/USD")).value
@@ -288,7 +290,7 @@ async def test_cosigners_are_reached_directly_behind_a_load_balancer(net, reques
     assert first.name not in cosigners
 
 
-async def test_one_validator_cannot_answer_alone(net):
+async def test_response_from_single_validator_is_not_sufficient(net):
     first = net.file.endpoints[0]
     network = replace(net.file, endpoints=(first, replace(first, name="alias")))
     async with Wallet.connect(network, net.signer("bank-a"), None, net.token("bank-a")) as wallet:
@@ -297,7 +299,7 @@ async def test_one_validator_cannot_answer_alone(net):
 
 
 @pytest.mark.slow
-async def test_feed_books_prove_a_statement_with_signed_records(net):
+async def test_feed_based_books_service_proves_statement_with_signed_records(net):
     await asyncio.to_thread(net.start_books, "bank-a")
     config = load_config(net.books_configs["bank-a"])
     database, nodes = (
@@ -324,7 +326,7 @@ async def test_feed_books_prove_a_statement_with_signed_records(net):
     assert verify_statement(statement, net.file.genesis).ok
 
 
-async def test_lost_payment_gets_a_signed_absence_with_one_validator_down(net):
+async def test_lost_payment_gets_signed_non_inclusion_proof_with_one_validator_down(net):
     name = net.file.endpoints[1].name
     await asyncio.to_thread(net.stop_node, name)
     try:

@@ -63,7 +63,7 @@ def _is_hex(text: str) -> bool:
     return all(digit in "0123456789abcdefABCDEF" for digit in text)
 
 
-async def test_key_rotation_under_load_leaves_disk_unreadable(
+async def test_disk_stays_encrypted_during_key_rotation_under_load(
     network: LocalNetwork,
 ) -> None:
     async with Wallet(

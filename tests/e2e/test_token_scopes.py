@@ -70,7 +70,7 @@ async def test_account_bound_token_is_sufficient_for_shop(
         assert (await reader.balance()).amounts["USD"] == Decimal("10.00")
 
 
-async def test_bank_hosting_score_account_cannot_read_scores(
+async def test_bank_that_hosts_scoring_account_cannot_read_fraud_scores(
     network: RunningNetwork,
 ) -> None:
     key, digest = LocalSigner.generate(), b"\x07" * 32
@@ -106,7 +106,9 @@ async def test_bank_hosting_score_account_cannot_read_scores(
     assert (response["used"], response["transactions"]) == ([digest.hex()], [])
 
 
-def test_forbidden_tier_change_names_role_holder(network: RunningNetwork, tmp_path: Path) -> None:
+def test_forbidden_tier_change_error_names_role_holder(
+    network: RunningNetwork, tmp_path: Path
+) -> None:
     customer = network.open_account("bank-a", LocalSigner.generate(), tier=2)
     (file := tmp_path / "tier.toml").write_text(
         f'[[account]]\naccount = "{customer.hex()}"\ntier = 0\n'

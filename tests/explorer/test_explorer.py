@@ -62,7 +62,7 @@ def explore_all(engine: str, seeds: range) -> None:
 
 
 @pytest.mark.parametrize(("engine", "first"), CHUNKS)
-def test_validators_agree_under_partial_delivery(engine: str, first: int) -> None:
+def test_validators_agree_under_partial_message_delivery(engine: str, first: int) -> None:
     explore_chunk(engine, first)
 
 

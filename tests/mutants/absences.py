@@ -23,7 +23,7 @@ from tallystick.node.maintenance.prune import pruner
 from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.mutants.sealed_rows import make_temp_dir_killer
-from tests.unit.contracts import test_closing, test_state
+from tests.unit.contracts import test_expiry_windows, test_state
 from tests.unit.network.proofs import test_non_inclusion
 from tests.unit.node.core.ledger import test_reserved_ids
 from tests.unit.node.maintenance.prune import test_online_pruner, test_pruner
@@ -54,7 +54,11 @@ def foreign_copy_blocks_absence_proof(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@mutant(make_test_killer(test_closing.test_hashing_per_block_is_limited, lab=test_closing.funded))
+@mutant(
+    make_test_killer(
+        test_expiry_windows.test_hashing_per_block_is_limited, lab=test_expiry_windows.funded
+    )
+)
 def window_is_hashed_in_one_block(patch: pytest.MonkeyPatch) -> None:
     """Hash a whole minute's expiry window in one block, which stalls every validator for a third of
     a second.
@@ -70,8 +74,8 @@ def window_is_hashed_in_one_block(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_test_killer(
-        test_closing.test_deadline_at_last_millisecond_can_be_ordered,
-        lab=test_closing.funded,
+        test_expiry_windows.test_transaction_with_deadline_in_last_millisecond_of_window_is_accepted,
+        lab=test_expiry_windows.funded,
     )
 )
 def window_closes_one_ms_early(patch: pytest.MonkeyPatch) -> None:
@@ -141,7 +145,7 @@ def id_is_used_while_its_row_exists(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_test_killer(
-        test_online_pruner.test_resubmitted_pruned_payment_reports_below_snapshot,
+        test_online_pruner.test_resubmitting_pruned_payment_gives_below_snapshot_error,
         lab=test_online_pruner.lab,
     )
 )
@@ -152,7 +156,7 @@ def pruned_payment_is_reported_expired(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Ledger, "may_have_pruned", lambda self, valid_until_ms: False)
 
 
-@mutant(make_test_killer(test_state.test_bucket_and_sum_saturate))
+@mutant(make_test_killer(test_state.test_bucket_and_sum_saturate_instead_of_overflowing))
 def daily_total_overflows(patch: pytest.MonkeyPatch) -> None:
     """Remove the cap on an account's daily total, so that it eventually cannot be encoded (L6)."""
     patch.setattr(sums, "AMOUNT_MINOR_MAX", 2**70)

@@ -121,7 +121,9 @@ def validator_set_changes_are_not_verified(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    make_test_killer(test_equivocation_evidence.test_forged_second_vote_is_traced_without_evidence),
+    make_test_killer(
+        test_equivocation_evidence.test_forged_second_vote_is_logged_but_produces_no_evidence
+    ),
     make_test_killer(test_equivocation_evidence.test_forged_second_proposal_is_not_evidence),
 )
 def evidence_is_kept_unchecked(patch: pytest.MonkeyPatch) -> None:
@@ -204,7 +206,11 @@ def _wrap_fairness_count(
     )
 
 
-@mutant(make_test_killer(test_censorship_detection.test_serving_bank_resets_count))
+@mutant(
+    make_test_killer(
+        test_censorship_detection.test_including_banks_transaction_resets_censorship_count
+    )
+)
 def service_pays_nothing(patch: pytest.MonkeyPatch) -> None:
     """Never reset a bank's count of unfair blocks, so that an honest leader is replaced after 16 in
     total (P28).
@@ -221,7 +227,7 @@ def service_pays_nothing(patch: pytest.MonkeyPatch) -> None:
     _wrap_fairness_count(patch, count)
 
 
-@mutant(make_test_killer(test_censorship_detection.test_new_view_resets_count))
+@mutant(make_test_killer(test_censorship_detection.test_new_view_resets_censorship_count))
 def next_leader_inherits_the_count(patch: pytest.MonkeyPatch) -> None:
     """Keep the count of unfair blocks across views, so that a censor's successor is replaced
     immediately (P28).
@@ -262,7 +268,11 @@ def later_payments_count_as_service(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@mutant(make_test_killer(test_censorship_detection.test_expired_transaction_does_not_reset_count))
+@mutant(
+    make_test_killer(
+        test_censorship_detection.test_expired_transaction_does_not_reset_censorship_count
+    )
+)
 def expired_payments_count_as_service(patch: pytest.MonkeyPatch) -> None:
     """Reset the count when a payment expires, so that a censor only has to wait for the deadline
     (P28).

@@ -22,10 +22,10 @@ from tests.mutants.planted import MUTANTS, mutant
 from tests.sim.crypto import CachingBodyChecker
 from tests.sim.hosts import Host
 from tests.sim.kernel import Kernel
-from tests.unit.consensus.raft import test_repaired
+from tests.unit.consensus.raft import test_repaired_node
 from tests.unit.node.core import test_clocks
 from tests.unit.node.core.ledger import test_closed_windows
-from tests.unit.node.core.sync import test_quorum_reads, test_refuted_serving
+from tests.unit.node.core.sync import test_quorum_reads, test_response_size_limits
 from tests.unit.node.runtime import test_clock
 
 
@@ -74,7 +74,7 @@ def quorum_read_accepts_any_later_round(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(QuorumReads, "on_read_index", known)
 
 
-@mutant(make_test_killer(test_refuted_serving.test_outline_size_estimate_covers_whole_frame))
+@mutant(make_test_killer(test_response_size_limits.test_outline_size_estimate_covers_whole_frame))
 def response_size_omits_length_prefixes(patch: pytest.MonkeyPatch) -> None:
     """Omit length prefixes from a response's size, so that a request for many small outcomes
     exceeds the frame limit and halts the node.
@@ -83,7 +83,9 @@ def response_size_omits_length_prefixes(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    make_test_killer(test_repaired.test_follower_behind_compaction_is_probed_once_per_heartbeat)
+    make_test_killer(
+        test_repaired_node.test_follower_behind_compaction_is_probed_once_per_heartbeat
+    )
 )
 def every_ack_is_answered_immediately(patch: pytest.MonkeyPatch) -> None:
     """Answer every acknowledgement immediately, so that a leader and a follower that lacks
@@ -99,7 +101,7 @@ def every_ack_is_answered_immediately(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replication, "on_append_ack", on_append_ack)
 
 
-@mutant(make_test_killer(test_repaired.test_repaired_node_does_not_vote_until_caught_up))
+@mutant(make_test_killer(test_repaired_node.test_repaired_node_does_not_vote_until_caught_up))
 def repaired_validator_votes_immediately(patch: pytest.MonkeyPatch) -> None:
     """Let a repaired validator vote while its ledger is behind what it acknowledged, which can
     elect a leader that lacks a final block.

@@ -73,7 +73,9 @@ def directories_are_not_synced(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    make_test_killer(test_restart.test_node_refuses_to_start_if_guard_is_ahead),
+    make_test_killer(
+        test_restart.test_node_refuses_to_start_if_double_sign_guard_is_ahead_of_database
+    ),
     make_test_killer(test_restart.test_node_refuses_to_start_with_other_nodes_database),
     make_test_killer(test_restart.test_node_refuses_to_start_without_engine_record, "pbft"),
     make_test_killer(test_restart.test_node_refuses_to_start_without_engine_record, "raft"),

@@ -37,7 +37,7 @@ from tallystick.node.core.replica import Replica
 from tests.explorer import test_explorer
 from tests.mutants.killers import make_scenario_killer, make_seed_killer, make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
-from tests.sim import test_overfilling
+from tests.sim import test_oversized_blocks
 from tests.unit.consensus.raft import (
     test_elections,
     test_epochs,
@@ -47,7 +47,7 @@ from tests.unit.consensus.raft import (
 from tests.unit.consensus.raft import test_rollback_check as test_raft_rollback
 from tests.unit.contracts import test_state_machine
 from tests.unit.node.core import test_raft_epochs, test_raft_ledger
-from tests.unit.node.core.mempool import test_refuted_share
+from tests.unit.node.core.mempool import test_bank_quota
 from tests.unit.node.core.proposals import test_censorship_detection, test_validation
 
 # -- Raft ------------------------------------------------------------------------------------------
@@ -210,7 +210,7 @@ def read_confirmed_by_nobody(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    make_test_killer(test_epochs.test_leader_appends_nothing_above_closing_block, 2),
+    make_test_killer(test_epochs.test_leader_appends_nothing_after_epoch_closing_block, 2),
     make_test_killer(test_epochs.test_validators_agree_across_epochs_in_random_runs, 0),
 )
 def leader_appends_after_closing_block(patch: pytest.MonkeyPatch) -> None:
@@ -226,7 +226,11 @@ def leader_appends_after_closing_block(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replication, "next_proposal_ms", due_ms)
 
 
-@mutant(make_test_killer(test_epochs.test_entry_above_closing_block_raises_alarm_without_ack))
+@mutant(
+    make_test_killer(
+        test_epochs.test_entry_after_epoch_closing_block_raises_alert_and_is_not_acknowledged
+    )
+)
 def follower_acks_after_closing_block(patch: pytest.MonkeyPatch) -> None:
     """Let a follower accept entries after a closing block."""
     original = follower._find_protocol_violation
@@ -258,7 +262,11 @@ def closing_block_keeps_old_term(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(elections, "_reappend_closing_entry", close_again)
 
 
-@mutant(make_test_killer(test_epochs.test_old_term_closing_block_is_not_committed_by_counting))
+@mutant(
+    make_test_killer(
+        test_epochs.test_closing_block_from_old_term_is_not_committed_by_counting_replicas
+    )
+)
 def old_acknowledgement_counts_for_the_last_block(patch: pytest.MonkeyPatch) -> None:
     """Count followers that hold the old closing entry towards the new leader's copy of it (figure 8
     of the Raft paper).
@@ -360,7 +368,7 @@ def log_is_written_before_its_ledger(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Replica, "_perform_effect", carry_out)
 
 
-@mutant(make_test_killer(test_restarts.test_overlapping_catch_ups_end_at_later_certificate))
+@mutant(make_test_killer(test_restarts.test_overlapping_catch_up_requests_end_at_later_certificate))
 def an_earlier_snapshot_follows_a_later_one(patch: pytest.MonkeyPatch) -> None:
     """Apply an older snapshot that arrives after a newer one, which resets the log to below the
     ledger's height (R13; etcd 18055).
@@ -411,7 +419,7 @@ def votes_before_it_executes(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_test_killer(test_validation.test_block_size_limit_is_inclusive),
-    make_seed_killer(test_overfilling.OVERFILLING_SEED),
+    make_seed_killer(test_oversized_blocks.OVERFILLING_SEED),
 )
 def blocks_are_not_counted(patch: pytest.MonkeyPatch) -> None:
     """Vote for blocks of any size, so that a leader controls how long every validator works
@@ -437,7 +445,7 @@ def censoring_leader_stays(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_test_killer(
-        test_censorship_detection.test_transaction_counts_only_after_leader_could_receive_it
+        test_censorship_detection.test_transaction_counts_as_censored_only_after_leader_could_receive_it
     )
 )
 def unforwarded_payments_count_against_leader(patch: pytest.MonkeyPatch) -> None:
@@ -452,7 +460,7 @@ def unforwarded_payments_count_against_leader(patch: pytest.MonkeyPatch) -> None
     )
 
 
-@mutant(make_test_killer(test_refuted_share.test_forged_copies_do_not_delay_genuine_payment))
+@mutant(make_test_killer(test_bank_quota.test_forged_copies_do_not_delay_genuine_payment))
 def forged_copies_take_banks_turn(patch: pytest.MonkeyPatch) -> None:
     """Give copies signed with a stranger's key the bank's turn, so that they displace the real
     payment in every block (P28).

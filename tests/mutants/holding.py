@@ -26,7 +26,7 @@ def rows_that_wait_are_left_behind(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Step, "merge_postponed_writes", lambda step: None)
 
 
-@mutant(on_demand.test_wait_for_final_needs_no_acknowledgements)
+@mutant(on_demand.test_waiting_for_finality_needs_no_acknowledgements)
 def everybody_signs_for_everything(patch: pytest.MonkeyPatch) -> None:
     """Acknowledge every batch, even when not asked. This is safe, but wastes a write, a signature
     and a frame.
@@ -47,7 +47,7 @@ def everybody_signs_for_everything(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    test_restart.test_batch_resubmitted_during_reload_keeps_row,
+    test_restart.test_batch_resubmitted_during_reload_stays_in_storage,
     test_restart.test_client_transaction_is_persisted_before_reply,
 )
 def what_waits_for_company_counts_as_written(patch: pytest.MonkeyPatch) -> None:

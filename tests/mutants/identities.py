@@ -20,12 +20,13 @@ from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.unit.contracts import test_state_machine
 from tests.unit.network.wire import test_keys
-from tests.unit.node.core.mempool import test_bad_bodies
+from tests.unit.node.core.mempool import test_invalid_transactions
 
 
 @mutant(
     make_test_killer(
-        test_bad_bodies.test_other_accounts_payment_cannot_take_id, lab=test_bad_bodies.lab
+        test_invalid_transactions.test_payment_from_another_account_cannot_consume_id,
+        lab=test_invalid_transactions.lab,
     )
 )
 def ids_are_global(patch: pytest.MonkeyPatch) -> None:
@@ -53,7 +54,8 @@ def ids_are_global(patch: pytest.MonkeyPatch) -> None:
         lab=test_state_machine.scenario,
     ),
     make_test_killer(
-        test_bad_bodies.test_wrong_key_copy_does_not_consume_digest_or_id, lab=test_bad_bodies.lab
+        test_invalid_transactions.test_copy_signed_with_wrong_key_does_not_consume_digest_or_id,
+        lab=test_invalid_transactions.lab,
     ),
 )
 def wrong_key_consumes_id(patch: pytest.MonkeyPatch) -> None:

@@ -55,7 +55,7 @@ def interim_verifies_like_final(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_wallet_killer(test_interim.test_pay_does_not_return_interim_outcome_as_final),
-    make_wallet_killer(test_interim.test_resolve_returns_interim_unless_given_transaction),
+    make_wallet_killer(test_interim.test_resolve_returns_interim_outcome_unless_given_transaction),
 )
 def wallet_ends_with_an_interim_receipt(patch: pytest.MonkeyPatch) -> None:
     """Make the wallet return a valid interim receipt as the payment's final outcome."""

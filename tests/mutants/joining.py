@@ -19,14 +19,20 @@ from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, Killer, mutant
-from tests.sim import test_upkeep
-from tests.unit.node.maintenance.join import test_joined, test_joining_lies, test_procedure
+from tests.sim import test_maintenance
+from tests.unit.node.maintenance.join import (
+    test_joined_ledger,
+    test_malicious_sources,
+    test_procedure,
+)
 
 
 def make_join_killer(falsification: str) -> Killer:
     """Return a killer that runs the join test in which a validator tells this lie."""
-    test = test_joining_lies.test_malicious_source_is_dropped_and_join_succeeds
-    killer = fail_on_join_error(make_test_killer(test, falsification, lab=test_joining_lies.lab))
+    test = test_malicious_sources.test_malicious_source_is_dropped_and_join_succeeds
+    killer = fail_on_join_error(
+        make_test_killer(test, falsification, lab=test_malicious_sources.lab)
+    )
     killer.__name__ = falsification
     return killer
 
@@ -91,7 +97,9 @@ def state_is_read_table_by_table(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(SnapshotServer, "_open_snapshot", begin)
 
 
-@mutant(fail_on_join_error(test_joined.test_forged_validator_set_drops_source))
+@mutant(
+    fail_on_join_error(test_joined_ledger.test_source_that_sends_forged_validator_set_is_dropped)
+)
 def validator_set_is_not_verified(patch: pytest.MonkeyPatch) -> None:
     """Trust any claimed validator set, so that the snapshot's provider can certify later blocks
     with its own keys.
@@ -104,7 +112,7 @@ def validator_set_is_not_verified(patch: pytest.MonkeyPatch) -> None:
 
 
 def run_chaotic_observer_join() -> None:
-    test_upkeep.test_observer_drops_byzantine_source_and_joins()
+    test_maintenance.test_observer_drops_byzantine_source_and_joins()
 
 
 @mutant(run_chaotic_observer_join)

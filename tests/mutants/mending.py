@@ -15,7 +15,7 @@ from tallystick.node.maintenance.repair import procedure
 from tallystick.node.maintenance.repair.safety_state import Commitments, recover_commitments
 from tests.mutants.joining import fail_on_join_error
 from tests.mutants.planted import MUTANTS, mutant
-from tests.sim import test_upkeep
+from tests.sim import test_maintenance
 from tests.unit.node.maintenance.join import test_procedure
 from tests.unit.node.maintenance.repair import test_repair
 from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows
@@ -59,7 +59,7 @@ def drop_row_during_repair(patch: pytest.MonkeyPatch, key: bytes) -> None:
 
 
 def check_disk_repair_under_chaos() -> None:
-    test_upkeep.test_corrupt_disk_is_repaired_from_peers("pbft")
+    test_maintenance.test_corrupt_disk_is_repaired_from_peers("pbft")
 
 
 @mutant(check_disk_repair_under_chaos, check_repair_keeps_commitments)

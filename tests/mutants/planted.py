@@ -41,7 +41,7 @@ from tallystick.node.core.sync import catch_up
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.explorer import test_explorer
 from tests.mutants.killers import make_scenario_killer, make_seed_killer, make_test_killer
-from tests.sim import test_set_back
+from tests.sim import test_machine_rollback
 from tests.unit.consensus.accountability import test_double_sign_guard
 from tests.unit.consensus.pbft import test_epochs as test_engine_epochs
 from tests.unit.consensus.pbft import test_normal_case, test_rollback_detection, test_view_change
@@ -85,11 +85,11 @@ def mutant(*killers: Killer) -> Callable[[ApplyMutant], ApplyMutant]:
 @mutant(
     make_scenario_killer("pbft/machine_snapshot"),
     make_scenario_killer("raft/machine_snapshot"),
-    make_test_killer(test_rollback_detection.test_forgotten_view_change_halts_node),
+    make_test_killer(test_rollback_detection.test_node_halts_if_rollback_lost_its_view_change),
     make_test_killer(test_restart.test_rolled_back_node_halts_before_signing, "pbft"),
     make_test_killer(test_restart.test_rolled_back_node_halts_before_signing, "raft"),
-    make_test_killer(test_set_back.test_rolled_back_machine_halts_before_signing, "pbft"),
-    make_test_killer(test_set_back.test_rolled_back_machine_halts_before_signing, "raft"),
+    make_test_killer(test_machine_rollback.test_rolled_back_machine_halts_before_signing, "pbft"),
+    make_test_killer(test_machine_rollback.test_rolled_back_machine_halts_before_signing, "raft"),
 )
 def starts_without_asking_its_peers(patch: pytest.MonkeyPatch) -> None:
     """Skip the rollback check, so that a machine whose guard and database were both rolled back
@@ -99,7 +99,7 @@ def starts_without_asking_its_peers(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    make_test_killer(test_rollback_detection.test_forged_statement_blames_sender_without_halting)
+    make_test_killer(test_rollback_detection.test_forged_statement_penalizes_sender_without_halting)
 )
 def believes_what_peers_say_that_it_signed(patch: pytest.MonkeyPatch) -> None:
     """Trust peers' unverified claims about what this key signed, so that one Byzantine peer halts
@@ -161,7 +161,8 @@ def own_vote_counts_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    make_test_killer(test_restart.test_stale_guard_is_updated_before_sending), make_seed_killer(87)
+    make_test_killer(test_restart.test_stale_double_sign_guard_is_updated_before_sending),
+    make_seed_killer(87),
 )
 def guard_stays_behind_after_a_crash(patch: pytest.MonkeyPatch) -> None:
     """Leave the guard file outdated after a crash between the database write and the guard
@@ -170,7 +171,7 @@ def guard_stays_behind_after_a_crash(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replica.recovery, "find_guard_to_rewrite", lambda *_: None)
 
 
-@mutant(make_test_killer(test_restart.test_batch_forwarded_during_reload_keeps_its_row))
+@mutant(make_test_killer(test_restart.test_batch_forwarded_during_reload_stays_in_storage))
 def batch_row_deleted_while_it_is_needed(patch: pytest.MonkeyPatch) -> None:
     """Delete a reloaded batch that contains nothing new, even though other transactions depend on
     its row.
@@ -210,7 +211,9 @@ def disk_that_lies(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_test_killer(test_normal_case.test_restarted_validator_refuses_conflicting_proposal),
-    make_test_killer(test_double_sign_guard.test_prepare_chain_rule_survives_restart),
+    make_test_killer(
+        test_double_sign_guard.test_prepare_must_extend_previous_prepare_after_restart
+    ),
 )
 def guard_not_consulted(patch: pytest.MonkeyPatch) -> None:
     """Disable the double-sign guard, so that it allows everything and records nothing (CometBFT
@@ -219,7 +222,9 @@ def guard_not_consulted(patch: pytest.MonkeyPatch) -> None:
     test_explorer.plant_ignored_guard(patch)
 
 
-@mutant(make_test_killer(test_double_sign_guard.test_kinds_and_heights_are_independent))
+@mutant(
+    make_test_killer(test_double_sign_guard.test_vote_types_and_heights_are_tracked_independently)
+)
 def guard_refuses_whatever_is_lower(patch: pytest.MonkeyPatch) -> None:
     """Make the guard refuse any lower position, which blocks the pipeline at COMMIT(1) after
     PREPARE(2).
@@ -235,7 +240,9 @@ def guard_refuses_whatever_is_lower(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(double_sign_guard.DoubleSignGuard, "_try_record_slot", is_vacant_if_highest)
 
 
-@mutant(make_test_killer(test_double_sign_guard.test_joining_view_raises_floor))
+@mutant(
+    make_test_killer(test_double_sign_guard.test_joining_a_view_prevents_signing_in_earlier_views)
+)
 def joining_a_view_keeps_the_floor(patch: pytest.MonkeyPatch) -> None:
     """Let a validator that joined through a NEW-VIEW keep signing in the old view."""
     patch.setattr(double_sign_guard.DoubleSignGuard, "join_view", lambda *_: None)
@@ -253,13 +260,13 @@ def votes_of_two_views_add_up(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(state.PbftState, "_verify_vote", lambda *_: True)
 
 
-@mutant(make_test_killer(test_normal_case.test_three_of_five_votes_are_not_quorum))
+@mutant(make_test_killer(test_normal_case.test_three_of_five_votes_are_not_a_quorum))
 def quorum_of_2f_plus_1(patch: pytest.MonkeyPatch) -> None:
     """Use 2f+1 as the quorum, so that with five validators {a,b,c} and {c,d,e} share only c."""
     patch.setattr(state, "pbft_quorum_size", lambda members: 2 * ((members - 1) // 3) + 1)
 
 
-@mutant(make_test_killer(test_normal_case.test_child_of_unprepared_parent_gets_no_prepare))
+@mutant(make_test_killer(test_normal_case.test_child_of_unprepared_block_gets_no_prepare_vote))
 def prepare_for_a_child_of_another_parent(patch: pytest.MonkeyPatch) -> None:
     """Prepare a block on a different parent. If a leader certifies 1 and then 2' on 1', PREPARE(2')
     implies a block that was never prepared.
@@ -282,7 +289,7 @@ def commit_after_prepares(patch: pytest.MonkeyPatch) -> None:
 # -- the view change -------------------------------------------------------------------------------
 
 
-@mutant(make_test_killer(test_view_change.test_tip_is_highest_certificate_within_view))
+@mutant(make_test_killer(test_view_change.test_chain_tip_is_highest_certified_block_within_view))
 def tip_by_view_alone(patch: pytest.MonkeyPatch) -> None:
     """Select the tip by view alone. If view 0 commits blocks 1 and 2, a validator that knows only 1
     can set the tip, and 2 is replaced.
@@ -299,7 +306,7 @@ def tip_by_height_first(patch: pytest.MonkeyPatch) -> None:
     test_explorer.plant_tip_by_height_first(patch)
 
 
-@mutant(make_test_killer(test_view_change.test_block_final_only_at_dead_leader_is_preserved))
+@mutant(make_test_killer(test_view_change.test_block_finalized_only_by_crashed_leader_is_preserved))
 def prepared_request_lost_in_a_view_change(patch: pytest.MonkeyPatch) -> None:
     """Omit the prepared certificate from view changes (indy-plenum PR 1268)."""
     test_explorer.plant_view_change_without_proof(patch)
@@ -411,7 +418,7 @@ def restarted_leader_goes_on(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(core.Pbft, "__init__", init)
 
 
-@mutant(make_test_killer(test_early_proposals.test_first_proposal_of_view_waits_for_disk))
+@mutant(make_test_killer(test_early_proposals.test_first_proposal_of_view_waits_for_disk_sync))
 def no_proposal_waits_for_the_disk(patch: pytest.MonkeyPatch) -> None:
     """Let a leader propose before its view is durable, so that after a restart it leads the same
     view with a different block.
@@ -441,7 +448,7 @@ def view_is_led_again_after_a_restart(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    make_test_killer(test_normal_case.test_isolated_leader_stays_in_view_without_spinning),
+    make_test_killer(test_normal_case.test_isolated_leader_stays_in_view_without_busy_looping),
     make_seed_killer(26),
 )
 def deadline_in_the_past_while_isolated(patch: pytest.MonkeyPatch) -> None:
@@ -563,7 +570,7 @@ def far_deadlines_are_taken_in(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_test_killer(test_engine_epochs.test_epoch_changes_while_pipeline_is_full, 3),
-    make_test_killer(test_engine_epochs.test_child_of_closing_block_is_not_validated, False),
+    make_test_killer(test_engine_epochs.test_child_of_epoch_closing_block_is_not_validated, False),
 )
 def epoch_change_inside_the_pipeline(patch: pytest.MonkeyPatch) -> None:
     """Let the old validators propose and vote on blocks after the one that changes the validator
@@ -572,7 +579,7 @@ def epoch_change_inside_the_pipeline(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(state.PbftState, "is_last_in_epoch", lambda *_: False)
 
 
-@mutant(make_test_killer(test_epoch_change.test_spare_signs_nothing_before_its_epoch))
+@mutant(make_test_killer(test_epoch_change.test_spare_validator_signs_nothing_before_it_joins))
 def spare_votes_in_its_old_epoch(patch: pytest.MonkeyPatch) -> None:
     """Let a spare vote before its epoch begins, so that its bank has two votes and quorums may not
     intersect (P27).

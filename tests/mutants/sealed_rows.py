@@ -23,10 +23,10 @@ from tests.mutants.planted import MUTANTS, Killer, mutant
 from tests.unit.node.maintenance import test_segment_files
 from tests.unit.node.storage import (
     test_bloom_filter,
+    test_encrypted_store,
     test_key_rotation,
     test_page_files,
     test_resident_table,
-    test_sealed,
 )
 
 
@@ -44,7 +44,7 @@ def make_temp_dir_killer(test: Callable[[Path], None]) -> Killer:
     return kill
 
 
-@mutant(make_temp_dir_killer(test_sealed.test_batches_in_one_run_never_share_nonce))
+@mutant(make_temp_dir_killer(test_encrypted_store.test_batches_in_one_run_never_share_nonce))
 def counter_begins_anew_with_each_batch(patch: pytest.MonkeyPatch) -> None:
     """Restart the nonce counter in each batch, so that only the 64-bit random salt keeps nonces
     distinct.
@@ -60,7 +60,7 @@ def counter_begins_anew_with_each_batch(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RowEncryptor, "encrypt_batch", encrypt_with_reset_counter)
 
 
-@mutant(make_temp_dir_killer(test_sealed.test_restart_starts_new_data_key))
+@mutant(make_temp_dir_killer(test_encrypted_store.test_restart_starts_new_data_key))
 def restart_goes_on_with_the_newest_key(patch: pytest.MonkeyPatch) -> None:
     """Reuse the previous process's data key after a restart, without knowing its nonce counter."""
     original = Keyring.add_data_key
@@ -71,7 +71,7 @@ def restart_goes_on_with_the_newest_key(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Keyring, "add_data_key", add_data_key)
 
 
-@mutant(make_temp_dir_killer(test_sealed.test_row_stored_under_wrong_key_is_refused))
+@mutant(make_temp_dir_killer(test_encrypted_store.test_row_stored_under_wrong_key_is_refused))
 def name_inside_is_not_compared(patch: pytest.MonkeyPatch) -> None:
     """Skip comparing the name stored inside a row, so that a collision or a bug returns one row
     under another's name.
@@ -85,7 +85,7 @@ def name_inside_is_not_compared(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(EncryptedStore, "get", get)
 
 
-@mutant(make_temp_dir_killer(test_sealed.test_swapped_rows_are_refused))
+@mutant(make_temp_dir_killer(test_encrypted_store.test_swapped_rows_are_refused))
 def rows_are_not_bound_to_their_names(patch: pytest.MonkeyPatch) -> None:
     """Encrypt rows with empty associated data, and skip comparing the name stored inside."""
     original_encrypt, original_decrypt = RowEncryptor.encrypt_batch, RowDecryptor.decrypt_row

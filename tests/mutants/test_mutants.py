@@ -42,7 +42,7 @@ CASE_IDS = [f"{mutant.name}-{killer.__name__}" for mutant, killer in CASES]
 
 
 @pytest.mark.parametrize(("mutant", "killer"), CASES, ids=CASE_IDS)
-def test_killer_detects_mutant(
+def test_designated_test_detects_mutant(
     mutant: Mutant, killer: Killer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert mutant.description, "a mutant tells which bug it is"
@@ -59,7 +59,7 @@ KILLERS = {name: killer for _, killer in CASES if not (name := killer.__name__).
 
 
 @pytest.mark.parametrize("name", KILLERS)
-def test_killer_passes_without_mutant(name: str) -> None:
+def test_designated_test_passes_without_mutant(name: str) -> None:
     KILLERS[name]()
 
 

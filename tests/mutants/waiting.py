@@ -19,7 +19,7 @@ from tests.unit.node.core.sync import test_catch_up
 
 @mutant(
     make_scenario_killer("pbft/short_view_must_not_hide_tip"),
-    make_test_killer(test_view_change.test_tip_is_highest_certificate_within_view),
+    make_test_killer(test_view_change.test_chain_tip_is_highest_certified_block_within_view),
 )
 def new_view_waits_for_equal_view_changes(patch: pytest.MonkeyPatch) -> None:
     """Open a view only when q view changes carry the same certificate, which never happens if one

@@ -249,7 +249,7 @@ def test_block_execution_is_deterministic(intents: list[Intent]) -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.tuples(st.integers(1, 2**63 - 1), st.booleans(), st.booleans()), max_size=8))
-def test_issues_conserve_supply_up_to_any_cap(amounts: list[tuple[int, bool, bool]]) -> None:
+def test_issuance_conserves_supply_up_to_any_cap(amounts: list[tuple[int, bool, bool]]) -> None:
     ledger, _, account_ids = build_ledger_and_model()
     ledger.records[asset_key("USD")] = ASSET.encode(
         replace(ASSET.decode(ledger.records[asset_key("USD")]), supply_cap_minor=AMOUNT_MINOR_MAX)
@@ -279,7 +279,7 @@ def test_issues_conserve_supply_up_to_any_cap(amounts: list[tuple[int, bool, boo
     ),
     st.integers(0, 40),
 )
-def test_window_is_saturated_sum_of_last_25_hours(
+def test_rolling_total_is_saturating_sum_of_last_25_hours(
     payments: list[tuple[int, int]], later: int
 ) -> None:
     hour, window = 1_000, None

@@ -53,7 +53,7 @@ def test_account_proof_hides_neighbor_values(amount: int) -> None:
         assert rows_before[bank] != row
 
 
-def test_restored_balance_has_different_leaf() -> None:
+def test_returning_to_earlier_balance_gives_different_leaf_hash() -> None:
     """After a payment and a refund, the payer has the same balance but a different leaf."""
     lab = ReplicaNetwork(1)
     for bank in (PAYER, CREDITOR):

@@ -82,7 +82,7 @@ def apply_writes(contents: Contents, writes: dict[bytes, bytes | None]) -> Conte
 @pytest.mark.parametrize("version", BOTH)
 @settings(max_examples=60, deadline=None)
 @given(st.lists(WRITES, min_size=1, max_size=6), st.integers(0, 3), KEYS)
-def test_layers_commits_and_loads_agree_with_model(
+def test_state_map_operations_match_reference_model(
     version: ModuleType, blocks: list[dict[bytes, bytes | None]], lag: int, asked: bytes
 ) -> None:
     """`lag` is the number of uncommitted layers that accumulate before the lowest is committed."""

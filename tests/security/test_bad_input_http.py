@@ -331,7 +331,9 @@ def test_msgpack_transaction_count_is_limited(stage: NodeApiHarness) -> None:
     assert stage.edge.post(over_limit, token, MSGPACK).code == "BAD_REQUEST"
 
 
-def test_full_node_rejects_bulk_before_reading_it(stage: NodeApiHarness, target: Target) -> None:
+def test_overloaded_node_rejects_bulk_request_before_reading_it(
+    stage: NodeApiHarness, target: Target
+) -> None:
     """A single payment still gets an individual response, because it may already be pending at this
     node.
     """
@@ -469,7 +471,7 @@ def test_request_quota_is_enforced_per_principal(
         assert harness.edge.call("GET", "/v1/status", token=busy_token).status == 200
 
 
-def test_spent_transaction_quota_rejects_whole_request(tmp_path: Path) -> None:
+def test_exhausted_transaction_quota_rejects_whole_request(tmp_path: Path) -> None:
     with NodeApiHarness(tmp_path) as harness:
         token = harness.issuer.token("submit", sub="bulk")
         full_batch = msgpack.encode([1, 0, [b"\x00"] * 2_000])
@@ -581,7 +583,7 @@ def test_slow_body_returns_408(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 # Readiness
 
 
-def test_readiness_needs_recent_block_quorum_and_no_halt(tmp_path: Path) -> None:
+def test_readiness_requires_recent_block_and_quorum_and_no_halt(tmp_path: Path) -> None:
     with NodeApiHarness(tmp_path) as harness:
         assert harness.edge.call("GET", "/readyz").status == 200
         for changes, expected_text in (

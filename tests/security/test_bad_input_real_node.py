@@ -59,7 +59,7 @@ def test_settled_receipt_is_visible_only_to_parties_and_supervisor(network: Real
     assert (unrelated_reply.status, unrelated_reply.code) == (403, "FOREIGN_ACCOUNT")
 
 
-def test_account_response_includes_proof_and_headroom(network: RealNetwork) -> None:
+def test_account_response_includes_proof_and_remaining_limit(network: RealNetwork) -> None:
     path = f"/v1/accounts/{network.root_account(2).hex()}"
     document = network.edge.call("GET", path, token=network.token("bank-a")).document
     (usd,) = (entry for entry in document["headroom"] if entry["asset"] == "USD")

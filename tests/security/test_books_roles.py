@@ -81,7 +81,7 @@ def test_etag_is_not_shared_across_visibility_levels(
 
 
 @pytest.mark.parametrize("path", ["history", "balances", "stream"])
-def test_unknown_account_is_not_ready_while_books_lag(
+def test_unknown_account_returns_not_ready_while_indexing_lags(
     harness: BooksHarness, scenario: EverydayScenario, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
     unknown_path, foreign_path = (
@@ -105,7 +105,7 @@ def test_unknown_account_is_not_ready_while_books_lag(
     assert harness.get(unknown_path, harness.customer(scenario.alice)).code == "FOREIGN_ACCOUNT"
 
 
-def test_unknown_account_stream_is_not_ready_before_min_height(
+def test_stream_of_unknown_account_returns_not_ready_before_min_height(
     harness: BooksHarness, scenario: EverydayScenario
 ) -> None:
     next_height = scenario.town.blocks[-1].header.height + 1

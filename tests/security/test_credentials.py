@@ -113,7 +113,7 @@ def test_credentials_files_may_have_byte_order_mark(harness: NodeApiHarness) -> 
     assert json.loads(harness.jwks.read_bytes())["keys"]
 
 
-def test_ca_signed_certificate_only_validates_bound_token(
+def test_ca_signed_certificate_is_accepted_only_with_bound_token(
     tmp_path: Path,
 ) -> None:
     trusted_ca, untrusted_ca = trustme.CA(), trustme.CA()

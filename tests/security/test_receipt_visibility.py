@@ -117,7 +117,7 @@ def test_stream_redacts_receipts_like_receipt_route(scenario: VisibilityScenario
     ] == EXPECTED[who]
 
 
-def test_withheld_level_1_receipt_error_names_cause(scenario: VisibilityScenario) -> None:
+def test_error_explains_why_level_1_receipt_is_withheld(scenario: VisibilityScenario) -> None:
     reply = scenario.stage.get(
         f"/v1/receipts/{scenario.positions['level 1']}", scenario.token("payee")
     )

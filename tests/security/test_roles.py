@@ -134,7 +134,7 @@ def test_observer_has_only_get_routes() -> None:
     "path",
     ["/v1/accounts/{}", "/v1/receipts/{}/", "/v1/transactions/{}/", "/v1/absences/{}/"],
 )
-def test_bank_cannot_read_foreign_account(member: NodeApiHarness, path: str) -> None:
+def test_bank_cannot_read_account_of_another_bank(member: NodeApiHarness, path: str) -> None:
     foreign = TRANSACTION.decode(member.foreign)
     path = path.format(OTHER.hex()) + ("" if "accounts" in path else foreign.id.hex())
     if "absences" in path:
@@ -214,13 +214,13 @@ def test_payee_token_cannot_read_rejected_payment(
     assert member.edge.call("GET", path, token=token).code == "FOREIGN_ACCOUNT"
 
 
-def test_read_own_without_participant_reads_nothing(member: NodeApiHarness) -> None:
+def test_read_own_scope_without_participant_grants_no_access(member: NodeApiHarness) -> None:
     path = f"/v1/accounts/{OWN.hex()}"
     reply = member.edge.call("GET", path, token=member.issuer.token("read:own"))
     assert (reply.status, reply.code) == (403, "FOREIGN_ACCOUNT")
 
 
-def test_submit_passes_principals_bank_to_core(member: NodeApiHarness) -> None:
+def test_submission_passes_callers_bank_to_core(member: NodeApiHarness) -> None:
     foreign = signed_transfer(THIRD, OWN, 77)
     reply = member.edge.submit(member.issuer.token("submit", 2), foreign)
     assert (reply.status, reply.code) == (403, "FOREIGN_ACCOUNT")

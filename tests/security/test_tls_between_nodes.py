@@ -198,7 +198,7 @@ async def test_two_nodes_connect_and_exchange_frames(cluster: PeerCluster) -> No
     assert (low.connected_peers, high.connected_peers) == ((2,), (1,))
 
 
-def test_connect_and_refuse_work_on_uvloop(tmp_path: Path) -> None:
+def test_connections_are_accepted_and_refused_correctly_on_uvloop(tmp_path: Path) -> None:
     async def scenario() -> None:
         cluster = PeerCluster(tmp_path)
         _, high_sink = await cluster.start(2, (1,))
@@ -487,7 +487,7 @@ async def test_stalled_peer_is_dropped_when_send_queue_fills(cluster: PeerCluste
     await session.close()
 
 
-async def test_frames_of_one_loop_turn_are_batched(cluster: PeerCluster) -> None:
+async def test_frames_sent_in_one_event_loop_iteration_are_batched(cluster: PeerCluster) -> None:
     links, sink = await cluster.start(2, (1,))
     session, socket = await _dial_and_handshake(cluster, 1, 2)
     await sink.wait_until(lambda: sink.up == [1])

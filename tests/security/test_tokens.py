@@ -266,7 +266,7 @@ def test_valid_tokens_of_both_algorithms_are_accepted() -> None:
     )
 
 
-def test_accounts_claim_takes_100_ids_only_for_read_accounts() -> None:
+def test_accounts_claim_allows_100_ids_and_requires_read_accounts_scope() -> None:
     account_ids = [f"{number:040x}" for number in range(100)]
     account_ids[15] = "0x" + account_ids[15].upper()
     principal = make_verifier().authenticate(ISSUER.token("read:accounts", 2, accounts=account_ids))

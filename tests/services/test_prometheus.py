@@ -139,7 +139,7 @@ def test_unusable_configuration_raises_alert(watched: MonitoredNetwork) -> None:
     )
 
 
-def test_killed_node_sends_single_page(watched: MonitoredNetwork) -> None:
+def test_killed_node_triggers_single_pager_alert(watched: MonitoredNetwork) -> None:
     watched.network.kill("bank-d")
     # Two seconds of downtime fire an alert here, so a busy machine may already have caused one for
     # another node.

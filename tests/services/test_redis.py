@@ -143,7 +143,7 @@ async def test_tampered_or_foreign_entries_are_cache_misses(
     assert third_reader.get_counter("refused") == 3
 
 
-async def test_books_respond_when_redis_is_full_frozen_or_down(
+async def test_books_service_responds_when_redis_is_full_frozen_or_down(
     server: RedisServer, books: Books, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     responses = await fill_cache(server, books)

@@ -95,7 +95,7 @@ def test_immediate_send_does_not_wait_for_sync(tmp_path: Path) -> None:
     run_until_complete(scenario(), shell.loop)
 
 
-def test_send_without_batch_waits_for_earlier_batches(tmp_path: Path) -> None:
+def test_send_without_own_write_waits_for_earlier_writes(tmp_path: Path) -> None:
     send_only = Effects(after_persist=(SendAfterSync(A, b"bare"),))
     shell = DriverHarness(
         tmp_path,

@@ -38,7 +38,7 @@ def test_single_submission_is_not_delayed(tmp_path: Path) -> None:
     run_until_complete(scenario(), shell.loop)
 
 
-def test_concurrent_submissions_are_one_event_with_separate_timeouts(tmp_path: Path) -> None:
+def test_concurrent_submissions_are_merged_but_time_out_separately(tmp_path: Path) -> None:
     shell = DriverHarness(tmp_path, settle_first_submission)
 
     async def submit_with_timeout(timeout_s: float) -> tuple[str, float]:

@@ -20,7 +20,7 @@ def make_full_plan() -> Plan:
     return replace(plan, weather=replace(plan.weather, loss=0.1, reorder=0.1), chaos_ms=8_000)
 
 
-def test_shrink_keeps_only_required_faults() -> None:
+def test_shrinking_keeps_only_faults_needed_to_reproduce_failure() -> None:
     tried: list[Plan] = []
 
     def find_violation(plan: Plan) -> str | None:
@@ -42,7 +42,7 @@ def test_shrink_keeps_only_required_faults() -> None:
     assert len(tried) <= TRIALS_MAX
 
 
-def test_shrink_rejects_different_invariant() -> None:
+def test_shrinking_rejects_plan_that_violates_different_invariant() -> None:
     assert shrink(make_full_plan(), "I2", lambda _plan: "I14") == ()
 
 
@@ -56,7 +56,7 @@ def test_replay_command_includes_changes() -> None:
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
-def test_shrunk_plan_runs(engine: Engine) -> None:
+def test_minimized_fault_plan_can_be_run(engine: Engine) -> None:
     changes = ("no-hostile", "chaos=1000", "no-loss", "no-bad", "no-observer")
     plan = apply_changes(build_plan(3, engine), changes)
     result = run_seed(3, plan=plan)

@@ -71,7 +71,7 @@ def test_power_failure_loses_unsynced_guard_records_only() -> None:
     assert disk.store.get(b"guard") == b"%d" % (RECORDS_PER_SYNC + 1)
 
 
-def test_torn_write_keeps_batch_prefix_and_releases_nothing() -> None:
+def test_torn_write_keeps_batch_prefix_and_acknowledges_nothing() -> None:
     disk = SimDisk()
     released: list[PendingWrite] = []
     for token in range(4):
@@ -85,7 +85,7 @@ def test_torn_write_keeps_batch_prefix_and_releases_nothing() -> None:
     assert disk.guard.read() is None
 
 
-def test_node_ignoring_guard_is_caught_after_rollback() -> None:
+def test_node_ignoring_double_sign_guard_is_detected_after_rollback() -> None:
     """The simulator restarts every node with an older database. A replica that ignored its guard
     would vote twice.
     """
@@ -194,7 +194,7 @@ def test_leader_must_have_majority_and_be_unique() -> None:
         ballots.check_sent_frame(2, 1, append, None, {})
 
 
-def test_commit_and_countersign_require_majority_of_disks() -> None:
+def test_commit_and_countersignature_require_durable_majority() -> None:
     append = encode_frame(AppendEntries(EPOCH, TERM, HEIGHT, TERM, (), HEIGHT, 0))
     vote = encode_frame(Countersignature(EPOCH, TERM, HEIGHT, LINK, PARENT, bytes(64)))
     for message, recipient in ((append, 1), (vote, None)):

@@ -146,7 +146,7 @@ def find_exceeded_bounds(
 @pytest.mark.parametrize("seed", split_quick_and_campaign(range(1, 7), 1))
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("scenario", BOUNDS)
-def test_network_recovers_within_bounds(scenario: Scenario, engine: Engine, seed: int) -> None:
+def test_network_recovers_within_time_limits(scenario: Scenario, engine: Engine, seed: int) -> None:
     assert find_exceeded_bounds(scenario, engine, seed, Parameters()) == {}
 
 
@@ -159,7 +159,7 @@ def test_network_recovers_within_bounds(scenario: Scenario, engine: Engine, seed
         (measure_slow_network, 20, "view changes"),
     ],
 )
-def test_misconfigured_timeout_exceeds_bound(
+def test_misconfigured_timeout_exceeds_recovery_time_limit(
     scenario: Scenario, view_timeout_ms: int, measurement: str, engine: Engine
 ) -> None:
     assert measurement in find_exceeded_bounds(
@@ -169,7 +169,7 @@ def test_misconfigured_timeout_exceeds_bound(
 
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("scenario", [measure_full_disk, measure_crash_after_replacement])
-def test_ignoring_closed_connection_exceeds_bound(
+def test_ignoring_closed_connection_exceeds_recovery_time_limit(
     scenario: Scenario, engine: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ViewTimer, "on_leader_disconnected", lambda *_: None)

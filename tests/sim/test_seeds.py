@@ -134,7 +134,7 @@ def run_passing_seeds(engine: Engine, seeds: range) -> list[Result]:
 
 
 @pytest.mark.parametrize(("engine", "seed"), QUICK)
-def test_invariants_hold_in_one_seed_per_chunk(engine: Engine, seed: int) -> None:
+def test_invariants_hold_for_sampled_seeds(engine: Engine, seed: int) -> None:
     (result,) = run_passing_seeds(engine, range(seed, seed + 1))
     assert "final" in result.answers
 
@@ -234,7 +234,7 @@ def test_default_seeds_cover_all_faults_and_byzantine_types() -> None:
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
-def test_default_seeds_cover_later_faults_per_engine(engine: Engine) -> None:
+def test_default_seeds_cover_newer_fault_types_for_each_engine(engine: Engine) -> None:
     plans = [
         build_plan(seed, seed_engine)
         for seed_engine, first in DEFAULT
@@ -256,7 +256,7 @@ def test_default_seeds_cover_later_faults_per_engine(engine: Engine) -> None:
         assert not any(plan.hostile for plan in plans)
 
 
-def test_old_seeds_have_no_later_faults() -> None:
+def test_old_seeds_do_not_generate_newer_fault_types() -> None:
     """Existing seeds must not change, so that past failures stay reproducible."""
     for seed in range(1, 400):
         plan = build_plan(seed)

@@ -105,7 +105,7 @@ def test_recovery_is_safe_when_more_validators_are_replaced(
     ],
     ids=lambda value: getattr(value, "__name__", str(value)),
 )
-def test_weakened_recovery_forks(
+def test_weakened_recovery_rule_causes_fork(
     model: RecoveryModel, rules: type[Rules], views: tuple[int, ...], replaced: int | None
 ) -> None:
     assert_forks(replace(model, rules=rules(), views=views, replaced=replaced))
@@ -117,14 +117,14 @@ def test_weakened_recovery_forks(
     [(recovery_spec.IgnoresNextSet, (2, 1)), (recovery_spec.OldMachineEntersNextEpoch, (1, 2))],
     ids=["IgnoresNextSet", "OldMachineEntersNextEpoch"],
 )
-def test_weakened_epoch_rule_forks(
+def test_weakened_epoch_rule_causes_fork(
     model: RecoveryModel, rules: type[Rules], views: tuple[int, ...]
 ) -> None:
     assert_forks(replace(model, rules=rules(), views=views, replaced=1))
 
 
 @pytest.mark.parametrize("model", NETWORKS)
-def test_f_plus_one_reports_fork_only_six_pbft_validators(model: RecoveryModel) -> None:
+def test_f_plus_one_reports_are_unsafe_only_with_six_pbft_validators(model: RecoveryModel) -> None:
     """In the other networks, f + 1 equals n − q + 1."""
     weakened = replace(model, rules=recovery_spec.NeedsFPlusOneReports(), views=(1, 1))
     if (model.engine, model.validators) == ("pbft", 6):
@@ -134,7 +134,7 @@ def test_f_plus_one_reports_fork_only_six_pbft_validators(model: RecoveryModel) 
 
 
 @pytest.mark.parametrize("model", PBFT_NETWORKS)
-def test_counting_one_signer_repeatedly_lets_one_party_fork(model: RecoveryModel) -> None:
+def test_counting_one_signer_repeatedly_allows_a_fork(model: RecoveryModel) -> None:
     rules = recovery_spec.CountsOneSignerRepeatedly()
     assert_forks(replace(model, rules=rules, views=(1, 1), liars=1, extra_reports=1))
 

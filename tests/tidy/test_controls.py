@@ -37,7 +37,7 @@ def test_every_control_command_exists() -> None:
         assert {arg for arg in args if arg.startswith("--")} <= options, text
 
 
-def test_chapter_selects_only_its_own_controls() -> None:
+def test_chapter_filter_selects_only_controls_in_that_chapter() -> None:
     tests_by_control = {
         mark.control: f"{mark.path}::{mark.function}" for mark in controls.iter_control_markers()
     }

@@ -45,7 +45,7 @@ def test_install_commands_specify_package_source() -> None:
         ("pip install ./tallystick-0.2.0-cp313-cp313-linux_x86_64.whl", False),
     ],
 )
-def test_index_install_is_detected(line: str, fault: bool) -> None:
+def test_install_command_that_uses_package_index_is_detected(line: str, fault: bool) -> None:
     assert bool(find_index_installs(line)) is fault
 
 

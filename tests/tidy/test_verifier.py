@@ -161,7 +161,7 @@ def read_js_fields() -> dict[str, list[str]]:
     return fields_by_name
 
 
-def test_js_verifier_has_every_field() -> None:
+def test_js_verifier_defines_every_field() -> None:
     js_fields = read_js_fields()
     python_fields = {
         name: list(type_.__struct_fields__) for name, type_ in collect_structs().items()
@@ -169,7 +169,7 @@ def test_js_verifier_has_every_field() -> None:
     assert {name: js_fields.get(name) for name in python_fields} == python_fields
 
 
-def test_js_verifier_has_every_reason() -> None:
+def test_js_verifier_defines_every_reason_code() -> None:
     text = (JS_VERIFIER / "src" / "reasons.js").read_text("utf-8")
     lines = re.findall(r"^  \[(\d+)n, (.*)\],$", text, re.MULTILINE)
     js_reasons = [(int(number), *json.loads(f"[{rest}]")) for number, rest in lines]

@@ -56,7 +56,7 @@ def test_generator_multiples_match_published_encodings(shared_vectors: Path) -> 
         assert not bls.is_valid_signature(bytes.fromhex(table["g2_uncompressed"][k]))
 
 
-def test_only_compressed_finite_flag_bits_are_valid(shared_vectors: Path) -> None:
+def test_only_flag_bits_for_compressed_finite_points_are_valid(shared_vectors: Path) -> None:
     table = load_json(shared_vectors / "bls" / "generator_multiples.json")
     for k in ("1", "3", "5"):
         key = bytes.fromhex(table["g1_compressed"][k])

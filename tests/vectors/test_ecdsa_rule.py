@@ -19,7 +19,7 @@ def test_edge_case_payer_signatures_verify_as_expected() -> None:
     assert all(is_valid_spend_key(case.key) and is_low_s(case.signature) for case in genuine)
 
 
-def test_high_s_is_only_reason_for_rejection() -> None:
+def test_signature_is_rejected_only_because_of_high_s() -> None:
     """The signature is otherwise valid. Normalizing s to the lower half of the order gives the
     accepted signature.
     """

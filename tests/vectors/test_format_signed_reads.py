@@ -47,7 +47,7 @@ def test_published_file_verifies_and_is_canonical(kind, name):
 
 
 @pytest.mark.parametrize(("kind", "name"), list_cases("refused"))
-def test_forgery_fails_at_published_step(kind, name):
+def test_forged_read_fails_at_documented_verification_step(kind, name):
     parse, _, verify = FORMATS[kind]
     case = SIGNED[kind]["refused"][name]
     assert verify(parse(case["file"].encode()), load_genesis()).failed.name == case["step"]

@@ -27,7 +27,7 @@ def test_verifier_accepts_published_statement() -> None:
 
 
 @pytest.mark.parametrize("name", STATEMENTS["refused"])
-def test_verifier_fails_at_published_step(name: str) -> None:
+def test_invalid_statement_fails_at_documented_verification_step(name: str) -> None:
     case = STATEMENTS["refused"][name]
     verification = verify_statement(STATEMENT.decode(bytes.fromhex(case["statement"])), GENESIS)
     assert verification.failed is not None

@@ -49,7 +49,7 @@ def apply_edit(file: bytes, edit: dict[str, Any]) -> bytes:
     return file[:offset] + bytes.fromhex(edit["insert"]) + file[offset + edit["remove"] :]
 
 
-def test_published_flips_cover_every_byte_and_never_verify() -> None:
+def test_published_bit_flips_cover_every_byte_and_fail_verification() -> None:
     files = {case["name"]: case.get("file") for case in PUBLISHED["receipts"]}
     assert len(PUBLISHED["flips"]["runs"]) == 4
     for name, runs in PUBLISHED["flips"]["runs"].items():

@@ -80,7 +80,7 @@ def published_absences() -> Iterator[bytes]:
         yield absence_to_bytes(msgspec.structs.replace(later_absences[0], transaction=raw))
 
 
-def test_verifiers_agree_on_published_absences(other: JsVerifier) -> None:
+def test_verifiers_agree_on_published_non_inclusion_proofs(other: JsVerifier) -> None:
     files, verifier = list(published_absences()), Verifier(genesis_from_json(GENESIS))
     seen_steps = set()
     for file, js_result in zip(files, other.verify_files(GENESIS, files), strict=True):

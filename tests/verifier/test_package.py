@@ -211,7 +211,7 @@ console.log(JSON.stringify(said));
 """
 
 
-def test_possibly_paid_payment_is_never_refused_or_repeated(
+def test_payment_with_unknown_outcome_is_never_reported_refused_or_repeated(
     app: Path, network: RunningNetwork
 ) -> None:
     (app / "troubles.js").write_text(FAILURE_SCRIPT)
@@ -298,7 +298,9 @@ console.log(JSON.stringify(said));
 """
 
 
-def test_id_is_used_or_refused_but_never_ignored(app: Path, network: RunningNetwork) -> None:
+def test_id_option_is_applied_or_rejected_but_never_ignored(
+    app: Path, network: RunningNetwork
+) -> None:
     (app / "options.js").write_text(OPTIONS_SCRIPT)
     results = json.loads(
         run_command("node", "options.js", network.account("bank-d").hex(), folder=app)
@@ -321,7 +323,7 @@ console.log(JSON.stringify([...(await Promise.all(paid)).map(({ status }) => sta
 """
 
 
-def test_unresponsive_node_blocks_no_call(app: Path, network: RunningNetwork) -> None:
+def test_unresponsive_node_does_not_block_any_call(app: Path, network: RunningNetwork) -> None:
     (app / "unresponsive.js").write_text(UNRESPONSIVE_SCRIPT)
     with socket.create_server(("127.0.0.1", 0)) as frozen_server:
         network_file = json.loads((network.folder / "network.json").read_text())
@@ -466,7 +468,7 @@ console.log(JSON.stringify(receipts.map((each) => verdictOf(each, genesis)).map(
 """
 
 
-def test_only_settled_payment_of_known_type_is_paid(app: Path) -> None:
+def test_only_settled_payment_of_known_type_counts_as_paid(app: Path) -> None:
     builder = ReceiptBuilder(ExampleNetwork())
     settled, holdable = (
         make_receipt_v2(builder, builder.transfer()),

@@ -110,7 +110,7 @@ def read_verdict(tab: Page) -> str:
     return tab.locator("#verdict").inner_text()
 
 
-def test_dropped_receipt_is_verified_offline(
+def test_receipt_dropped_onto_page_is_verified_offline(
     offline_tab: tuple[Page, PageRecorder], page: Path
 ) -> None:
     tab, recorder = offline_tab
@@ -239,7 +239,7 @@ def test_finding_is_shown_with_exact_amounts(offline_tab: tuple[Page, PageRecord
         ("a restriction", "good", ["adds\nno debits, blocked amount", "lifts\nmanual review"]),
     ],
 )
-def test_legs_captures_and_reasons_are_shown(
+def test_page_shows_payment_legs_and_captures_and_reasons(
     offline_tab: tuple[Page, PageRecorder], name: str, verdict: str, shown: list[str]
 ) -> None:
     tab, recorder = offline_tab
@@ -316,7 +316,9 @@ def test_content_security_policy_blocks_connections(offline_tab: tuple[Page, Pag
     assert any("Content Security Policy" in error for error in recorder.errors)
 
 
-def test_browser_matches_every_published_verdict(offline_tab: tuple[Page, PageRecorder]) -> None:
+def test_browser_gives_expected_result_for_every_test_vector(
+    offline_tab: tuple[Page, PageRecorder],
+) -> None:
     tab, recorder = offline_tab
     cases = PUBLISHED["receipts"]
     inputs = [

@@ -7,7 +7,7 @@ from tests.unit.node.maintenance.disaster.disaster_network import DisasterNetwor
 from tests.verifier.other import JsVerifier
 
 
-def test_receipt_of_a_later_generation_verifies(other: JsVerifier) -> None:
+def test_receipt_issued_after_disaster_recovery_verifies(other: JsVerifier) -> None:
     network = DisasterNetwork("pbft", real_keys=True)
     network.recover()
     network.start_all(range(4))

@@ -42,7 +42,7 @@ from tests.verifier.published import (
 pytestmark = [pytest.mark.campaign, pytest.mark.timeout(900)]
 
 
-def test_every_published_case_gets_published_verdict(other: JsVerifier) -> None:
+def test_every_published_case_gives_expected_result(other: JsVerifier) -> None:
     cases, step_counts = PUBLISHED["receipts"], Counter[str]()
     requests: list[dict[str, Any]] = []
     for case in cases:
@@ -59,7 +59,7 @@ def test_every_published_case_gets_published_verdict(other: JsVerifier) -> None:
     assert sum(step_counts.values()) > 140
 
 
-def test_every_published_flip_gets_published_result(other: JsVerifier) -> None:
+def test_every_published_bit_flip_gives_expected_result(other: JsVerifier) -> None:
     flips = PUBLISHED["flips"]
     cases_by_name = {case["name"]: case for case in PUBLISHED["receipts"]}
     for name, runs in flips["runs"].items():
@@ -283,7 +283,7 @@ def test_verifiers_agree_on_edge_case_payer_signatures(other: JsVerifier) -> Non
     assert sum(results) == 2  # the original signature, which appears twice among the cases
 
 
-def test_reason_tables_match(other: JsVerifier) -> None:
+def test_both_verifiers_have_same_reason_codes(other: JsVerifier) -> None:
     (table,) = other.ask([{"reasons": True}])
     expected = [
         (reason.number, reason.code, reason.on_ledger, reason.sentence) for reason in RejectReason

@@ -97,14 +97,14 @@ def test_token_file_is_private(network: Path) -> None:
     assert token.read_text() == (network / "tokens" / "prometheus.jwt").read_text().strip()
 
 
-def test_missing_prometheus_token_falls_back_to_regulator(network: Path) -> None:
+def test_missing_prometheus_token_falls_back_to_regulator_token(network: Path) -> None:
     (network / "tokens" / "prometheus.jwt").unlink()
     run_alarms_command(network)
     token = (network / "alarms" / "token").read_text()
     assert token == (network / "tokens" / "regulator.jwt").read_text().strip()
 
 
-def test_without_token_scrape_has_no_authorization(network: Path) -> None:
+def test_scrape_config_omits_authorization_without_token(network: Path) -> None:
     shutil.rmtree(network / "tokens")
     run_alarms_command(network)
     assert not (network / "alarms" / "token").exists()

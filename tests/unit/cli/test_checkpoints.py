@@ -58,7 +58,7 @@ def run_cli(*args: object) -> tuple[int, str]:
     return result.exit_code, result.output
 
 
-def test_saved_checkpoint_verifies_as_document_and_note(network: RealNetwork) -> None:
+def test_saved_checkpoint_verifies_as_document_and_as_signed_note(network: RealNetwork) -> None:
     genesis = network.folder / "genesis.json"
     common_args = (
         "--config",

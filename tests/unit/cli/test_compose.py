@@ -137,7 +137,9 @@ def test_removed_validator_refuses_to_start(network: Path) -> None:
     )
 
 
-def test_locked_database_or_missing_guard_fails_and_unlocks(network: Path, tmp_path: Path) -> None:
+def test_startup_fails_and_releases_locks_if_database_is_locked_or_guard_is_missing(
+    network: Path, tmp_path: Path
+) -> None:
     config = replace(load_node_config(network), data=tmp_path / "data")
     open_store = LevelStore(_make_folder(tmp_path / "data"))
     with pytest.raises(OperationalError):

@@ -153,7 +153,7 @@ def test_invalid_listen_address_is_rejected(network_dir: Path, listen: str) -> N
     assert run_haproxy_command(network_dir, "--listen", listen).exit_code == 1
 
 
-def test_wallets_file_routes_through_balancer(network_dir: Path, tmp_path: Path) -> None:
+def test_wallet_network_file_points_to_load_balancer(network_dir: Path, tmp_path: Path) -> None:
     file, out = tmp_path / "wallets.json", tmp_path / "haproxy.cfg"
     result = run_haproxy_command(network_dir, "--out", str(out), "--wallets", str(file), "--json")
     assert result.exit_code == 0, result.output

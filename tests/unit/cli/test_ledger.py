@@ -343,7 +343,7 @@ class RestartedValidator:
         self.loop.close()
 
 
-def test_repair_refuses_damaged_guard_and_suggests_spare(
+def test_repair_refuses_damaged_double_sign_guard_and_suggests_spare_node(
     grounds: StoppedNetwork, data: Path
 ) -> None:
     corrupt_row(grounds.member, schema.GUARD, b"rot")
@@ -363,7 +363,7 @@ def test_start_on_damaged_ledger_suggests_verify(grounds: StoppedNetwork, data: 
 
 
 @pytest.mark.control("GDPR 32(1)(c)", "a node's backup can be restored completely")
-def test_restored_offline_backup_may_not_vote(
+def test_node_restored_from_offline_backup_cannot_vote(
     grounds: StoppedNetwork, data: Path, tmp_path: Path
 ) -> None:
     backup = run_ledger_json("backup", "--config", grounds.member, "--to", tmp_path / "b")

@@ -18,7 +18,7 @@ HEADER = "time,payer,payee,amount\n"
 RING = HEADER + "09:00,A,B,1000.00\n09:10,B,C,1000.00\n09:30,C,A,1000.00\n"
 
 
-def test_only_netting_settles_unfunded_ring() -> None:
+def test_unfunded_payment_cycle_settles_only_with_netting() -> None:
     day = read_payment_day(RING.encode())
     assert compute_liquidity_bounds(day) == ([0, 0, 0], [100_000, 0, 0])
     tight, ample = simulate(day, (0, 100))

@@ -30,7 +30,7 @@ def to_timeline(day: PaymentDay) -> list[tuple[float, int]]:
 
 
 @pytest.mark.parametrize("rows", [EVENING, EVENING[::-1]])
-def test_rows_crossing_midnight_start_previous_evening(rows: list[str]) -> None:
+def test_day_that_crosses_midnight_starts_on_previous_evening(rows: list[str]) -> None:
     day = parse_day(DATED + "".join(rows))
     assert to_timeline(day) == [(0, 1), (11.5, 2), (18.5, 3)]
     assert "from 21:30:00 on count as the evening before" in day.warnings[0]
@@ -93,7 +93,7 @@ def test_rejected_payments_and_unused_columns_are_reported() -> None:
     assert len(parse_day(text, columns={"status": ""}).payments) == 2
 
 
-def test_day_column_keeps_days_apart() -> None:
+def test_day_column_separates_payments_by_day() -> None:
     text = "day,time,from,to,amount\n{},9:00,A,B,1\n{},10:00,A,B,2\n"
     assert to_timeline(parse_day(text.format("2027-03-24", "2027-03-25"), date(2027, 3, 25))) == [
         (0, 2)

@@ -183,7 +183,7 @@ def test_init_refuses_unrelated_non_empty_folder(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["thesis.tex"]
 
 
-def test_force_replaces_only_network_files(tmp_path: Path) -> None:
+def test_force_option_replaces_only_network_files(tmp_path: Path) -> None:
     folder = tmp_path / "net"
     command = ["init", str(folder), "--members", "1", "--json"]
     first = json.loads(RUNNER.invoke(network_app, command).output)
@@ -196,7 +196,7 @@ def test_force_replaces_only_network_files(tmp_path: Path) -> None:
     assert (folder / "notes.txt").read_text() == "mine"
 
 
-def test_force_refuses_while_node_is_running(tmp_path: Path) -> None:
+def test_force_option_is_refused_while_node_is_running(tmp_path: Path) -> None:
     command = ["init", str(tmp_path / "net"), "--members", "1"]
     assert RUNNER.invoke(network_app, command).exit_code == 0
     guard = tmp_path / "net" / "nodes" / "bank-a" / "keys" / "guard"
@@ -326,7 +326,7 @@ def test_failed_init_leaves_folder_empty(tmp_path: Path, monkeypatch: pytest.Mon
     assert RUNNER.invoke(network_app, ["init", str(folder), "--members", "1"]).exit_code == 0
 
 
-def test_folder_below_file_gives_clear_error(tmp_path: Path) -> None:
+def test_folder_path_inside_a_file_gives_clear_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     result = RUNNER.invoke(network_app, ["init", str(tmp_path / "file" / "net")])
     assert (result.exit_code, "Not a directory" in result.stderr) == (1, True)

@@ -23,7 +23,12 @@ from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
 from tallystick.node.runtime.token_vote_signer import VoteKeyUnavailable
 from tallystick.node.runtime.vote_signer import FileVoteSigner
 from tallystick.node.storage.key_sources import create_key_file
-from tests.unit.cli.test_sealing import configure_new_key, edit_config, fill_store, run_node_command
+from tests.unit.cli.test_storage_encryption import (
+    configure_new_key,
+    edit_config,
+    fill_store,
+    run_node_command,
+)
 
 NOW_MS = 1_700_000_000_000
 
@@ -83,7 +88,7 @@ def test_keys_convert_to_and_from_the_released_format(node: Path) -> None:
 
 
 @pytest.mark.parametrize("conversion", [("decrypt-keys",), ("encrypt-keys", "--tls")])
-def test_keys_open_after_the_old_storage_key_is_deleted(
+def test_keys_can_be_decrypted_after_old_storage_key_is_deleted(
     node: Path, conversion: tuple[str, ...]
 ) -> None:
     run(node, *conversion)
@@ -119,7 +124,7 @@ def test_damaged_key_file_is_named_and_nothing_is_rewritten(node: Path) -> None:
     assert "checkpoint.key is damaged" in output
 
 
-def test_spare_has_encrypted_keys(node: Path) -> None:
+def test_spare_node_has_encrypted_keys(node: Path) -> None:
     spare = prepare_spare(load_config(node / "node.toml"), 500, node.with_name("spare"), 0, 0)
     config = load_config(spare.folder / "node.toml")
     assert "ENCRYPTED" in config.vote_key.read_text()
@@ -135,7 +140,7 @@ def test_pkcs11_vote_key_signs_until_disabled(token_node: NodeConfig) -> None:
         signer.sign(b"vote")
 
 
-async def test_removed_token_is_reported_by_an_idle_node(
+async def test_idle_node_reports_removed_hardware_token(
     token_node: NodeConfig, hsm: SoftHsm
 ) -> None:
     signer = open_vote_signer(token_node, KeyFiles())

@@ -122,7 +122,7 @@ def test_invalid_record_name_is_rejected(network: RealNetwork, name: str) -> Non
     assert request_record(network, name).code == "BAD_REQUEST"
 
 
-def test_record_show_and_verify_commands(network: RealNetwork, tmp_path: Path) -> None:
+def test_record_commands_show_and_verify_a_record(network: RealNetwork, tmp_path: Path) -> None:
     path = network.folder / "network.json"
     document = json.loads(path.read_text())
     document["endpoints"][0]["url"] = f"https://127.0.0.1:{network.member.api.port}"

@@ -33,7 +33,7 @@ def old_config(tmp_path_factory: pytest.TempPathFactory) -> NodeConfig:
     return load_config(folder / "nodes" / "bank-b" / "node.toml")
 
 
-def test_spare_has_new_keys_and_same_settings(old_config: NodeConfig) -> None:
+def test_spare_node_has_new_keys_and_same_settings(old_config: NodeConfig) -> None:
     folder = old_config.source.parent.parent / "bank-b-501"
     prepared = prepare_spare(old_config, 501, folder, 0, 9_999)
     config = load_config(folder / "node.toml")
@@ -55,7 +55,7 @@ def test_spare_has_new_keys_and_same_settings(old_config: NodeConfig) -> None:
     )
 
 
-def test_spare_reports_files_missing_after_disk_loss(tmp_path: Path) -> None:
+def test_spare_node_setup_reports_files_missing_after_disk_loss(tmp_path: Path) -> None:
     create_network(NetworkPlan(tmp_path / "network", members=4), NOW_MS)
     old = load_config(tmp_path / "network" / "nodes" / "bank-b" / "node.toml")
     for name in ("keys", "data"):
@@ -71,7 +71,7 @@ def test_spare_reports_files_missing_after_disk_loss(tmp_path: Path) -> None:
     assert [item.partition(":")[0] for item in prepared.missing] == ["genesis"]
 
 
-def test_spare_copies_certificates_of_later_peers(tmp_path: Path) -> None:
+def test_spare_node_copies_certificates_of_peers_added_later(tmp_path: Path) -> None:
     """Their certificates are stored in the old node's directory. The command reports any that were
     lost with it.
     """
@@ -92,7 +92,7 @@ def test_spare_copies_certificates_of_later_peers(tmp_path: Path) -> None:
     assert "the certificate of peer 7 (bank-h)" in prepared.missing[0]
 
 
-def test_spare_uses_own_paths_for_any_config_format(
+def test_spare_node_uses_own_paths_for_any_config_format(
     tmp_path: Path,
 ) -> None:
     create_network(NetworkPlan(tmp_path / "network", members=4), NOW_MS)
@@ -131,7 +131,7 @@ def test_spare_uses_own_paths_for_any_config_format(
         (502, "new", r"approved for another bank; this bank's spare ids are \[501\]"),
     ],
 )
-def test_invalid_spare_is_rejected(
+def test_invalid_spare_node_is_rejected(
     old_config: NodeConfig, spare: int, where: str, sentence: str
 ) -> None:
     folder = old_config.source.parent.parent / where

@@ -75,12 +75,14 @@ def test_stall_output_lists_awaited_validators(
     ]
 
 
-def test_json_output_is_node_response(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_json_output_matches_node_response(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     stub_node_response(monkeypatch, STALLED)
     assert json.loads(run_diagnostic(folder, "--json").output) == STALLED
 
 
-def test_no_stall_exits_with_0(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_exits_with_0_when_not_stalled(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     message = "Nothing is stalled. The last final block is 9, 12 ms old."
     stub_node_response(
         monkeypatch,

@@ -25,7 +25,7 @@ def test_refreshed_entry_is_evicted_last() -> None:
     assert cache == {"a": 5, "c": 3}
 
 
-def test_use_keeps_existing_value_and_evicts_lru() -> None:
+def test_use_method_keeps_existing_value_and_evicts_least_recently_used() -> None:
     cache = build_full_cache()
     assert cache.get_or_put("a", 0) == 1
     assert cache.get_or_put("c", 0) == 0

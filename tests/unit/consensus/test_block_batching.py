@@ -61,14 +61,14 @@ def test_full_block_is_proposed_until_pipeline_is_full() -> None:
     assert batching.next_proposal_ms(1, 11_000) is None, "one less is not full"
 
 
-def test_gap_grows_with_arrival_rate_up_to_limit() -> None:
+def test_block_interval_grows_with_arrival_rate_up_to_limit() -> None:
     assert make_loaded_batching(LIGHT_PER_S).gap_ms == 0
     assert make_loaded_batching((LIGHT_PER_S + HEAVY_PER_S) // 2).gap_ms == GAP_MS_MAX // 2
     assert make_loaded_batching(HEAVY_PER_S).gap_ms == GAP_MS_MAX
     assert make_loaded_batching(100 * HEAVY_PER_S).gap_ms == GAP_MS_MAX
 
 
-def test_arrival_rate_is_remeasured_after_each_span() -> None:
+def test_arrival_rate_is_measured_again_after_each_interval() -> None:
     batching = make_loaded_batching(HEAVY_PER_S)
     batching.record_load(1, HEAVY_PER_S + 1, 11_000 + RATE_SPAN_MS - 1)
     assert batching.gap_ms == GAP_MS_MAX, "the span is not over"

@@ -88,7 +88,7 @@ def test_bank_can_replace_only_its_own_customers_keys() -> None:
     ]
 
 
-def test_key_replacement_costs_per_key_and_keeps_parent_state() -> None:
+def test_key_replacement_is_charged_per_key_and_leaves_parent_state_unchanged() -> None:
     funded = make_funded_ledger()
     ledger = funded.ledger
     one_key = build_replace_keys(ledger, "alice", funded.alice, funded.alice, "x")
@@ -100,7 +100,7 @@ def test_key_replacement_costs_per_key_and_keeps_parent_state() -> None:
     assert old_account.keys != ledger.accounts[funded.alice].keys
 
 
-def test_same_serial_at_other_bank_cannot_replace_keys() -> None:
+def test_account_with_same_serial_at_other_bank_cannot_replace_keys() -> None:
     funded = make_funded_ledger()
     ledger = funded.ledger
     assert ledger.accounts[funded.alice].serial == ledger.accounts[funded.bob].serial

@@ -89,7 +89,7 @@ def test_rolling_limit_is_inclusive(
     assert rejection_reason(outcome) is reason
 
 
-def test_every_receipt_has_both_findings(funded: FundedLedger) -> None:
+def test_every_receipt_has_findings_for_both_limit_rules(funded: FundedLedger) -> None:
     settled, capped = pay(funded, 100), pay(funded, 2_000)
     for outcome in (settled, capped):
         assert [finding.rule for finding in outcome.findings] == [1, 4]
@@ -110,7 +110,7 @@ def test_payments_in_same_block_count_toward_total(funded: FundedLedger) -> None
     assert [outcome.findings[1].observed_minor for outcome in outcomes] == [500, 1_000, 1_001]
 
 
-def test_only_settled_payments_count() -> None:
+def test_only_settled_payments_count_toward_limit() -> None:
     funded = make_funded_ledger(usd=100)
     for _ in range(3):
         assert rejection_reason(pay(funded, 501)) is RejectReason.CAP_PER_PAYMENT
@@ -120,7 +120,7 @@ def test_only_settled_payments_count() -> None:
     assert outcome.findings[1].observed_minor == 100
 
 
-def test_received_payments_do_not_count(funded: FundedLedger) -> None:
+def test_received_payments_do_not_count_toward_limit(funded: FundedLedger) -> None:
     ledger = funded.ledger
     pay(funded, 500)
     (outcome,) = ledger.execute(ledger.pays(funded.bob, funded.alice, 10, "bob"))
@@ -187,7 +187,7 @@ def test_window_keeps_25_hours_and_drops_oldest(
     assert count_earlier_buckets(funded) == 24
 
 
-def test_blocks_with_equal_time_share_total(funded: FundedLedger) -> None:
+def test_blocks_with_same_timestamp_share_rolling_total(funded: FundedLedger) -> None:
     pay(funded, 500)
     pay(funded, 500)
     assert rejection_reason(pay(funded, 1)) is RejectReason.ROLLING_TOTAL
@@ -212,7 +212,7 @@ def test_rules_of_other_tier_do_not_apply() -> None:
     assert rejection_reason(pay(make_funded_ledger(tier=1), 1)) is RejectReason.MISSING_RULE
 
 
-def test_zero_limit_is_not_missing_limit() -> None:
+def test_zero_limit_is_not_treated_as_missing_limit() -> None:
     zero_limits = tuple(
         RuleEntry(rule, 1, asset, 2, 0) for rule in (1, 4) for asset in ("USD", "EUR")
     )
@@ -234,7 +234,7 @@ def test_saturated_sum_exceeds_every_limit() -> None:
     assert findings[1] == Finding(4, 1, HOLD, AMOUNT_MINOR_MAX, AMOUNT_MINOR_MAX, 0)
 
 
-def test_headroom_is_zero_above_lowered_limit() -> None:
+def test_remaining_limit_is_zero_when_total_exceeds_lowered_limit() -> None:
     findings, _ = evaluate(Limits(PaymentCap(1, 10), RollingTotal(2, 5)), 1, 8)
     assert findings[1] == Finding(4, 2, HOLD, 9, 5, 0)
 
@@ -273,7 +273,7 @@ def test_rules_record_is_independent_of_genesis_order() -> None:
     "AML same decision",
     "each decision records the observed value, the limit and the remaining headroom",
 )
-def test_explain_describes_finding(funded: FundedLedger) -> None:
+def test_finding_has_readable_explanation(funded: FundedLedger) -> None:
     explanations = [explain_finding(finding) for finding in pay(funded, 501).findings]
     assert explanations[0] == (
         "R01 version 1 observed 501 against a limit of 500 minor units (amount of a single payment): REJECT, headroom 0."
@@ -282,7 +282,7 @@ def test_explain_describes_finding(funded: FundedLedger) -> None:
     assert "no limit is set" in explain_finding(Finding(4, 0, HOLD, 1, 0, 0))
 
 
-def test_headroom_equals_largest_next_payment(funded: FundedLedger) -> None:
+def test_remaining_limit_equals_largest_allowed_next_payment(funded: FundedLedger) -> None:
     pay(funded, 500)
     pay(funded, 300)
     ledger = funded.ledger

@@ -39,7 +39,7 @@ def test_golden_scenario_passes_on_new_ledger(scene: Callable[[HistoryBuilder], 
 
 
 @pytest.mark.control("AML four eyes", "a reviewer cannot become its own second signer")
-def test_reviewer_second_key_stops_counting_after_upgrade() -> None:
+def test_second_key_of_reviewer_is_not_counted_after_upgrade() -> None:
     s = Scenario(6)
     s.expect(
         *(s.restrict(s.reviewer, account, NO_DEBITS) for account in (s.alice, s.blocked)),
@@ -153,7 +153,7 @@ def test_author_with_shared_key_does_not_count_as_second_approver() -> None:
 
 @pytest.mark.parametrize(("level", "days"), [(6, 14), (7, 7)])
 @pytest.mark.parametrize("is_governors_bank", [False, True])
-def test_rekeying_outgoing_author_does_not_extend_lock(
+def test_rekeying_outgoing_rule_author_does_not_extend_notice_period(
     level: int, days: int, is_governors_bank: bool
 ) -> None:
     s = Scenario(level)
@@ -183,7 +183,7 @@ def test_hosting_bank_cannot_take_over_network_role(role: str) -> None:
     )
 
 
-def test_author_rekeyed_before_upgrade_needs_reassignment() -> None:
+def test_rule_author_rekeyed_before_upgrade_must_be_reassigned() -> None:
     s = Scenario(6)
 
     def change_limits() -> str:
@@ -212,7 +212,7 @@ def test_bank_recovers_governor_keys_only_without_successor() -> None:
     )
 
 
-def test_reviewer_cannot_extend_day_with_two_keys() -> None:
+def test_reviewer_with_two_keys_cannot_extend_business_day_alone() -> None:
     s = QueueScenario(6)
     day, operator = s.day(1), s.authority
     appointment = s.sign(Appoint, s.central, deciders=(operator,), two_above=(), replaces=bytes(32))
@@ -229,7 +229,7 @@ def test_reviewer_cannot_extend_day_with_two_keys() -> None:
     s.expect(s.extend(s.central, day, 3_000))
 
 
-def test_authority_recalls_payments_from_earlier_levels() -> None:
+def test_authority_can_recall_payments_made_at_earlier_protocol_levels() -> None:
     s = Scenario(3)
     s.expect(s.change_rules({(1, "EUR"): 3_000, (2, "EUR"): 9_000}))
     s.expect((held := s.payment(s.alice, s.bob, 4_000), HELD))
@@ -312,7 +312,7 @@ def test_random_restrictions_match_model() -> None:
             assert len(under_order) <= 2
 
 
-def test_screening_hit_stops_debits_when_restrictions_are_full() -> None:
+def test_screening_hit_blocks_debits_even_if_restriction_list_is_full() -> None:
     s = Scenario(7)
     references = [bytes([number]) * 32 for number in range(1, bounds.RESTRICTIONS_MAX + 1)]
     s.expect(

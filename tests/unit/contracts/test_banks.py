@@ -87,7 +87,7 @@ def test_admission_stops_at_bank_limit_and_record_fits_state_row() -> None:
     assert len(s.builder.ledger.records[BANKS_KEY]) < bounds.STATE_ROW_BYTES_MAX
 
 
-def test_departure_checks_are_bounded_and_round_robin(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_departure_checks_are_limited_and_run_round_robin(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(banks, "DEPARTURE_ACCOUNTS_MAX", 2)
     s = BankScenario(7)
     funded, empty = s.admit(10, 11)
@@ -116,7 +116,7 @@ def test_bank_cannot_leave_with_payment_queued_after_its_check() -> None:
     s.expect(s.leave(10))
 
 
-def test_suspension_and_leaving_are_lifted_separately() -> None:
+def test_suspended_and_leaving_statuses_are_cleared_independently() -> None:
     s = BankScenario(7)
     s.expect(s.govern(ALDER, BankAction.START_LEAVING))
     s.expect(s.govern(ALDER, BankAction.SUSPEND), (s.transfer(s.alice, s.bob, 1), "DECLINED"))
@@ -173,14 +173,14 @@ def start_disputed_recovery() -> tuple[BankScenario, bytes, bytes]:
     return s, root, endorser
 
 
-def test_new_proposal_restarts_delay() -> None:
+def test_new_key_recovery_proposal_restarts_delay() -> None:
     s = BankScenario(7)
     s.expect(s.propose(BIRCH, key=87))
     s.wait_for_delay()
     s.expect(s.propose(BIRCH), (s.complete(BIRCH), "RECOVERY_TOO_EARLY"))
 
 
-def test_endorsement_does_not_shorten_delay() -> None:
+def test_endorsement_does_not_shorten_key_recovery_delay() -> None:
     s, _, endorser = start_disputed_recovery()
     s.expect(s.endorse_keys(endorser, 10), (s.complete(10), "RECOVERY_TOO_EARLY"))
 
@@ -192,7 +192,7 @@ def test_endorsement_does_not_carry_over_to_other_keys() -> None:
     s.expect((s.complete(10, key=87), "RECOVERY_OBJECTED"))
 
 
-def test_reinstatement_voids_endorsement() -> None:
+def test_reinstating_bank_invalidates_endorsement() -> None:
     s, _, endorser = start_disputed_recovery()
     s.expect(s.endorse_keys(endorser, 10), s.govern(10, BankAction.REINSTATE))
     s.wait_for_delay()

@@ -101,7 +101,7 @@ def build_extension(
     return banks.ledger.says(ExtendDay, banks.central, *signers, asset="USD", **fields)
 
 
-def test_two_keys_extend_day_and_delay_next_opening() -> None:
+def test_extending_business_day_with_two_keys_delays_next_opening() -> None:
     banks, close_ms = BanksLedger([]), SECOND.open_ms + HOUR_MS
     keys = tuple(sorted(map(fake_public_key, "xy")))
     rekey = banks.ledger.says(
@@ -123,7 +123,7 @@ def test_two_keys_extend_day_and_delay_next_opening() -> None:
         assert apply_day_extension(old_calendar, transaction, time_ms) is None
 
 
-def test_closing_assets_get_final_netting_in_same_block() -> None:
+def test_final_netting_runs_in_same_block_for_all_closing_assets() -> None:
     banks, day = BanksLedger([0, 0]), replace(FIRST, interbank_cutoff_ms=FIRST.close_ms)
     banks.execute(banks.build_set_calendar(day), banks.build_set_calendar(day, asset="EUR"))
     banks.execute(banks.pays(0, 1, 9), banks.pays(0, 1, 9, "EUR"), at_ms=day.close_ms - 3)

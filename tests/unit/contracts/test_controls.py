@@ -70,7 +70,7 @@ def test_level_3_holds_end_correctly_after_upgrades() -> None:
     assert (s.balance(s.alice), s.reserved(s.alice)) == (FUNDS_MINOR - 11 - 13, 0)
 
 
-def test_confidential_controls_use_one_reason_and_follow_funds_check() -> None:
+def test_confidential_controls_share_one_reason_code_and_run_after_funds_check() -> None:
     s = Scenario(4)
     hidden, hit, reviewed, frozen, payer = s.open(*[s.alder] * 5, first_key=70)
     s.expect(
@@ -92,7 +92,7 @@ def test_confidential_controls_use_one_reason_and_follow_funds_check() -> None:
     assert set(s.run(*(s.transfer(*pair, 11) for pair in pairs))) == {"INSUFFICIENT_FUNDS"}
 
 
-def test_account_is_not_party_to_control_transactions_about_it() -> None:
+def test_account_is_not_a_party_to_control_transactions_that_target_it() -> None:
     s = Scenario(4)
     transactions = (
         s.restrict(s.reviewer, s.alice, REVIEW),
@@ -121,7 +121,7 @@ def test_bank_cannot_loosen_network_limit() -> None:
     )
 
 
-def test_lifting_one_order_keeps_other_orders() -> None:
+def test_lifting_one_restriction_keeps_the_others() -> None:
     s = Scenario(4)
     s.expect(
         *(s.restrict(s.authority, s.alice, NO_DEBITS, order=order) for order in (1, 2)),

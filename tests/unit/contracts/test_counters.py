@@ -67,7 +67,7 @@ def test_new_counter_excludes_earlier_payments_in_same_time_slot() -> None:
     assert [finding.observed for finding in s.findings()[-2:]] == [180, 100]
 
 
-def test_declined_split_does_not_affect_payee_counter() -> None:
+def test_declined_split_payment_does_not_affect_payee_counter() -> None:
     s = Scenario(5)
     daily = limit_row("received_amount", 10, Period.DAY, per_customer=True)
     monthly = limit_row("received_amount", 10, Period.MONTH, per_customer=True)
@@ -106,7 +106,7 @@ def test_reserved_payments_count_in_daily_total_for_25_hours() -> None:
     assert state.unchecked_minor("JPY", time_ms) == 0
 
 
-def test_counter_without_limit_row_uses_current_slot() -> None:
+def test_counter_without_limit_uses_current_time_slot() -> None:
     s = Scenario(4)
     rows = (
         limit_row("sent_amount", 100, Period.HOUR),
@@ -182,7 +182,7 @@ def test_customer_at_cap_can_pay_own_accounts() -> None:
 
 
 @pytest.mark.parametrize("linked_before", [(), ("alice",), ("blocked",)])
-def test_link_in_capture_block_keeps_customer_total(
+def test_linking_account_in_same_block_as_capture_preserves_customer_total(
     linked_before: tuple[str, ...],
 ) -> None:
     s = Scenario(5)

@@ -152,7 +152,7 @@ def test_review_restriction_blocks_earlier_reservations(way: str) -> None:
     assert s.reserved(s.alice) == 100
 
 
-def test_account_in_unlimited_tier_counts_for_customer() -> None:
+def test_account_in_unlimited_tier_counts_toward_customer_limit() -> None:
     s = Scenario(4)
     s.expect(
         s.set_limits(

@@ -47,7 +47,7 @@ def test_costly_transactions_end_block_early_from_level_7(shape, fitting):
     assert counts == [50, fitting]
 
 
-def test_truncated_block_equals_block_of_its_transactions():
+def test_truncated_block_matches_block_built_from_same_transactions():
     crafted = CraftedLedger(7, AccountProfile(100, rows=PAYEE_ROWS), SMALL)
     ledger, bodies = crafted.ledger, crafted.fill_block(build_transfers(crafted))
     truncated = ledger.execute(ledger.link, ledger.time_ms, 0, bodies)
@@ -66,7 +66,7 @@ def test_transaction_above_block_budget_is_ordered_alone():
 @pytest.mark.parametrize(
     ("holders", "reason"), [(2, 0), (3, RejectReason.TOO_MANY_COUNTERS.number)]
 )
-def test_link_customer_limits_merged_counters(holders, reason):
+def test_linking_customer_limits_number_of_merged_counters(holders, reason):
     crafted = CraftedLedger(7, AccountProfile(3, assets=64, counter_days=0), SMALL)
     fields = {"customer": b"c" * 32, "holders": tuple(sorted(crafted.accounts[:holders]))}
     ledger, link = crafted.ledger, crafted.sign(LinkCustomer, crafted.root, **fields)

@@ -66,7 +66,7 @@ def test_outgoing_author_can_endorse_and_end_notice_period(owner: LimitOwner) ->
     ]
 
 
-def test_author_rotates_own_keys_without_notice(owner: LimitOwner) -> None:
+def test_rule_author_can_rotate_own_keys_without_notice_period(owner: LimitOwner) -> None:
     owner.s.expect(owner.s.rekey(owner.author), owner.s.rekey(owner.puppet, 98, by=owner.root))
     assert owner.change(owner.author) == "SETTLED"
 
@@ -85,7 +85,7 @@ def test_further_change_restarts_notice_period(owner: LimitOwner, way: str) -> N
     assert owner.change(owner.author) == (MISSING if way == "rekey outgoing" else "SETTLED")
 
 
-def test_notice_covers_limits_and_tiers_but_not_restrictions() -> None:
+def test_notice_period_applies_to_limits_and_tiers_but_not_restrictions() -> None:
     owner = LimitOwner(for_bank=False)
     s = owner.s
     s.expect(

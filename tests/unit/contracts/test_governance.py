@@ -169,7 +169,9 @@ def test_limit_record_stores_start_height_and_signer(governance: GovernanceHarne
     assert limits[R04, "USD", 2] == Limit(R04, 1, 0, "USD", 2, LIMIT)
 
 
-def test_second_change_of_value_in_block_is_stale(governance: GovernanceHarness) -> None:
+def test_second_change_to_same_value_in_block_is_rejected_as_stale(
+    governance: GovernanceHarness,
+) -> None:
     first, second = (
         governance.change(governance.new_limit(100)),
         governance.change(governance.new_limit(900)),
@@ -193,7 +195,7 @@ def test_change_is_stale_even_if_value_was_restored(governance: GovernanceHarnes
     assert governance.run_block(*stale_changes) == [RejectReason.STALE] * 3
 
 
-def test_change_is_atomic(governance: GovernanceHarness) -> None:
+def test_governance_change_is_applied_atomically(governance: GovernanceHarness) -> None:
     before = dict(governance.ledger.records)
     stale = NewTier(governance.bob, 3, b"\x01" * 32)
     change = governance.change(governance.new_limit(1), governance.tier(governance.alice, 0), stale)
@@ -276,7 +278,7 @@ def test_invalid_limit_is_rejected_with_reason(governance: GovernanceHarness) ->
     ) == [RejectReason.UNKNOWN_RULE, RejectReason.UNKNOWN_ASSET, RejectReason.STALE, None]
 
 
-def test_stored_limit_count_is_limited(governance: GovernanceHarness) -> None:
+def test_number_of_stored_limits_is_capped(governance: GovernanceHarness) -> None:
     """Each change takes effect at a later height than the previous one, so none can be
     discarded.
     """

@@ -260,7 +260,7 @@ def test_offsetting_payments_wait_behind_urgent_payment() -> None:
         pytest.param(20, 1_000, 0.85, marks=slow),
     ],
 )
-def test_netting_settles_most_of_optimum(banks: int, count: int, share_min: float) -> None:
+def test_netting_settles_close_to_optimal_amount(banks: int, count: int, share_min: float) -> None:
     case = generate_case(0, banks, count, 50)
     _, bound_minor = solve_optimum(case, nodes_max=1)
     assert share_min * bound_minor <= settle_case(case)[0] <= bound_minor
@@ -281,7 +281,7 @@ def close_day(banks: BanksLedger) -> dict[bytes, RejectReason | None]:
 @pytest.mark.parametrize(
     ("seed", "count"), [(0, 40), (1, 150), *(pytest.param(n, 1_000, marks=slow) for n in (2, 3))]
 )
-def test_close_settles_same_payments_as_unlimited_passes(seed: int, count: int) -> None:
+def test_day_close_settles_same_payments_as_unlimited_netting_passes(seed: int, count: int) -> None:
     case = generate_case(seed, 8, count, 20)
     open_banks, closing = BanksLedger(case.opening_minor, 7), BanksLedger(case.opening_minor, 7)
     instructions = queue_together(open_banks, case.payments)
@@ -326,7 +326,7 @@ def test_next_day_waits_for_final_netting() -> None:
 
 
 @pytest.mark.parametrize("is_open", [True, False])
-def test_close_keeps_payments_queued_before_calendar_change(is_open: bool) -> None:
+def test_day_close_keeps_payments_queued_before_calendar_change(is_open: bool) -> None:
     banks, next_day = BanksLedger([0, 0], 7), business_day(1)
     banks.execute(banks.build_set_calendar(*[next_day] if is_open else (DAY, next_day)))
     earlier = [banks.pays(0, 1, 5), banks.pays(0, 1, 5, earliest_ms=DAY.open_ms)]

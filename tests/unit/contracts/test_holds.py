@@ -338,7 +338,7 @@ def test_single_reviewer_can_deny(world: FundedLedger) -> None:
     )
 
 
-def test_removed_reviewer_approval_does_not_count(world: FundedLedger) -> None:
+def test_approval_by_removed_reviewer_does_not_count(world: FundedLedger) -> None:
     ledger = world.ledger
     reviewer_1, reviewer_2, reviewer_3 = open_accounts(world, "one", "two", "three")
     appoint_reviewers(ledger, reviewer_1, reviewer_2, dual_approval_above=0)

@@ -78,7 +78,7 @@ def test_bank_findings_do_not_reveal_whether_another_payee_accepts(level, expect
 
 
 @pytest.mark.parametrize("payer_state", ["free", "restricted", "behind urgent payment"])
-def test_refusing_payee_learns_nothing_about_the_payer(payer_state) -> None:
+def test_payee_that_refuses_payment_learns_nothing_about_payer(payer_state) -> None:
     s = QueueScenario(7)
     terms = 1, [s.leg(s.alice, s.bob, 7), s.leg(s.bob, s.alice, 7, "JPY")], s.now_ms + DAY_MS
     s.expect(
@@ -97,7 +97,7 @@ def test_refusing_payee_learns_nothing_about_the_payer(payer_state) -> None:
     assert [credit.amount_minor for credit in read_latest_batch(s).credits] == [9, 7]
 
 
-def test_report_finding_is_invisible_to_payer_bank() -> None:
+def test_report_only_finding_is_hidden_from_payer_bank() -> None:
     def get_payer_bank_view(threshold: int) -> tuple[object, ...]:
         s = Scenario(4)
         s.expect(
@@ -115,7 +115,7 @@ def test_report_finding_is_invisible_to_payer_bank() -> None:
     assert get_payer_bank_view(49) == get_payer_bank_view(50)
 
 
-def test_closed_asset_hides_the_queue_of_a_deals_other_asset() -> None:
+def test_deal_with_closed_asset_does_not_reveal_queue_of_its_other_asset() -> None:
     s = QueueScenario(7)
     day = make_short_day(s, s.now_ms)
     legs = [

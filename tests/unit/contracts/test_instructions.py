@@ -88,7 +88,7 @@ def test_authorization_is_capturable_until_deadline() -> None:
     s.expect((s.resolve(s.bob, late, CAPTURE), "AUTHORIZATION_EXPIRED"))
 
 
-def test_instruction_outlives_ordering_deadline() -> None:
+def test_instruction_stays_pending_after_ordering_deadline() -> None:
     s = Scenario(5)
     s.expect((authorized := s.authorize(s.alice, s.bob, 5), AUTHORIZED))
     s.skip_to(authorized.valid_until_ms + HOUR_MS)
@@ -137,7 +137,7 @@ def test_pending_payments_are_limited_per_account(
     assert codes == [AUTHORIZED, AUTHORIZED, "TOO_MANY_WAITING"]
 
 
-def test_strongest_64_findings_are_kept() -> None:
+def test_only_64_most_severe_findings_are_kept() -> None:
     s, codes = Scenario(5), [f"AS{index:02}" for index in range(bounds.LEGS_MAX)]
     for code_batch in (codes[index : index + 4] for index in range(0, len(codes), 4)):
         assets = tuple(NewAsset(code, GOVERNOR, 100) for code in code_batch)

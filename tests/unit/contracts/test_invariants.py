@@ -21,7 +21,7 @@ def assert_halts(s: Scenario, message: str, *transactions: Transaction) -> None:
 
 
 @pytest.mark.parametrize("step", ["hold", "authorize", "capture", "both in one block"])
-def test_wrong_reserved_total_halts(monkeypatch: pytest.MonkeyPatch, step: str) -> None:
+def test_wrong_reserved_total_halts_execution(monkeypatch: pytest.MonkeyPatch, step: str) -> None:
     s, reserve = Scenario(5), ControlState.reserve
     earlier, later = s.authorize(s.alice, s.bob, 5), s.authorize(s.alice, s.bob, 6)
     s.expect((earlier, AUTHORIZED), s.restrict(s.alder, s.savings, REVIEW))
@@ -37,7 +37,7 @@ def test_wrong_reserved_total_halts(monkeypatch: pytest.MonkeyPatch, step: str) 
     assert_halts(s, "reserved total", *blocks[step])
 
 
-def test_lost_or_misdirected_leg_halts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lost_or_misdirected_payment_leg_halts_execution(monkeypatch: pytest.MonkeyPatch) -> None:
     s, deliver = Scenario(5), pending.deliver_credit
 
     def deliver_only_to_bob(working: WorkingSet, credit: Any) -> None:
@@ -56,7 +56,7 @@ def test_lost_or_misdirected_leg_halts(monkeypatch: pytest.MonkeyPatch) -> None:
     assert_halts(s, "does not follow from the legs", s.split(s.alice, (s.bob, 9), (s.carol, 1)))
 
 
-def test_deal_side_settling_alone_halts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_settling_only_one_side_of_deal_halts_execution(monkeypatch: pytest.MonkeyPatch) -> None:
     s = Scenario(5)
     terms = 1, [s.leg(s.alice, s.bob, 100), s.leg(s.bob, s.alice, 1, "JPY")], s.now_ms + DAY_MS
     s.expect((s.commit(s.alice, *terms), COMMITTED))
@@ -65,7 +65,7 @@ def test_deal_side_settling_alone_halts(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 @pytest.mark.parametrize("times", [0, 2])
-def test_missing_or_duplicate_final_outcome_halts(
+def test_missing_or_duplicate_final_outcome_halts_execution(
     monkeypatch: pytest.MonkeyPatch, times: int
 ) -> None:
     s, settle = Scenario(5), pending.settle
@@ -82,7 +82,7 @@ def test_missing_or_duplicate_final_outcome_halts(
     )
 
 
-def test_debit_covered_only_later_in_block_halts(
+def test_debit_funded_only_later_in_block_halts_execution(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     s = Scenario(5)

@@ -28,7 +28,7 @@ def expect_headroom(s, amount, reason="LIMIT_EXCEEDED"):
 
 
 @pytest.mark.parametrize(("level", "headroom"), [(6, 100), (7, 700)])
-def test_partial_capture_releases_remainder_from_rule_r04(level, headroom):
+def test_partial_capture_frees_remainder_of_rolling_limit(level, headroom):
     s = Scenario(level)
     authorization = s.authorize(s.alice, s.bob, 900)
     s.expect(s.change_rules({(4, "EUR"): 1_000}))
@@ -36,7 +36,7 @@ def test_partial_capture_releases_remainder_from_rule_r04(level, headroom):
     expect_headroom(s, headroom, "ROLLING_TOTAL")
 
 
-def test_void_frees_rule_r04_within_same_block():
+def test_void_frees_rolling_limit_within_same_block():
     s = Scenario(7)
     authorization = s.authorize(s.alice, s.bob, 900)
     s.expect(s.change_rules({(4, "EUR"): 1_000}))
@@ -48,7 +48,7 @@ def test_void_frees_rule_r04_within_same_block():
     )
 
 
-def test_withdrawn_deal_releases_only_sender_legs():
+def test_withdrawing_deal_frees_limit_only_for_senders_legs():
     s = Scenario(7)
     legs = s.leg(s.alice, s.bob, 900), s.leg(s.bob, s.alice, 50)
     side = s.commit(s.alice, 1, legs, s.now_ms + HOUR_MS)
@@ -89,7 +89,7 @@ def test_void_does_not_reduce_payment_count():
 
 
 @pytest.mark.parametrize(("ruling", "headroom"), [(Ruling.DENY, 500), (Ruling.LET_GO, 100)])
-def test_held_payment_stops_counting_unless_released(ruling, headroom):
+def test_held_payment_stops_counting_toward_limit_unless_released(ruling, headroom):
     s = Scenario(7)
     rows = (
         limit_row("sent_amount", 1_000, Period.DAY, visible=True),
@@ -103,7 +103,7 @@ def test_held_payment_stops_counting_unless_released(ruling, headroom):
     expect_headroom(s, headroom)
 
 
-def test_pre_upgrade_authorization_stays_counted():
+def test_authorization_from_before_upgrade_still_counts_toward_limit():
     s = Scenario(6)
     authorization = s.authorize(s.alice, s.bob, 900)
     s.expect(limit_alice(s), (authorization, AUTHORIZED))

@@ -70,7 +70,7 @@ MEASURES_BY_NAME = {each.name: each for each in MEASURES.values()}
 RESULTS = {ALLOW: "SETTLED", REPORT: "SETTLED", HOLD: HELD, REJECT: "DECLINED"}
 
 
-def test_every_measure_has_test_case_and_level() -> None:
+def test_every_limit_measure_has_test_case_and_protocol_level() -> None:
     assert {name for name, cases in CASES.items() if cases} == MEASURES_BY_NAME.keys()
     assert set(LEVELS[NEWEST].measures) == MEASURES.keys()
 
@@ -118,7 +118,7 @@ def test_limit_triggers_only_above_threshold(
 @pytest.mark.parametrize(
     "name", [name for name, each in MEASURES_BY_NAME.items() if each.flow is not None]
 )
-def test_payment_leaves_total_within_one_bucket_after_period(
+def test_payment_drops_out_of_total_within_one_bucket_after_period_ends(
     name: str, period: Period, length_ms: int, bucket_ms: int, late_in_bucket: bool
 ) -> None:
     s = Scenario(4)
@@ -136,7 +136,9 @@ def test_payment_leaves_total_within_one_bucket_after_period(
 @pytest.mark.control("AML fraud score", "the rule defines the outcome for a missing score")
 @pytest.mark.parametrize("if_missing", RESULTS)
 @pytest.mark.parametrize("name", [name for name, each in MEASURES_BY_NAME.items() if each.attested])
-def test_missing_attestation_applies_if_missing_action(name: str, if_missing: int) -> None:
+def test_missing_attestation_triggers_configured_fallback_action(
+    name: str, if_missing: int
+) -> None:
     s = Scenario(4)
     s.expect(
         s.set_limits(s.compliance, limit_row(name, CASES[name][0].threshold, if_missing=if_missing))
@@ -175,7 +177,7 @@ def list_rings(s: Scenario, account: bytes) -> list[Ring]:
     return [ring for counter in counters for ring in counter.rings if ring]
 
 
-def test_new_period_starts_empty_and_records_start() -> None:
+def test_new_period_starts_with_zero_total_and_records_start_time() -> None:
     s = Scenario(4)
     s.expect(s.transfer(s.alice, s.bob, 80))
     since_ms = s.now_ms
@@ -186,7 +188,7 @@ def test_new_period_starts_empty_and_records_start() -> None:
     assert [ring.since_ms for ring in list_rings(s, s.alice)] == [since_ms]
 
 
-def test_total_keeps_counting_while_row_is_inactive() -> None:
+def test_total_keeps_accumulating_while_limit_is_inactive() -> None:
     s, weekly = Scenario(4), limit_row("sent_amount", 100, Period.WEEK)
     s.expect(s.set_limits(s.compliance, weekly), s.transfer(s.alice, s.bob, 60))
     s.expect(s.set_tier(s.alice, 3), s.transfer(s.alice, s.bob, 40))

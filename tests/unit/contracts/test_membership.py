@@ -127,7 +127,7 @@ def try_change(
     return rejection_reason(outcome)
 
 
-def test_change_sets_next_members_and_retires_leavers() -> None:
+def test_change_sets_next_validator_set_and_retires_removed_validators() -> None:
     ledger = FakeLedger(five())
     new_spare = SpareEntry(NodeId(300), BANK_B)
     block = ledger.block(
@@ -149,7 +149,7 @@ def test_payment_block_leaves_members_unchanged() -> None:
     assert MEMBERS_KEY not in result.records
 
 
-def test_spare_replaces_own_banks_validator() -> None:
+def test_spare_node_replaces_validator_of_same_bank() -> None:
     ledger = FakeLedger(five())
     assert try_change(ledger, make_activation(ledger, 0, 100)) is None
     current = read_membership(ledger)
@@ -231,7 +231,7 @@ def test_member_key_cannot_be_reused() -> None:
     assert try_change(ledger, make_change(ledger, (), duplicates)) is RejectReason.MEMBER_KEY_USED
 
 
-def test_invalid_vote_key_is_checked_after_authority() -> None:
+def test_authorization_is_checked_before_vote_key_validity() -> None:
     ledger = FakeLedger(five())
     bad_member = replace(make_member(9), vote_key=b"\xff" * 32)
     assert try_change(ledger, make_change(ledger, (), (bad_member,))) is RejectReason.BAD_VOTE_KEY

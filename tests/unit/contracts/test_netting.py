@@ -165,7 +165,7 @@ def test_illiquid_banks_settle_most_of_2000_payments(number: int, at_once: bool)
 
 
 @pytest.mark.parametrize("priority", [0, 2])
-def test_full_queue_does_not_gridlock_other_banks(priority: int) -> None:
+def test_full_queue_does_not_block_other_banks(priority: int) -> None:
     banks = BanksLedger([0, 0, 0, 0], block_work_max=10)
     banks.execute(
         *(banks.pays(0, 1 + index % 3, 1 + index, priority=priority) for index in range(1_000))
@@ -175,7 +175,7 @@ def test_full_queue_does_not_gridlock_other_banks(priority: int) -> None:
     assert banks.passes[0].steps <= 4_000
 
 
-def test_passes_rotate_through_all_banks_and_payments() -> None:
+def test_netting_passes_rotate_through_all_banks_and_payments() -> None:
     """No pass can read all queues, and only the last payment of the last one can settle."""
     banks = BanksLedger([0] * 8, block_work_max=4_000)
     payments = [banks.pays(bank, 0, 10**6) for bank in range(1, 8) for _ in range(300)]
@@ -189,7 +189,7 @@ def test_passes_rotate_through_all_banks_and_payments() -> None:
     assert len(steps) < 100
 
 
-def test_passes_pause_in_proportion_to_cost() -> None:
+def test_delay_between_netting_passes_is_proportional_to_cost() -> None:
     banks = BanksLedger([0, 0])
     banks.execute(*(banks.pays(0, 1, 1) for _ in range(1_000)))
     assert not banks.execute_for_settled_ids(banks.build_funding(0, 1), after_ms=999)

@@ -40,7 +40,7 @@ def test_attester_cannot_pause_or_freeze_before_level_7():
         (7, None, True, "DECLINED"),
     ],
 )
-def test_possible_match_is_either_held_or_blocked(level, network_hit, is_funded, label):
+def test_possible_sanctions_match_is_either_held_or_blocked(level, network_hit, is_funded, label):
     s = Scenario(level)
     s.expect(
         s.assign_role(s.governor, "screening", s.authority),

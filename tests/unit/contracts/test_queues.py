@@ -27,7 +27,7 @@ from tests.vectors.levels.queues import LARGE, UNFUNDED, QueueScenario
 BOTH_LEVELS = pytest.mark.parametrize("level", [6, 7])
 
 
-def test_queue_limit_is_per_asset_and_spares_funded_payments() -> None:
+def test_queue_limit_is_per_asset_and_exempts_funded_payments() -> None:
     banks = BanksLedger([1, 0])
     payments = [banks.pays(0, 1, 2) for _ in range(1_001)]
     extra = banks.pays(0, 1, 2, "EUR"), banks.pays(0, 1, 1), banks.build_cancellation(payments[0])
@@ -114,7 +114,7 @@ def test_busy_asset_does_not_starve_other_asset(level: int) -> None:
 
 
 @BOTH_LEVELS
-def test_key_change_rechecks_queue_without_using_up_pass(level: int) -> None:
+def test_key_change_rechecks_queue_without_consuming_netting_pass(level: int) -> None:
     banks = BanksLedger([0, 0, 0], level, block_transactions_max=8)
     payments = [banks.pays(0, 1, 1) for _ in range(16)]
     banks.execute(*payments[:8])
@@ -152,7 +152,7 @@ def test_key_change_revokes_payment_funded_in_same_block(level: int) -> None:
 
 
 @BOTH_LEVELS
-def test_payee_counts_only_settled_queued_payments(level: int) -> None:
+def test_queued_payments_count_toward_payee_limit_only_when_settled(level: int) -> None:
     """The payment to carol is accepted, and then dropped because its cover is refused."""
     s = QueueScenario(level)
     count_limit = limit_row("received_count", 1, Period.DAY)
@@ -186,7 +186,7 @@ def choose_all(_: object, payments: list[object], __: object) -> NettingResult:
     return NettingResult(list(range(len(payments))), 0, True)
 
 
-def test_queue_mismatch_with_pending_records_halts(
+def test_mismatch_between_queue_and_pending_records_halts_execution(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     banks = BanksLedger([0, 0])

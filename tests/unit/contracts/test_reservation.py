@@ -30,7 +30,7 @@ def execute_payment(
     return Status(outcome.status), reason
 
 
-def test_id_is_reserved_to_exact_millisecond() -> None:
+def test_id_reservation_ends_at_exact_millisecond() -> None:
     assert id_reservation_ms(SHORT) == RESERVED_MS
     for elapsed_ms, expected in (
         (RESERVED_MS, (Status.REJECTED, RejectReason.ID_TAKEN)),
@@ -44,7 +44,7 @@ def test_id_is_reserved_to_exact_millisecond() -> None:
         assert execute_payment(fixture, repeated, start_ms + elapsed_ms) == expected
 
 
-def test_digest_expires_before_id_is_free() -> None:
+def test_transaction_expires_before_its_id_becomes_reusable() -> None:
     """The row that marks a digest as ordered can be pruned with the reservation, because the
     transaction can never be ordered again.
     """
@@ -76,7 +76,7 @@ STEPS = st.lists(
 
 @settings(deadline=None)
 @given(STEPS)
-def test_pruning_free_ids_does_not_change_execution(
+def test_pruning_expired_ids_does_not_change_execution(
     plays: list[tuple[int, int, int, bool]],
 ) -> None:
     unpruned, pruned = make_short_lived_ledger(), make_short_lived_ledger()

@@ -51,7 +51,7 @@ def test_controls_record_moves_to_new_key_unchanged() -> None:
     }
 
 
-def test_findings_in_replacing_block_use_new_seed() -> None:
+def test_findings_use_new_seed_in_block_that_replaces_it() -> None:
     scenario = Scenario(7)
     payments = [scenario.transfer(scenario.alice, scenario.bob, amount) for amount in (1, 2)]
     scenario.expect(payments[0], scenario.replace_seed(scenario.alice), payments[1])

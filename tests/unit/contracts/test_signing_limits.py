@@ -50,7 +50,7 @@ def test_key_of_another_account_cannot_use_the_limits(scenario: CustodyScenario)
     scenario.expect((replace(payment, account=scenario.alice), NEEDS_TWO))
 
 
-def test_root_with_two_keys_can_recover_the_account(scenario: CustodyScenario) -> None:
+def test_root_account_with_two_keys_can_recover_the_account(scenario: CustodyScenario) -> None:
     s = scenario
     recovery = s.share(s.alice, 74, 75, by=s.alder)
     assert len(recovery.witnesses) == 2
@@ -76,7 +76,9 @@ def test_inconsistent_limits_are_refused(
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_one_key_never_pays_more_than_the_limits(scenario: CustodyScenario, seed: int) -> None:
+def test_single_key_cannot_pay_more_than_signing_limits(
+    scenario: CustodyScenario, seed: int
+) -> None:
     s, rng = scenario, random.Random(seed)
     builders = (
         s.transfer,

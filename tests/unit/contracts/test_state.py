@@ -150,7 +150,7 @@ def test_truncated_or_trailing_bytes_are_rejected() -> None:
             Account.decode(bad, SEED)
 
 
-def test_bucket_and_sum_saturate() -> None:
+def test_bucket_and_sum_saturate_instead_of_overflowing() -> None:
     window = Window(40, AMOUNT_MINOR_MAX - 1, 0)
     full = window.with_payment(40, 2)
     assert full.current_minor == AMOUNT_MINOR_MAX
@@ -246,7 +246,7 @@ def test_inconsistent_fields_give_clear_error() -> None:
 # -- invariants --
 
 
-def test_unconserved_supply_halts() -> None:
+def test_supply_mismatch_halts_execution() -> None:
     before = make_account()
     richer = make_account(balances={"USD": 6})
     with pytest.raises(InvariantError, match="not conserved") as raised:
@@ -275,7 +275,7 @@ def test_negative_or_missing_balance_halts_without_leaking_seed() -> None:
         check_supply([(make_account(), make_account(balances={}))], {"USD": -5})
 
 
-def test_transaction_not_consumed_exactly_once_halts() -> None:
+def test_execution_halts_unless_each_transaction_is_consumed_exactly_once() -> None:
     two_entries, one_entry = {0: bytes(2 * ENTRY_BYTES)}, {0: bytes(ENTRY_BYTES)}
     valid = BlockResult({}, {}, [b"", b""], [0, 100], {b"k": b"d"}, [b"b"], two_entries)
     check_consumed_once(valid, 2)
@@ -290,7 +290,7 @@ def test_transaction_not_consumed_exactly_once_halts() -> None:
             check_consumed_once(BlockResult({}, {}, [b""], [0], {b"k": b"d"}, [], entries), 1)
 
 
-def test_undecodable_own_record_raises_invariant_error() -> None:
+def test_undecodable_stored_record_raises_invariant_error() -> None:
     with pytest.raises(InvariantError):
         decode_record(ASSET, b"\x00")
     scenario = make_funded_ledger()

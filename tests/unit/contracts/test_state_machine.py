@@ -106,14 +106,14 @@ def test_invalid_transfer_is_rejected_with_reason(scenario: FundedLedger) -> Non
     assert before == {account: ledger.balance(account) for account in (alice, bob)}
 
 
-def test_never_held_asset_gives_insufficient_funds(scenario: FundedLedger) -> None:
+def test_paying_in_asset_never_owned_gives_insufficient_funds(scenario: FundedLedger) -> None:
     (outcome,) = scenario.ledger.execute(
         scenario.ledger.pays(scenario.bob, scenario.alice, 1, "bob", asset="EUR")
     )
     assert rejection_reason(outcome) is RejectReason.INSUFFICIENT_FUNDS
 
 
-def test_settle_by_is_inclusive(scenario: FundedLedger) -> None:
+def test_settlement_deadline_is_inclusive(scenario: FundedLedger) -> None:
     ledger, time = scenario.ledger, scenario.ledger.time_ms
     late, at_deadline, no_deadline = ledger.execute(
         ledger.pays(scenario.alice, scenario.bob, 1, "alice", settle_by_ms=time - 1),
@@ -143,7 +143,7 @@ def test_repeated_transaction_invalidates_block(scenario: FundedLedger) -> None:
     assert check_block(ledger, ledger.block(payment)) is RejectReason.ALREADY_ORDERED
 
 
-def test_rejected_transaction_is_also_consumed(scenario: FundedLedger) -> None:
+def test_rejected_transaction_cannot_be_replayed(scenario: FundedLedger) -> None:
     ledger = scenario.ledger
     payment = ledger.pays(scenario.alice, scenario.bob, 501, "alice")
     ledger.execute(payment)
@@ -270,7 +270,7 @@ def test_extra_signature_is_rejected(scenario: FundedLedger) -> None:
     assert [rejection_reason(outcome) for outcome in outcomes] == [RejectReason.WRONG_KEYS] * 2
 
 
-def test_only_root_opens_accounts_with_increasing_serials(scenario: FundedLedger) -> None:
+def test_only_root_account_can_open_accounts_and_serials_increase(scenario: FundedLedger) -> None:
     ledger = scenario.ledger
     by_alice = replace(
         ledger.opens(BANK_A, "a", ["k"]), account=scenario.alice, witnesses=make_witnesses("alice")
@@ -382,7 +382,7 @@ def test_block_is_limited_by_count_and_cost() -> None:
     assert check_block(ledger, block) is RejectReason.BLOCK_TOO_LARGE
 
 
-def test_over_cost_transaction_is_valid_alone_in_block() -> None:
+def test_transaction_above_cost_limit_is_valid_if_alone_in_block() -> None:
     scenario = make_funded_ledger(make_genesis(parameters=Parameters(block_work_max=30)))
     ledger = scenario.ledger
     heavy = ledger.pays(scenario.alice, scenario.bob, 1, "x", "y", "z")
@@ -395,7 +395,7 @@ def test_cost_includes_signatures_and_new_keys(scenario: FundedLedger) -> None:
     assert work_of(opening) == 10 + 4 + 3
 
 
-def test_cost_includes_joining_validators() -> None:
+def test_execution_cost_accounts_for_added_validators() -> None:
     """Only one checkpoint key is counted. Otherwise an account other than the governor could fill a
     block with two transactions.
     """

@@ -74,7 +74,7 @@ def test_upgrade_applies_from_next_block_with_v1_receipt() -> None:
     assert result.next_members is None
 
 
-def test_later_member_changes_keep_new_format() -> None:
+def test_validator_changes_after_upgrade_keep_new_format() -> None:
     harness = HistoryBuilder(1)
     harness.block(build_upgrade(harness))
     assert harness.block(harness.activate_spare(ALDER, (2, 9), 1, 101)) == [0]
@@ -131,7 +131,7 @@ def test_readiness_with_wrong_content_or_signer_does_not_count() -> None:
         )
 
 
-def test_upgrade_needs_governor_next_level_and_matching_digest() -> None:
+def test_upgrade_requires_governor_and_next_level_and_matching_digest() -> None:
     harness = HistoryBuilder(1)
     assert block_error(harness, build_upgrade(harness, 5)) is RejectReason.WRONG_KEYS
     from_other_bank = build_upgrade(harness, 2, 9, bank=ALDER)

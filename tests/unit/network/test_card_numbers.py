@@ -113,7 +113,7 @@ def test_refusal_shows_only_last_four_digits() -> None:
     assert "4111" not in exc_info.value.detail
 
 
-def test_french_siret_is_not_diners_club_card() -> None:
+def test_french_siret_number_is_not_mistaken_for_diners_club_card() -> None:
     for text in ("38012345500012", "30212345000017", "SIRET : 36012345900016"):
         assert not holds_card_number(text)
     for card in ("38520000023237", "30569309025904", "36012345900016"):

@@ -67,7 +67,7 @@ def test_unknown_attribute_raises_attribute_error() -> None:
         _ = tallystick.Walet  # type: ignore[attr-defined]
 
 
-def test_type_checking_imports_match_all() -> None:
+def test_type_checking_imports_match_exported_names() -> None:
     tree = ast.parse(Path(tallystick.__file__).read_text("utf-8"))
     imported = {
         alias.name
@@ -80,7 +80,7 @@ def test_type_checking_imports_match_all() -> None:
     assert imported - {"import_module"} == set(tallystick.__all__)
 
 
-def test_help_imports_few_modules() -> None:
+def test_help_command_imports_few_modules() -> None:
     """Imports dominate startup time, so this test limits their number. A time limit would depend on
     the machine.
     """

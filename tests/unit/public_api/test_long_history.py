@@ -82,7 +82,7 @@ def open_wallet(network: RunningNetwork, folder: Path) -> Wallet:
 
 
 @pytest.mark.parametrize("count", [1, 5])
-async def test_first_payment_fetches_and_stores_the_missing_changes(
+async def test_first_payment_fetches_and_stores_missing_validator_changes(
     network: RunningNetwork, folder: Path, count: int
 ) -> None:
     async with open_wallet(network, folder) as wallet:
@@ -94,7 +94,7 @@ async def test_first_payment_fetches_and_stores_the_missing_changes(
         assert verify_receipt(outcome.receipt, load_genesis(folder / "genesis.json")).paid
 
 
-async def test_restarted_books_prove_history_across_epochs(
+async def test_restarted_books_service_proves_history_across_epochs(
     network: RunningNetwork, folder: Path
 ) -> None:
     await asyncio.to_thread(network.fund, network.account("bank-a"), "1.00")
@@ -117,7 +117,7 @@ async def test_statement_across_epochs_verifies_offline(
     assert verify_statement(statement, load_genesis(folder / "genesis.json")).ok
 
 
-def test_offline_commands_name_the_command_that_updates_trust(
+def test_offline_commands_explain_how_to_update_trust_file(
     network: RunningNetwork, folder: Path
 ) -> None:
     with network.blocking_wallet("bank-a") as bank:

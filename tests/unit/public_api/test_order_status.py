@@ -136,7 +136,7 @@ async def test_order_status_follows_holds_and_refunds(
 
 
 @pytest.mark.parametrize("receipts", [True, False])
-async def test_returned_hold_is_not_incoming_payment(
+async def test_funds_returned_from_hold_are_not_an_incoming_payment(
     scenario: ShopScenario, network: RunningNetwork, receipts: bool
 ) -> None:
     buyer, payee = scenario.buyer, scenario.shop.account
@@ -222,14 +222,16 @@ async def test_receipt_is_matched_to_its_request(
     ] == [0, 1]
 
 
-async def test_new_account_has_zero_of_each_known_asset(scenario: ShopScenario) -> None:
+async def test_new_account_has_zero_balance_in_each_known_asset(scenario: ShopScenario) -> None:
     balance = await scenario.shop.balance()
     assert (str(balance.amounts["USD"]), balance.minor["EUR"], balance.amounts) == ("0.00", 0, {})
     with pytest.raises(KeyError):
         balance.amounts["UDS"]
 
 
-def test_held_file_line_is_never_paid_twice(network: RunningNetwork, tmp_path: Path) -> None:
+def test_held_payment_from_file_is_never_paid_twice(
+    network: RunningNetwork, tmp_path: Path
+) -> None:
     with network.blocking_wallet("central-bank") as governor:
         assert governor.change({"limit": [LIMIT | {"tier": 3}]})
     payer, payee = network.account("bank-c"), network.account("bank-d").hex()
@@ -262,7 +264,7 @@ def test_held_file_line_is_never_paid_twice(network: RunningNetwork, tmp_path: P
     assert "holds_ended: 1" in result.stdout
 
 
-async def test_payments_and_height_survive_stopped_node(
+async def test_payments_and_height_queries_work_with_one_node_stopped(
     scenario: ShopScenario, network: RunningNetwork
 ) -> None:
     network.stop_node(scenario.buyer.endpoints.all[0].name)

@@ -150,7 +150,7 @@ async def test_partial_refunds_never_exceed_payment(network: RunningNetwork) -> 
             assert [entry.refunds for entry in entries].count(payment.place) == 3
 
 
-async def test_refund_of_fully_refunded_payment_reports_settled_before(
+async def test_refunding_fully_refunded_payment_reports_already_settled(
     network: RunningNetwork,
 ) -> None:
     """A shop refunds a duplicate payment and waits for completion, so an error here would block it
@@ -169,7 +169,7 @@ async def test_refund_of_fully_refunded_payment_reports_settled_before(
             await checkout.shop.refund(payment, name="line-3")
 
 
-async def test_unnamed_partial_refund_is_not_taken_as_full(
+async def test_partial_refund_without_idempotency_key_is_not_mistaken_for_full_refund(
     network: RunningNetwork,
 ) -> None:
     async with open_checkout(network) as checkout:
@@ -186,7 +186,7 @@ async def test_unnamed_partial_refund_is_not_taken_as_full(
         assert str(remainder.amount) == "2.00"
 
 
-async def test_refund_of_unproven_payment_is_untrusted(
+async def test_refund_of_unproven_payment_raises_untrusted_error(
     network: RunningNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The books service reports a fake payment from an account that this bank cannot look up on the

@@ -90,7 +90,7 @@ def test_only_first_payment_per_pair_is_kept(tmp_path: Path) -> None:
     assert keep_first_per_pair(payments) == payments[:2]
 
 
-def test_smallest_amount_detects_fraud_only_with_leak(tmp_path: Path) -> None:
+def test_smallest_amount_baseline_detects_fraud_only_with_label_leakage(tmp_path: Path) -> None:
     payments, flagged = read_payments(write_sample(tmp_path, make_leaky_csv(3_000)))
     rows = list(
         amlsim.iter_result_rows(payments, flagged, rank_by_amount, lambda _: rank_by_amount)

@@ -16,7 +16,7 @@ import pytest
 import tallystick
 from reference.docstrings import to_markdown
 from reference.formatting import render_table, wrap
-from tests.unit.public_api.test_earlier_names import read_renames
+from tests.unit.public_api.test_legacy_aliases import read_renames
 
 ROOT = Path(__file__).resolve().parents[3]
 REFERENCE = ROOT / "docs/reference"
@@ -99,7 +99,7 @@ def test_pipe_in_table_cell_is_escaped() -> None:
     ]
 
 
-def test_wrapping_does_not_start_list() -> None:
+def test_line_wrapping_does_not_create_markdown_list() -> None:
     assert wrap("x" * 96 + " f - 1").splitlines()[-1] == "1"
     assert wrap("x" * 98 + " f - 1").splitlines()[-1] == "f - 1"
 

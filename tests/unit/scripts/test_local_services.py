@@ -40,7 +40,7 @@ def test_server_folders_ignore_strict_umask(tmp_path: Path) -> None:
         assert stat.S_IMODE(folder.stat().st_mode) == 0o755
 
 
-def test_other_users_server_asks_for_sudo(tmp_path: Path) -> None:
+def test_server_owned_by_another_user_suggests_sudo(tmp_path: Path) -> None:
     foreign_folder = tmp_path / "redis"
     assert local_services.get_server_directory(foreign_folder).folder == foreign_folder, (
         "nobody has started it yet"

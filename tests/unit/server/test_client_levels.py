@@ -62,7 +62,7 @@ def test_current_client_does_not_hide_outdated_client_with_same_subject() -> Non
         (make_principal("supervisor", None, Scope.READ_ALL), {"shop", "till", "auditor"}),
     ],
 )
-def test_subjects_are_hidden_from_competitors(viewer: Principal, subjects: set[str]) -> None:
+def test_client_subjects_are_hidden_from_other_banks(viewer: Principal, subjects: set[str]) -> None:
     client_levels = ClientLevels()
     for subject, bank in (("shop", BANK), ("till", COMPETITOR), ("auditor", None)):
         client_levels.record_request(make_principal(subject, bank), {})
@@ -87,7 +87,7 @@ def test_client_is_listed_for_seven_days_after_last_request() -> None:
     assert client_levels.list_visible_clients(shop, GOVERNOR).since_ms == 1_001_000
 
 
-def test_one_banks_clients_cannot_displace_another_banks() -> None:
+def test_clients_of_one_bank_cannot_evict_those_of_another() -> None:
     client_levels, governor = ClientLevels(), make_principal("staff", GOVERNOR)
     client_levels.record_request(make_principal("shop", BANK), {})
     for number in range(bounds.OUTDATED_CLIENTS_PER_BANK_MAX):

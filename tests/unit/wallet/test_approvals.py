@@ -32,7 +32,7 @@ def new_approval(amount: str = "4.00") -> Approval:
     return approvals.create_approval(payment, NETWORK.digester, KEYS, 2)
 
 
-def test_two_of_three_signatures_complete_sorted_by_key() -> None:
+def test_two_of_three_signatures_complete_approval_and_are_sorted_by_key() -> None:
     approval = approvals.sign(new_approval(), CLEO)
     assert approval.missing == 1
     with pytest.raises(Refused) as exc_info:

@@ -14,7 +14,7 @@ __all__ = ["world"]  # pytest fixture
 @pytest.mark.parametrize(
     ("is_earlier_release", "expected"), [(False, [["B"], None]), (True, [["B"], None, None])]
 )
-async def test_credential_accompanies_only_payment_in_block(
+async def test_credential_is_sent_only_inside_its_context_manager(
     world: FakeCluster, monkeypatch: pytest.MonkeyPatch, is_earlier_release: bool, expected: list
 ) -> None:
     received, handle_submit = [], FakeNode._handle_submit

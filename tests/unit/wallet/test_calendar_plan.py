@@ -105,7 +105,7 @@ def test_datetime_accepts_common_formats(text: str) -> None:
     assert parse_datetime(text) == datetime(2027, 3, 31, 16, 30, tzinfo=UTC)
 
 
-def test_date_rejects_partial_matches() -> None:
+def test_date_parser_rejects_partial_matches() -> None:
     with pytest.raises(Refused, match="is not a time"):
         parse_datetime("2027-03-31+01:00")
     for text in ("24-26 March 2027", "24./25.03.2027", "2027-03-24/25", "2027-03-24 & 25"):

@@ -65,7 +65,7 @@ def test_gap_before_period_is_reported() -> None:
     assert renew(18, 19, record=NO_CALENDAR).gap == []
 
 
-def test_default_period_fills_calendar() -> None:
+def test_default_period_extends_calendar_to_maximum_length() -> None:
     renewal = renew(13, None)
     assert (len(renewal.kept), len(renewal.days), renewal.refusal) == (8, 128, None)
 

@@ -89,7 +89,7 @@ def as_mapping(text: str) -> ChangeSource:
     return tables
 
 
-async def test_change_file_is_described_and_settles(town: InMemoryWallet, tmp_path: Path) -> None:
+async def test_change_file_is_summarized_and_applied(town: InMemoryWallet, tmp_path: Path) -> None:
     file = tmp_path / "limits.toml"
     file.write_text(CHANGE_FILE)
     plan = await town.plan_change(file)
@@ -140,7 +140,7 @@ async def test_description_shows_current_and_planned_limits(
     )
 
 
-async def test_change_validity_fits_short_network_maximum(
+async def test_change_validity_is_capped_at_network_maximum(
     town: InMemoryWallet,
 ) -> None:
     """The latest block may be a few seconds old, and 0.2.0 nodes validate a change against its
@@ -153,7 +153,7 @@ async def test_change_validity_fits_short_network_maximum(
     assert approval_validity_ms(86_400_000) == 86_340_000
 
 
-async def test_replanned_change_has_same_intent(town: InMemoryWallet) -> None:
+async def test_rebuilding_change_preserves_its_intent(town: InMemoryWallet) -> None:
     """A command that is rerun with the same id therefore gets the first outcome."""
     id_ = PaymentId(b"\x07" * 32)
     first = await town.plan_change(as_mapping(CHANGE_FILE), id=id_)

@@ -60,7 +60,7 @@ def test_json_output_has_height_and_hash_fields(folder: Path) -> None:
     assert report == {name: STATEMENT[name] for name in ("height", "link", "history_root")}
 
 
-def test_note_prints_height_without_block_hash(folder: Path) -> None:
+def test_signed_note_output_shows_height_without_block_hash(folder: Path) -> None:
     result = run_verify(folder, "c.note", "--witness", PUBLISHED["witness_key"])
     assert result.exit_code == 0, result.output
     size = int(PUBLISHED["note"].splitlines()[1])
@@ -72,7 +72,7 @@ def test_note_prints_height_without_block_hash(folder: Path) -> None:
     assert report["history_root"] == STATEMENT["history_root"]
 
 
-def test_later_epoch_note_needs_checkpoint_document(folder: Path) -> None:
+def test_signed_note_from_later_epoch_requires_checkpoint_document(folder: Path) -> None:
     """Two founding validators and a spare signed the note, which is not a quorum of the genesis
     validator set.
     """

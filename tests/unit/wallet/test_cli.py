@@ -92,7 +92,7 @@ def test_missing_key_network_or_password_is_usage_error(desk: CliHarness, tmp_pa
     assert "password is wrong" in result.stderr
 
 
-def test_bad_file_line_sends_nothing_and_names_position(desk: CliHarness) -> None:
+def test_invalid_line_in_file_is_reported_by_position_and_nothing_is_sent(desk: CliHarness) -> None:
     path = desk.file(f"a,{desk.creditor},4.00,USD", f"b,{desk.creditor},4.001,USD")
     result = desk.run("pay", "--file", str(path))
     assert result.exit_code == 2
@@ -116,7 +116,7 @@ def test_bad_header_does_not_suggest_skipping(desk: CliHarness) -> None:
     assert result.stderr.endswith("Nothing was sent. Correct the lines.\n")
 
 
-def test_skip_bad_pays_remaining_lines(desk: CliHarness) -> None:
+def test_skip_bad_option_pays_remaining_lines(desk: CliHarness) -> None:
     path = desk.file(
         f"a,{desk.creditor},4.00,USD", f"b,{desk.creditor},4.001,USD", f"c,{desk.creditor},5.00,USD"
     )
@@ -160,7 +160,7 @@ def test_file_without_journal_is_not_paid_twice(desk: CliHarness) -> None:
     assert len(settled) == 1
 
 
-def test_changed_line_with_used_id_is_error(desk: CliHarness) -> None:
+def test_changed_line_with_used_id_is_an_error(desk: CliHarness) -> None:
     path = desk.file(f"a,{desk.creditor},4.00,USD")
     desk.run("pay", "--file", str(path))
     path = desk.file(f"a,{desk.creditor},9.00,USD")
@@ -235,7 +235,7 @@ def test_receipt_is_shown_saved_and_verified_offline(desk: CliHarness) -> None:
     assert document["outcome"] == "settled"
 
 
-def test_unknown_payment_exits_as_not_final(desk: CliHarness) -> None:
+def test_unknown_payment_gives_not_final_exit_code(desk: CliHarness) -> None:
     """The exit code must differ from a refusal's, or a script would pay again with a new id."""
     result = desk.run("receipt", "show", desk.network.accounts[1].hex(), "INV-1")
     assert (result.exit_code, "only with the same id" in result.stderr) == (3, True)
@@ -315,7 +315,7 @@ def test_interim_receipt_has_own_exit_code(desk: CliHarness) -> None:
     )
 
 
-def test_keep_saves_transaction_before_sending(desk: CliHarness) -> None:
+def test_keep_option_saves_transaction_before_sending(desk: CliHarness) -> None:
     """No node responds, so the outcome is unknown. The bytes needed to prove non-inclusion are on
     disk.
     """
@@ -486,7 +486,7 @@ def test_balances_are_shown(desk: CliHarness) -> None:
     assert "123.45" in desk.run("account", "balance", desk.creditor).stdout
 
 
-def test_open_account_and_issue_commands(desk: CliHarness) -> None:
+def test_commands_open_account_and_issue_funds(desk: CliHarness) -> None:
     result = desk.run("account", "open", "--tier", "1", "--json")
     assert json.loads(result.stdout)["opened"] == OPENED.hex()
     assert decode(desk.node.asked[0]).tier == 1  # type: ignore[union-attr]
@@ -494,7 +494,7 @@ def test_open_account_and_issue_commands(desk: CliHarness) -> None:
     assert json.loads(result.stdout)["outcome"] == "settled"
 
 
-def test_replace_keys_command(desk: CliHarness) -> None:
+def test_replace_keys_command_changes_account_keys(desk: CliHarness) -> None:
     key = LocalSigner.generate().key.hex()
     result = desk.run("account", "replace-keys", "--key", key, "--holder", desk.creditor, "--json")
     assert json.loads(result.stdout)["outcome"] == "settled"
@@ -553,7 +553,7 @@ def test_non_genesis_key_requires_account_option(desk: CliHarness) -> None:
         ("--approve", "4:bank-e"),
     ],
 )
-def test_malformed_members_fail_before_key_is_opened(
+def test_malformed_validator_arguments_fail_before_key_is_decrypted(
     desk: CliHarness, words: tuple[str, str]
 ) -> None:
     (desk.folder / "wallets" / "bank-a.keystore.json").unlink()

@@ -139,7 +139,9 @@ async def test_ledger_rejection_is_returned_as_outcome(world: FakeCluster) -> No
     assert outcome.reason is RejectReason.INSUFFICIENT_FUNDS
 
 
-async def test_silent_node_fails_over_with_same_bytes(world: FakeCluster) -> None:
+async def test_client_fails_over_from_silent_node_and_resends_same_bytes(
+    world: FakeCluster,
+) -> None:
     wallet = await world.start(
         never_respond, settle_all, patience=replace(SHORT_TIMEOUTS, rest_s=60.0, rest_s_max=60.0)
     )
@@ -171,7 +173,7 @@ def order_then_fail(status: int) -> NodeBehavior:
 
 
 @SERVER_ERROR_STATUSES
-async def test_server_error_fails_over_to_next_node(world, status):
+async def test_client_fails_over_to_next_node_on_server_error(world, status):
     wallet = await world.start(order_then_fail(status), settle_all)
     assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
 
@@ -184,7 +186,7 @@ async def test_server_errors_from_all_nodes_give_unknown_outcome(world, status):
     assert caught.value.reference is not None
 
 
-async def test_stopped_node_fails_over_to_next(world: FakeCluster) -> None:
+async def test_client_fails_over_from_stopped_node(world: FakeCluster) -> None:
     wallet = await world.start(settle_all, settle_all)
     await world.nodes[0].stop()
     assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
@@ -209,7 +211,7 @@ async def test_all_nodes_overloaded_raises_retryable_error(world: FakeCluster) -
     assert len(world.submitted) > 2, "it tried more than one round"
 
 
-async def test_refusal_is_final_after_f_plus_1_validators(world: FakeCluster) -> None:
+async def test_refusal_is_final_once_f_plus_1_validators_agree(world: FakeCluster) -> None:
     refuse = refuse_with(RejectReason.BAD_SIGNATURE)
     wallet = await world.start(refuse, refuse, settle_all, settle_all)
     with pytest.raises(NotTaken) as caught:
@@ -306,7 +308,7 @@ DISHONEST_BEHAVIORS = [
 
 
 @pytest.mark.parametrize("lie", DISHONEST_BEHAVIORS)
-async def test_dishonest_response_fails_over_to_next_node(
+async def test_client_fails_over_to_next_node_on_dishonest_response(
     world: FakeCluster, lie: NodeBehavior
 ) -> None:
     wallet = await world.start(lie, settle_all, patience=replace(SHORT_TIMEOUTS, rest_s_max=60.0))
@@ -317,7 +319,7 @@ async def test_dishonest_response_fails_over_to_next_node(
 
 
 @pytest.mark.parametrize("lie", DISHONEST_BEHAVIORS)
-async def test_only_dishonest_responses_give_unknown_outcome(
+async def test_outcome_is_unknown_if_all_responses_are_dishonest(
     world: FakeCluster, lie: NodeBehavior
 ) -> None:
     wallet = await world.start(lie)
@@ -382,7 +384,7 @@ async def test_wait_returns_received_and_accepted_outcomes(world: FakeCluster) -
     assert outcome.holders == (0, 1)
 
 
-async def test_accepted_with_invalid_holders_is_not_trusted(world: FakeCluster) -> None:
+async def test_acceptance_with_invalid_acknowledgements_is_not_trusted(world: FakeCluster) -> None:
     def one_holder(node: FakeNode, raws: list[bytes]) -> Any:
         return reply_accepted(node, raws, holders=1)
 
@@ -403,14 +405,14 @@ async def test_accepted_with_invalid_holders_is_not_trusted(world: FakeCluster) 
             await wallet.pay(world.creditor, "4.00", "USD", wait="accepted", timeout_s=0.05)
 
 
-async def test_no_reachable_node_raises_unreachable(world: FakeCluster) -> None:
+async def test_unreachable_error_is_raised_if_no_node_responds(world: FakeCluster) -> None:
     wallet = await world.start(settle_all)
     await world.nodes[0].stop()
     with pytest.raises(Unreachable):
         await wallet.pay(world.creditor, "4.00", "USD")
 
 
-async def test_failed_token_refresh_after_refusal_raises_denied(
+async def test_failed_token_refresh_after_refusal_raises_denied_error(
     world: FakeCluster,
 ) -> None:
     """The node has the signed bytes and could still submit them later."""
@@ -446,7 +448,7 @@ async def test_denied_token_raises_immediately(world: FakeCluster) -> None:
         await wallet.pay(world.creditor, "4.00", "USD")
 
 
-async def test_unordered_payment_expires_with_two_nodes_evidence(
+async def test_unordered_payment_expires_when_two_nodes_confirm_it(
     world: FakeCluster,
 ) -> None:
     wallet = await world.start(never_respond, never_respond, never_respond, never_respond)
@@ -555,7 +557,7 @@ async def test_pruned_payment_is_never_reported_as_unpaid(world: FakeCluster) ->
     assert isinstance(await wallet.send(signed), Settled)
 
 
-async def test_balances_are_proven(world: FakeCluster) -> None:
+async def test_balances_are_verified_with_proofs(world: FakeCluster) -> None:
     wallet = await world.start(never_respond)
     balance = await wallet.balance()
     assert str(balance.amounts["USD"]) == "123.45"
@@ -576,7 +578,7 @@ async def test_balances_are_proven(world: FakeCluster) -> None:
         await wallet.balance()
 
 
-async def test_balance_is_not_older_than_previous_payment(world: FakeCluster) -> None:
+async def test_balance_reflects_previous_payment(world: FakeCluster) -> None:
     """The first node is behind. An older proof is accepted only if all nodes are, and then the
     newest is used.
     """
@@ -893,7 +895,9 @@ async def test_slow_node_is_avoided_for_later_payments(world: FakeCluster) -> No
     assert [len(node.asked) for node in world.nodes] == [1, 2]
 
 
-async def test_deadline_follows_ledger_time_when_ahead(world: FakeCluster) -> None:
+async def test_deadline_uses_ledger_time_when_it_is_ahead_of_local_clock(
+    world: FakeCluster,
+) -> None:
     """If the validators' clocks were ahead, block time stays constant until the clocks catch up."""
 
     def refuse_if_late(node: FakeNode, raws: list[bytes]) -> Any:

@@ -29,7 +29,7 @@ def test_every_top_level_command_is_in_exactly_one_section() -> None:
     assert len(names) == len(set(names))
 
 
-def test_help_omits_empty_sections_and_lists_unsectioned() -> None:
+def test_help_omits_empty_sections_and_lists_ungrouped_commands() -> None:
     app = typer.Typer(cls=SectionedHelp, rich_markup_mode=None)
     app.command("pay")(lambda: None)
     app.command("new")(lambda: None)
@@ -38,7 +38,7 @@ def test_help_omits_empty_sections_and_lists_unsectioned() -> None:
     assert parse_help_sections(output) == {"Payers and apps": ("pay",), FALLBACK_SECTION: ("new",)}
 
 
-def test_let_go_is_hidden_alias_of_release() -> None:
+def test_release_command_keeps_its_old_name_as_hidden_alias() -> None:
     commands = {command.name: command for command in holds.app.registered_commands}
     assert commands["let-go"].callback is commands["release"].callback
     assert not commands["let-go"].deprecated

@@ -92,7 +92,7 @@ async def test_retired_keys_are_refused_once_the_next_epoch_is_known():
         await validators.reader.record("rules")
 
 
-async def test_hanging_cosigner_is_bypassed_and_then_asked_last(monkeypatch):
+async def test_unresponsive_cosigner_is_skipped_and_then_queried_last(monkeypatch):
     validators = FakeValidators({0: 0, 1: 0, 2: 0, 3: 0})
     validators.hanging = {1}
     assert len((await validators.reader.record("rules", for_file=True)).signatures) == 3
@@ -104,7 +104,7 @@ async def test_hanging_cosigner_is_bypassed_and_then_asked_last(monkeypatch):
 
 
 @pytest.mark.parametrize("forger", [0, 1])
-async def test_invalid_signature_is_attributed_and_replaced(forger):
+async def test_invalid_signature_is_attributed_to_its_signer_and_replaced(forger):
     validators = FakeValidators({0: 0, 1: 0, 2: 0, 3: 0})
 
     def forge_signature(node, record):

@@ -67,7 +67,7 @@ def test_node_with_earliest_backoff_end_is_tried_first() -> None:
     assert default_order(nodes) == ["n1", "n0"]
 
 
-def test_prefer_rotates_starting_node() -> None:
+def test_prefer_option_changes_starting_node() -> None:
     nodes = Endpoints(build_entries(3), Credentials())
     nodes.prefer(4)
     assert default_order(nodes) == ["n1", "n2", "n0"]

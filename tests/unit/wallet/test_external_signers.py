@@ -49,7 +49,7 @@ def write_command(folder: Path, public_key: str, sign: str) -> str:
     return f"command:'{script}' 'https://kms/key 1'"
 
 
-def test_token_key_gives_low_s_signatures(hsm: SoftHsm) -> None:
+def test_hardware_token_key_produces_low_s_signatures(hsm: SoftHsm) -> None:
     uri = hsm.uri("bank", "payments")
     key, signer = create_key(uri), open_signer(uri)
     digests = [sha256(bytes([number])).digest() for number in range(40)]
@@ -57,7 +57,7 @@ def test_token_key_gives_low_s_signatures(hsm: SoftHsm) -> None:
     assert all(verify_spend(key, digest, signer.sign(digest)) for digest in digests)
 
 
-def test_token_key_is_never_overwritten_or_exported(hsm: SoftHsm) -> None:
+def test_hardware_token_key_is_never_overwritten_or_exported(hsm: SoftHsm) -> None:
     uri = hsm.uri("bank", "payments")
     key = create_key(uri)
     assert "already exists" in CliRunner().invoke(app, ["new", uri, "--force"]).output
@@ -96,7 +96,7 @@ def test_password_is_used_as_pin_if_uri_has_no_pin_source(hsm: SoftHsm) -> None:
     assert open_signer(uri, hsm.pin_file("bank").read_text()).key == key
 
 
-def test_removed_token_fails_until_it_is_inserted_again(hsm: SoftHsm) -> None:
+def test_signing_fails_until_removed_token_is_reinserted(hsm: SoftHsm) -> None:
     hsm.create_token("root")
     create_key(hsm.uri("root", "key")), create_key(hsm.uri("bank", "key"))
     root, other = open_signer(hsm.uri("root", "key")), open_signer(hsm.uri("bank", "key"))
@@ -174,7 +174,7 @@ def test_hung_command_times_out(tmp_path: Path) -> None:
         open_signer("command:sh -c 'sleep 600'", timeout_s=0.05)
 
 
-def test_unusable_sources_name_the_cause(tmp_path: Path) -> None:
+def test_unusable_key_source_gives_clear_error(tmp_path: Path) -> None:
     p256 = ec.derive_private_key(7, ec.SECP256R1()).public_key()
     pem = p256.public_bytes(serialization.Encoding.PEM, SPKI).decode()
     for source, message in {

@@ -153,7 +153,7 @@ async def test_rejected_amount_is_shown_in_parentheses(alice, capsys):
     assert "(5000.00)" in capsys.readouterr().out
 
 
-async def test_incoming_yields_payment_with_verified_receipt(alice, stage, day):
+async def test_incoming_stream_yields_payment_with_verified_receipt(alice, stage, day):
     def pay():
         town = day.town
         town.seal(
@@ -174,7 +174,7 @@ async def test_incoming_yields_payment_with_verified_receipt(alice, stage, day):
     assert payment.receipt.outcome.id == payment.id
 
 
-async def test_incoming_resumes_from_cursor_without_gaps(stage, alice):
+async def test_incoming_stream_resumes_from_cursor_without_gaps(stage, alice):
     incoming = [
         entry for entry in await alice.history(limit=99, newest_first=False) if entry.moved > 0
     ]
@@ -207,7 +207,7 @@ async def test_initial_cursor_does_not_miss_first_payment(stage, day, alice):
         assert (payment.moved, payments.place) == (Decimal("3.00"), payment.place)
 
 
-async def test_incoming_from_zero_starts_at_first_payment(alice):
+async def test_incoming_stream_from_cursor_zero_starts_at_first_payment(alice):
     first = next(
         entry for entry in await alice.history(limit=99, newest_first=False) if entry.moved > 0
     )
@@ -225,7 +225,7 @@ async def test_level_1_account_token_gets_no_receipts(stage, day):
         assert payment.moved > 0
 
 
-async def test_unreachable_or_missing_books_give_clear_errors(stage, day):
+async def test_unreachable_or_missing_books_service_gives_clear_error(stage, day):
     wallet = Wallet(build_network_file(stage, port=1), None, day.alice.account, "x", patience=QUICK)
     with pytest.raises(Unreachable):
         await wallet.history()
@@ -236,7 +236,7 @@ async def test_unreachable_or_missing_books_give_clear_errors(stage, day):
         await Wallet(no_books, None, day.alice.account).history()
 
 
-def test_blocking_wallet_supports_history_and_incoming(stage, day):
+def test_blocking_wallet_supports_history_and_incoming_payments(stage, day):
     runner = asyncio.Runner()
     wallet = Wallet(build_network_file(stage), None, day.alice.account, stage.bank(day.alice))
     with BlockingWallet(wallet, runner) as blocking:

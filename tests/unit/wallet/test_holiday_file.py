@@ -74,7 +74,7 @@ def test_ambiguous_row_is_refused_in_any_position(row: str) -> None:
         read_holidays(f"2027-12-25\n{row}")
 
 
-def test_skipped_titles_are_reported() -> None:
+def test_skipped_title_rows_are_reported() -> None:
     assert read_holidays("Good Friday\n2027-12-25").titles == ["row 1 ('Good Friday')"]
 
 
@@ -95,7 +95,7 @@ def test_struck_through_holiday_error_names_sheet() -> None:
         read_holiday_file(read_tables(content.getvalue()))
 
 
-def test_business_days_accepts_holiday_range() -> None:
+def test_business_days_function_accepts_holiday_range() -> None:
     hours = OpeningHours("UTC", "07:00", "18:00")
     days = business_days(hours, "2027-03-22", "2027-03-26", ["23-25 March 2027"])
     assert [day.date for day in days] == [20270322, 20270326]

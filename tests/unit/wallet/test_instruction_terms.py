@@ -148,7 +148,7 @@ def test_invalid_deal_terms_give_clear_error(legs: Any, settle_by: Any, message:
         Deal("trade-42", legs, settle_by)
 
 
-def test_same_intent_ignores_deadlines() -> None:
+def test_intent_comparison_ignores_deadlines() -> None:
     common: Any = {"account": A, "id": bytes(32), "now_ms": 1}
 
     def build_instruction(amount_minor: int = 500, **fields: Any) -> Any:

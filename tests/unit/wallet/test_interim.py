@@ -40,14 +40,14 @@ async def test_pay_does_not_return_interim_outcome_as_final(world: FakeCluster) 
     assert exc_info.value.reference.digest == wallet.digester.digest(decode(world.submitted[0]))
 
 
-async def test_pay_continues_to_final_receipt(world: FakeCluster) -> None:
+async def test_pay_waits_for_final_receipt(world: FakeCluster) -> None:
     """One node keeps returning the interim receipt, while another has the final one."""
     wallet = await world.start(queue_all, settle_all, patience=LONG_TIMEOUTS)
     world.nodes[1].ledger = type(world.ledger)(world.network, height=1)
     assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
 
 
-async def test_wait_accepted_returns_interim_outcome(world: FakeCluster) -> None:
+async def test_waiting_for_acceptance_returns_interim_outcome(world: FakeCluster) -> None:
     wallet = await world.start(queue_all, patience=LONG_TIMEOUTS)
     outcome = await wallet.pay(world.creditor, "4.00", "USD", wait="accepted")
     assert isinstance(outcome, Interim)
@@ -66,7 +66,7 @@ async def test_queued_payment_past_deadline_is_not_expired(world: FakeCluster) -
     assert await prove_expired(wallet.endpoints, wallet.checker, signed) is None
 
 
-async def test_resolve_returns_interim_unless_given_transaction(
+async def test_resolve_returns_interim_outcome_unless_given_transaction(
     world: FakeCluster,
 ) -> None:
     wallet = await world.start(queue_all, patience=LONG_TIMEOUTS)
@@ -106,7 +106,7 @@ async def test_submit_many_reports_queued_payments_as_unknown(world: FakeCluster
     assert isinstance(first_outcome, Interim)
 
 
-async def test_reusing_id_of_queued_payment_is_unknown_not_rejected(world: FakeCluster) -> None:
+async def test_reusing_id_of_queued_payment_gives_unknown_outcome(world: FakeCluster) -> None:
     """A bare ID_TAKEN would encourage the payer to choose another id and pay twice."""
     wallet = await world.start(queue_all, patience=LONG_TIMEOUTS)
     await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="accepted")

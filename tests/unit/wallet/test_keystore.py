@@ -107,7 +107,7 @@ INVALID_FIELDS = [
 
 
 @pytest.mark.parametrize(("path", "value"), INVALID_FIELDS)
-def test_invalid_keystore_error_matches_wrong_password(
+def test_invalid_keystore_gives_same_error_as_wrong_password(
     document: dict[str, Any], path: str, value: object
 ) -> None:
     with pytest.raises(BadKeystore) as exc_info:
@@ -294,7 +294,7 @@ def test_cp1252_secret_file_is_read(tmp_path: Path) -> None:
         read_secret_text(tmp_path / "absent")
 
 
-def test_unwritable_folder_raises_no_rights(tmp_path: Path) -> None:
+def test_unwritable_folder_raises_permission_error(tmp_path: Path) -> None:
     if os.geteuid() == 0:
         pytest.skip("root may write everywhere")
     tmp_path.chmod(0o500)

@@ -52,7 +52,7 @@ async def test_stream_resumes_with_next_leg(shop, receipts):
     assert cursor == str(shared_settlement_scenario().places["captured"])
 
 
-async def test_position_without_number_resumes_after_all_legs(shop):
+async def test_cursor_without_leg_number_resumes_after_all_legs(shop):
     async with shop.incoming(after=split_position()) as payments:
         assert (await anext(payments)).payment_place == str(
             shared_settlement_scenario().places["wide"]
@@ -104,7 +104,7 @@ async def test_refund_selects_leg_by_its_position(shop):
         await refunds._fetch_proven_payment(shop, split_position(), None)
 
 
-async def test_named_deal_refund_needs_no_request_and_detects_repeats(harness):
+async def test_deal_refund_with_idempotency_key_needs_no_request_and_detects_repeats(harness):
     ledger = shared_settlement_scenario()
     carol = ledger.carol
     async with Wallet(

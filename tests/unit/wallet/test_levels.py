@@ -83,7 +83,7 @@ def test_upgrade_needs_all_four_validators(
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
-def test_required_ready_count_matches_ledger(engine: Any) -> None:
+def test_required_number_of_ready_validators_matches_ledger(engine: Any) -> None:
     for count in range(1, 65):
         members = MemberSet(
             Epoch(0), {NodeId(node_id): bytes([node_id]) for node_id in range(count)}, engine
@@ -106,7 +106,7 @@ def test_invalid_signatures_are_excluded_with_reason(network: SmallNetwork) -> N
     assert 9 not in check_readiness(network, non_member).missing
 
 
-def test_different_level_definition_counts_as_missing(
+def test_signature_for_different_level_definition_counts_as_missing(
     network: SmallNetwork,
 ) -> None:
     answers = [sign_readiness(network, member) for member in range(3)]
@@ -115,7 +115,7 @@ def test_different_level_definition_counts_as_missing(
     assert "defines level 2 differently" in result.missing[3]
 
 
-def test_longer_lasting_signature_is_preferred(
+def test_signature_with_later_expiry_is_preferred(
     network: SmallNetwork,
 ) -> None:
     long_lived, short_lived = (
@@ -137,7 +137,7 @@ def test_readiness_file_round_trips(network: SmallNetwork) -> None:
             decode_readiness_file(malformed)
 
 
-def test_upgrade_deadline_is_capped_by_signatures(network: SmallNetwork) -> None:
+def test_upgrade_deadline_is_capped_by_signature_expiry(network: SmallNetwork) -> None:
     until_ms = NOW_MS + 5_000
     answers = [sign_readiness(network, member, until_ms=until_ms) for member in range(4)]
     fields: dict[str, Any] = {
@@ -214,7 +214,9 @@ def make_status(node: int, **overrides: Any) -> NodeStatus:
     return NodeStatus(f"node-{node}", "", StatusAnswer(**fields | overrides), None, 0)
 
 
-def test_mixed_releases_report_nodes_supporting_level(network: SmallNetwork) -> None:
+def test_nodes_that_support_level_are_reported_in_mixed_version_network(
+    network: SmallNetwork,
+) -> None:
     new_release = {"release": "0.2.0", "level_newest": 2}
     unreachable = NodeStatus("node-3", "", None, Unreachable("no answer"), None)
     nodes = [

@@ -149,7 +149,7 @@ def respond_with_too_few_signatures(node: FakeNode, transactions: list[bytes]) -
         respond_with_too_few_signatures,
     ],
 )
-async def test_unproven_merged_payments_are_resent_alone(
+async def test_merged_payments_without_proof_are_resent_individually(
     world: FakeCluster, merged: NodeBehavior
 ) -> None:
     wallet = await world.start(branch_on_merged(merged), patience=LONG_TIMEOUTS)
@@ -177,7 +177,7 @@ async def test_merged_payments_fail_over_together(world: FakeCluster) -> None:
     assert len(set(world.submitted)) == COUNT
 
 
-async def test_unreachable_nodes_raise_unreachable(world: FakeCluster) -> None:
+async def test_unreachable_nodes_raise_unreachable_error(world: FakeCluster) -> None:
     wallet = await world.start(settle_all)
     await world.nodes[0].stop()
     assert {type(error) for error in await pay_all(world, wallet)} == {Unreachable}
@@ -235,7 +235,7 @@ async def test_cancelling_one_payment_does_not_affect_others(world: FakeCluster)
     assert set(range(1, COUNT + 1)) - set(map(whole_amount, world.submitted)) == {ALONE + 1}
 
 
-async def test_short_timeout_payment_is_not_merged(world: FakeCluster) -> None:
+async def test_payment_with_short_timeout_is_not_merged(world: FakeCluster) -> None:
     behaviour, arrived, release = make_gated_behaviour()
     wallet = await world.start(behaviour, patience=LONG_TIMEOUTS)
     tasks = start_payments(world, wallet)
@@ -247,7 +247,7 @@ async def test_short_timeout_payment_is_not_merged(world: FakeCluster) -> None:
     assert short_task.result().request_id not in {task.result().request_id for task in tasks}
 
 
-async def test_closing_wallet_leaves_merged_payments_unknown(world: FakeCluster) -> None:
+async def test_closing_wallet_gives_unknown_outcome_for_merged_payments(world: FakeCluster) -> None:
     behaviour, arrived, _ = make_gated_behaviour()
     wallet = await world.start(behaviour, patience=LONG_TIMEOUTS)
     tasks = start_payments(world, wallet)

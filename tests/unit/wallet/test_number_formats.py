@@ -49,7 +49,7 @@ def test_number_is_displayed_per_format_code(
 @pytest.mark.parametrize(
     "code", ["# ?/?", "0.00E+00", ";;;", '"paid"', "00\\-000", ";", "[<0]0.00", "0.0.0"]
 )
-def test_non_numeric_display_has_no_number(code: str) -> None:
+def test_non_numeric_format_yields_no_number(code: str) -> None:
     assert format_number(Decimal("1250.5"), code).number is None
 
 

@@ -95,7 +95,7 @@ def test_outcome_equality_ignores_certificate(kind, reason, said) -> None:
     assert first != first.reference
 
 
-def test_expired_equality_ignores_reporting_nodes() -> None:
+def test_equality_of_expired_outcomes_ignores_reporting_nodes() -> None:
     reference = make_signed_transfer().reference
     first, second = (
         Expired(reference, None, DeadlineEvidence(NOW_MS, 7, nodes)) for nodes in ("ab", "cd")
@@ -104,7 +104,7 @@ def test_expired_equality_ignores_reporting_nodes() -> None:
     assert first != replace(first, reference=replace(reference, id=bytes([1]) * 32))
 
 
-def test_checker_uses_network_decimals() -> None:
+def test_outcome_checker_uses_asset_decimals_of_network() -> None:
     ledger, signed = FakeLedger(NETWORK), make_signed_transfer()
     ledger.add_block([signed.raw])
     raw = ledger.encode_bundles([signed.reference.body_id])[0]
@@ -124,7 +124,7 @@ def test_checker_uses_network_decimals() -> None:
         lambda: tx_builder.validate_account_keys((), 1),
     ],
 )
-def test_core_refusals_are_both_sdk_errors_and_refused(wrong) -> None:
+def test_core_refusals_are_instances_of_both_error_classes(wrong) -> None:
     with pytest.raises(NotSent) as caught:
         wrong()
     assert isinstance(caught.value, Refused)
@@ -136,7 +136,7 @@ def test_core_refusals_are_both_sdk_errors_and_refused(wrong) -> None:
 
 @pytest.mark.parametrize("read", [proof_files.receipt_from_bytes, proof_files.absence_from_bytes])
 @pytest.mark.parametrize("data", [b"", b"{}", b"[1, 2", b"\xff\xfe", b"[" * 10_000])
-def test_invalid_proof_file_raises_bad_proof(read, data: bytes) -> None:
+def test_invalid_proof_file_raises_bad_proof_error(read, data: bytes) -> None:
     with pytest.raises(BadProof) as caught:
         read(data)
     assert isinstance(caught.value, Refused)

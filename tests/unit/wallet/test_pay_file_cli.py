@@ -133,7 +133,7 @@ def test_rerun_reports_earlier_payments_as_already_paid(desk: CliHarness) -> Non
     assert "in blocks 1 to 2" in output
 
 
-def test_already_paid_is_detected_without_journal(desk: CliHarness) -> None:
+def test_already_paid_lines_are_detected_without_journal(desk: CliHarness) -> None:
     desk.node.manner = reject_reused_ids
     path = desk.file(f"a,{desk.creditor},4.00,USD")
     pay_file(desk, path)
@@ -256,7 +256,7 @@ def test_moved_file_is_matched_to_existing_journal(desk: CliHarness) -> None:
     assert pay_file(desk, mangled)[0] == 2
 
 
-def test_corrected_line_warns_first_payment_may_settle(desk: CliHarness) -> None:
+def test_corrected_line_warns_that_original_payment_may_still_settle(desk: CliHarness) -> None:
     desk.node.manner = never_respond
     path = desk.file(f"0003,{desk.creditor},7.00,USD")
     assert pay_file(desk, path, "--timeout", "0.2")[0] == 3
@@ -319,7 +319,7 @@ def advance_three_days(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("time.time_ns", lambda: now_ns() + 3 * 86_400 * 10**9)
 
 
-def test_reused_ids_next_month_are_paid_with_warning(
+def test_ids_reused_next_month_are_paid_with_warning(
     desk: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The ledger reserves ids for two days, and many programs number every file from 1."""
@@ -365,7 +365,7 @@ def test_unwritable_path_fails_before_sending(desk: CliHarness, option: str, whe
     assert (desk.node.asked, path.read_bytes()) == ([], content)
 
 
-def test_receipts_path_that_is_file_gives_clear_error(desk: CliHarness) -> None:
+def test_receipts_path_that_is_a_file_gives_clear_error(desk: CliHarness) -> None:
     path = desk.file(f"a,{desk.creditor},4.00,USD")
     code, report = pay_file(desk, path, "--receipts", str(path))
     assert (code, report["error"]["sentence"]) == (

@@ -38,7 +38,7 @@ def test_valid_file_is_parsed() -> None:
     assert {line.account for line in file.lines} == {PAYER}
 
 
-def test_account_and_settle_by_columns_are_optional() -> None:
+def test_account_and_deadline_columns_are_optional() -> None:
     header = "asset,amount,creditor,settle_by,account,id"
     other_payer = NETWORK.accounts[0]
     file = parse_lines(
@@ -151,7 +151,7 @@ def test_invalid_header_rejects_whole_file(header: str, fault: str) -> None:
         ("9" * 17, "out of range"),
     ],
 )
-def test_invalid_settle_by_is_reported(settle_by: str, fault: str) -> None:
+def test_invalid_settlement_deadline_is_reported(settle_by: str, fault: str) -> None:
     (error,) = parse_errors(f"{VALID_LINE},{settle_by}", header=HEADER + ",settle_by")
     assert fault in error
     assert "column 5 (settle_by)" in error

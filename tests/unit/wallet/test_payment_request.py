@@ -162,7 +162,7 @@ def test_attempt_ids_are_deterministic_and_distinct() -> None:
     assert len(ids) == 6
 
 
-def test_verdict_classifies_incoming_payment() -> None:
+def test_incoming_payment_is_classified_against_request() -> None:
     request = build_wallet(BANK_B).request("12.50", "USD", "order-1001")
     assert request.verdict(build_entry(request, "12.50")) == "paid"
     assert request.verdict(build_entry(request, "12.50"), paid_by="20-1") == "paid"
@@ -189,7 +189,7 @@ def test_donation_accepts_any_amount_repeatedly() -> None:
 
 
 @pytest.mark.control("PCI 3.2.1", "payment requests that contain a card number cannot be created")
-def test_card_number_blocks_creation_but_not_reading() -> None:
+def test_request_with_card_number_can_be_read_but_not_created() -> None:
     shop = build_wallet(BANK_B)
     with pytest.raises(NotSent, match="payment card number"):
         shop.request("12.50", "USD", "card 4111111111111111")

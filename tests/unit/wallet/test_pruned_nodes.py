@@ -52,7 +52,7 @@ def payment_id(name: str) -> bytes:
 
 
 @pytest.mark.parametrize("refusal", [FOREIGN, Archived("pruned")])
-async def test_other_parties_list_authorizations_and_deals(stage, refusal):
+async def test_counterparties_can_list_authorizations_and_deals(stage, refusal):
     ledger = shared_settlement_scenario()
     async with pruned_wallet(stage, ledger.shop, refusal) as shop:
         assert [str(item.amount) for item in await shop.authorizations()] == ["33.00"]

@@ -51,7 +51,7 @@ def test_invalid_request_id_is_refused(named: str) -> None:
         pass
 
 
-def test_nested_block_inherits_request_id_by_default() -> None:
+def test_nested_context_inherits_request_id_by_default() -> None:
     with request_id("outer"):
         with request_id() as inner:
             assert inner == "outer"

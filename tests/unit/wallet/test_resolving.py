@@ -88,7 +88,9 @@ async def test_ordered_payment_resolves_to_receipt(world: FakeCluster) -> None:
     assert outcome.receipt.outcome.digest == paid.reference.digest
 
 
-async def test_second_payment_with_same_id_resolves_to_id_taken(world: FakeCluster) -> None:
+async def test_second_payment_with_same_id_resolves_to_id_taken_rejection(
+    world: FakeCluster,
+) -> None:
     """A lookup by id finds the first payment's receipt. The refused non-inclusion request supplies
     the second's body id.
     """
@@ -105,7 +107,7 @@ async def test_second_payment_with_same_id_resolves_to_id_taken(world: FakeClust
     )
 
 
-async def test_wrong_key_copy_does_not_resolve_payment(world: FakeCluster) -> None:
+async def test_copy_signed_with_wrong_key_does_not_resolve_payment(world: FakeCluster) -> None:
     wallet = await world.start(settle_all)
     unordered = sign_payment(wallet, world)
     forged_copy = encode(
@@ -122,7 +124,7 @@ async def test_wrong_key_copy_does_not_resolve_payment(world: FakeCluster) -> No
     assert len(receipts) == 1
 
 
-async def test_outcome_is_unknown_until_window_closes(world: FakeCluster) -> None:
+async def test_outcome_is_unknown_until_expiry_window_closes(world: FakeCluster) -> None:
     wallet = await world.start(settle_all, never_respond)
     unordered = sign_payment(wallet, world)
     world.ledger.time_ms = unordered.valid_until_ms + 1  # past the deadline, window still open

@@ -43,7 +43,7 @@ def request_signed_by(
     return shop.request("1.00", "USD", reference)
 
 
-async def test_current_keys_win_over_one_dissenting_validator(world: FakeCluster) -> None:
+async def test_current_keys_are_used_despite_one_dissenting_validator(world: FakeCluster) -> None:
     payer = await start_payer(world, OLD, NEW, NEW, NEW)
     with pytest.raises(NotSent, match="'s current keys"):
         await payer.pay_request(request_signed_by(OLD, world))
@@ -84,7 +84,9 @@ async def test_genesis_keys_are_used_with_older_nodes(world: FakeCluster, said: 
         await payer.pay_request(request_signed_by(NEW, world))
 
 
-async def test_single_report_of_new_keys_blocks_both_keys(world: FakeCluster) -> None:
+async def test_neither_key_is_trusted_if_only_one_validator_reports_rotation(
+    world: FakeCluster,
+) -> None:
     payer = await start_payer(world, None, None, None, NEW)
     for signer in (OLD, NEW):
         with pytest.raises(Unreachable, match="the current keys of bank-b"):

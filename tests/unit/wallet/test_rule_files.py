@@ -90,13 +90,13 @@ def state_with_rows(*limit_rows: LimitRow) -> GovernanceState:
         ),
     ],
 )
-def test_threshold_is_parsed_in_measure_unit(
+def test_threshold_is_parsed_in_unit_of_its_measure(
     genesis: Genesis, fields: dict[str, str | None], row: LimitRow
 ) -> None:
     assert plan_rows(genesis, rule_toml(**fields)) == (row,)
 
 
-def test_rule_replaces_only_its_own_row(genesis: Genesis) -> None:
+def test_rule_replaces_only_its_own_limit_entry(genesis: Genesis) -> None:
     cap, higher = LimitRow(5, 0, False, 9, REJECT), LimitRow(1, Period.MONTH, False, 10**9, REJECT)
     assert plan_rows(genesis, rule_toml(), state_with_rows(higher, cap)) == (MONTHLY, cap)
     assert plan_rows(genesis, rule_toml() + "remove = true\n", state_with_rows(higher, cap)) == (
@@ -145,7 +145,7 @@ def test_invalid_rule_file_error_names_line(genesis: Genesis, text: str, message
         _ = rule_planner.for_bank, rule_planner.limit_sets(EMPTY)
 
 
-def test_generated_file_converts_avoidable_rule_to_row(genesis: Genesis) -> None:
+def test_generated_file_converts_bypassable_rule_to_limit_entry(genesis: Genesis) -> None:
     legacy_limit = Limit(28, 1, 0, "USD", 1, ScoreRule(50, True, True, 20).limit)
     disabled_limit = Limit(28, 1, 0, "USD", 2, SCORES_OFF)
     state = GovernanceState(

@@ -73,7 +73,7 @@ def test_public_function_documents_args_and_result(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", RAISING_METHODS)
-def test_wallet_method_documents_existing_errors(name: str) -> None:
+def test_wallet_method_docstrings_list_only_existing_exceptions(name: str) -> None:
     errors = import_module("tallystick.errors")
     raised = section_entries(METHODS[name], "Raises")
     assert raised

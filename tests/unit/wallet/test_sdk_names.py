@@ -26,7 +26,7 @@ def test_renamed_class_keeps_old_alias() -> None:
     assert Patience is tallystick.Timeouts
 
 
-def test_sentence_is_alias_of_message() -> None:
+def test_error_sentence_attribute_is_alias_of_message() -> None:
     error = WalletError(sentence="first")
     assert (error.message, error.sentence, str(error)) == ("first", "first", "first")
     error.sentence = "second"

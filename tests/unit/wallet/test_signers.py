@@ -99,7 +99,7 @@ def bank_wallet(signer: HighSSigner) -> Wallet:
     return Wallet(NetworkFile("small", NETWORK.genesis, ()), signer, now_ms=lambda: NOW_MS)
 
 
-def test_high_s_signer_makes_valid_credentials_splits_and_payments() -> None:
+def test_high_s_signer_produces_valid_credentials_and_payments() -> None:
     key = NETWORK.signers[1]
     bank = bank_wallet(HighSSigner(key, key.key))
     shares = {bank.account: "1.00", NETWORK.accounts[2]: "3.00"}

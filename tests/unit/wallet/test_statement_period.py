@@ -29,7 +29,7 @@ def test_statement_must_cover_whole_period() -> None:
             check_period(statement(), period, zone, 0)
 
 
-def test_open_day_must_be_covered_to_current_height() -> None:
+def test_statement_for_open_day_must_reach_current_height() -> None:
     height = get_fixture().records[-1].block.header.height
     check_period(statement(), "2026-01-06", HAWAII, height)
     with pytest.raises(Untrusted):

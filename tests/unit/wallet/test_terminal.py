@@ -38,7 +38,7 @@ def test_unknown_participant_error_lists_valid_names(
     assert "one of: bank-a." in result.stderr
 
 
-def test_participant_with_only_token_can_read(desk: CliHarness) -> None:
+def test_participant_with_token_but_no_key_can_read(desk: CliHarness) -> None:
     (desk.folder / "tokens" / "regulator.jwt").write_text("t1\n")
     assert desk.run("status", "--as", "regulator").exit_code == 0
 
@@ -79,7 +79,7 @@ def test_folder_in_place_of_file_gives_clear_error(
 
 
 def test_signing_keeps_approval_file_permissions(desk: CliHarness) -> None:
-    from tests.unit.wallet.test_accidents import write_signed_approval
+    from tests.unit.wallet.test_cli_failures import write_signed_approval
 
     path = write_signed_approval(desk)
     path.chmod(0o664)

@@ -7,7 +7,7 @@ import pytest
 
 
 @pytest.mark.slow
-def test_running_network_imports_without_pytest() -> None:
+def test_testing_module_can_be_imported_without_pytest() -> None:
     program = (
         "import sys; sys.modules['pytest'] = None; from tallystick.testing import running_network"
     )

@@ -83,7 +83,7 @@ def test_callbacks_run_on_calling_thread(network: RunningNetwork) -> None:
     assert sorted(signing_threads) == ["anna", "bert", "cleo"]
 
 
-def test_payment_is_not_sent_if_keep_callback_fails(network: RunningNetwork) -> None:
+def test_payment_is_not_sent_if_persistence_callback_fails(network: RunningNetwork) -> None:
     def raise_disk_full(_: object) -> None:
         raise OSError("no space left")
 
@@ -186,7 +186,7 @@ def test_forked_processes_use_own_connections(network: RunningNetwork) -> None:
         assert shop_wallet.balance(confirmed=True).amounts["USD"] == 9
 
 
-def test_busy_loop_continues_after_fork(
+def test_busy_event_loop_keeps_running_after_fork(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(event_loop_thread, "PAUSE_WAIT_S_MAX", 0.0)

@@ -67,7 +67,9 @@ async def test_payment_is_not_repeated_after_id_reservation_ends(cluster: FakeCl
     assert (repeated, repeated.settled_before, len(cluster.submitted)) == (first, True, 1)
 
 
-async def test_different_payment_with_old_id_is_refused_unsent(cluster: FakeCluster) -> None:
+async def test_different_payment_with_old_id_is_refused_before_sending(
+    cluster: FakeCluster,
+) -> None:
     """The ledger would accept the id again, so there can be no ID_TAKEN receipt."""
     wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
     await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
@@ -141,7 +143,9 @@ async def test_nothing_is_sent_if_id_history_is_unreachable(cluster: FakeCluster
     assert len(cluster.submitted) == 1
 
 
-async def test_without_books_payment_relies_on_ledger_reservation(cluster: FakeCluster) -> None:
+async def test_payment_relies_on_ledger_id_reservation_without_books_service(
+    cluster: FakeCluster,
+) -> None:
     wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
     for node in cluster.nodes:
         node.pruned = True
@@ -151,7 +155,7 @@ async def test_without_books_payment_relies_on_ledger_reservation(cluster: FakeC
 
 
 @pytest.mark.parametrize("says", ["pruned", "denies"])
-async def test_one_inconclusive_validator_does_not_allow_payment(
+async def test_inconclusive_lookup_from_one_validator_does_not_allow_payment(
     cluster: FakeCluster, says: str
 ) -> None:
     wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
@@ -165,7 +169,9 @@ async def test_one_inconclusive_validator_does_not_allow_payment(
     assert len(cluster.submitted) == 1
 
 
-async def test_books_denial_of_used_id_does_not_repeat_payment(cluster: FakeCluster) -> None:
+async def test_payment_is_not_repeated_if_books_service_reports_used_id_as_unused(
+    cluster: FakeCluster,
+) -> None:
     wallet, books = await make_wallet_with_books(cluster)
     await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     for node in cluster.nodes[:4]:
@@ -215,7 +221,7 @@ async def test_deadline_is_set_before_id_lookup(cluster: FakeCluster) -> None:
     assert decode(cluster.submitted[0]).valid_until_ms == NOW_MS + 600_000
 
 
-async def test_expired_attempt_returns_concurrent_payment(
+async def test_expired_attempt_returns_outcome_of_concurrent_payment(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
@@ -233,7 +239,7 @@ async def test_expired_attempt_returns_concurrent_payment(
     assert outcome.settled_before
 
 
-async def test_used_id_in_pruned_block_raises_archived(cluster: FakeCluster) -> None:
+async def test_used_id_in_pruned_block_raises_archived_error(cluster: FakeCluster) -> None:
     """The node joined from a snapshot and has the transaction's position but not its body. Only a
     books service could supply the receipt.
     """

@@ -14,12 +14,12 @@ from tallystick.network.wire.transactions.codec import decode
 from tests.vectors.levels.replaying import ReplayLedger, load_history
 
 
-def test_every_transaction_type_has_audience_rule():
+def test_every_transaction_type_has_visibility_rule():
     assert SETTLED_RULES.keys() == set(KINDS)
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_audiences_explain_all_balances_and_include_no_stranger(level):
+def test_visible_transactions_explain_all_balances_and_exclude_third_parties(level):
     history = load_history(level)
     ledger = ReplayLedger(GENESIS.decode(bytes.fromhex(history.genesis)), level)
     balances = Counter()

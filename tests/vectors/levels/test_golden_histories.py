@@ -42,7 +42,7 @@ def test_golden_history_replays_to_same_digests(level: int) -> None:
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_level_table_has_final_history_digest(level: int) -> None:
+def test_level_table_contains_final_digest_of_golden_history(level: int) -> None:
     """After changing an unreleased level, regenerate its history (see `playing.py`) and update its
     entry in the level table.
     """
@@ -184,7 +184,7 @@ def test_level_6_keeps_its_costs_and_limits() -> None:
 @pytest.mark.parametrize(
     ("level", "numbers"), [(4, range(201, 220)), (5, range(220, 240)), (6, range(240, 260))]
 )
-def test_history_covers_every_reason_of_its_level(level: int, numbers: range) -> None:
+def test_golden_history_covers_every_reject_reason_of_its_level(level: int, numbers: range) -> None:
     history = load_history(level)
     ledger, covered = ReplayLedger(GENESIS.decode(bytes.fromhex(history.genesis)), level), set()
     for time_ms, hex_transactions, _ in history.blocks:
@@ -199,7 +199,7 @@ def test_level_refers_to_existing_implementations(level: int) -> None:
     assert LEVELS[level].leaf in LEAF_ENCODERS
 
 
-def test_later_field_affects_digest_only_when_used() -> None:
+def test_newer_level_field_affects_digest_only_when_set() -> None:
     level_1, modified = LEVELS[1], replace(LEVELS[1], aml=2)
     assert level_digest(replace(level_1, aml=1)).hex() == LEVEL_DIGESTS[1]
     assert level_digest(modified) != level_digest(level_1)

@@ -69,7 +69,7 @@ def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
     return labels_by_metric
 
 
-def test_alerted_counters_start_at_zero() -> None:
+def test_counters_used_in_alerts_start_at_zero() -> None:
     """`increase` returns 0 for a counter that first appears with the errors already counted."""
     meters = NodeRequestMetrics(registry := CollectorRegistry())
     middleware_parts = MiddlewareParts(

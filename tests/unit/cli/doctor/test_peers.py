@@ -70,7 +70,9 @@ def diagnose_peer(known: dict[str, Identity], port: int) -> Finding:
     return finding
 
 
-def test_reachable_peer_with_same_time_is_ok(identities: dict[str, Identity]) -> None:
+def test_reachable_peer_with_synchronized_clock_passes_check(
+    identities: dict[str, Identity],
+) -> None:
     with run_fake_peer(identities["peer"], identities["me"]) as port:
         assert diagnose_peer(identities, port).verdict is Verdict.OK
 

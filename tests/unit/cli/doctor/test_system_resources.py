@@ -108,7 +108,7 @@ def test_disk_check_handles_missing_folder_and_cleans_up(tmp_path: Path) -> None
     assert list(tmp_path.iterdir()) == []
 
 
-def test_listener_names_process_that_holds_port(tmp_path: Path) -> None:
+def test_port_check_names_process_that_holds_port(tmp_path: Path) -> None:
     """nginx listens on port 7600 (0x1DB0). The connection to it from port 7601 is not a
     listener.
     """

@@ -8,7 +8,7 @@ from tallystick.cli.doctor import versions
 from tallystick.cli.doctor.findings import Verdict
 
 
-def test_installed_libraries_are_ok() -> None:
+def test_installed_libraries_pass_version_check() -> None:
     findings = {finding.about: finding for finding in versions.diagnose_software()}
     assert findings["libraries"].verdict is Verdict.OK
 

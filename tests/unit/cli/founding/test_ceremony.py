@@ -142,7 +142,7 @@ def test_every_party_derives_the_same_genesis(configured_root: Path) -> None:
     ]
 
 
-def test_node_accepts_only_its_own_and_hosted_tokens(configured_root: Path) -> None:
+def test_node_accepts_only_tokens_of_its_own_and_hosted_banks(configured_root: Path) -> None:
     chain = chain_of(genesis_hash(load_genesis(configured_root / "alpha" / "genesis.json")))
     issuer_key = load_issuer(configured_root / "central" / "tokens")
 
@@ -255,7 +255,7 @@ def test_launch_needs_every_countersignature(root: Path) -> None:
     assert not (root / "alpha" / "node" / "node.toml").exists()
 
 
-def test_interrupted_configuration_is_repeated(configured_root: Path) -> None:
+def test_interrupted_configuration_can_be_rerun(configured_root: Path) -> None:
     (configured_root / "alpha" / "network.json").unlink()
     require_success(configure(configured_root, "alpha"))
     assert NetworkFile.load(configured_root / "alpha").books
@@ -267,7 +267,7 @@ def test_node_that_has_run_is_not_configured_again(configured_root: Path) -> Non
     assert_refused(configure(configured_root, "alpha"), "the node has already run")
 
 
-def test_future_charter_is_refused(root: Path) -> None:
+def test_charter_from_the_future_is_refused(root: Path) -> None:
     tomorrow_ms = unix_ms() + 86_400_000
     edit_json(root / "exchange" / "charter.json", lambda file: file.update(created_ms=tomorrow_ms))
     for result in assemble(root), describe(root, "alpha"), countersign(root, "alpha", "--yes"):
@@ -275,7 +275,7 @@ def test_future_charter_is_refused(root: Path) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_mailed_files_are_accepted(root: Path, encoding: str) -> None:
+def test_files_sent_by_email_are_accepted(root: Path, encoding: str) -> None:
     fingerprint = json.loads(assemble(root).stdout)["fingerprint"]
     for file in (root / "exchange").iterdir():
         file.write_text(file.read_text("utf-8"), encoding, newline="\r\n")
@@ -317,7 +317,7 @@ def test_invalid_charter_is_refused(tmp_path: Path, options: tuple[str, ...], ca
         (("--api-port", "7600"), "must all differ"),
     ],
 )
-def test_failed_describe_leaves_no_files(
+def test_failed_describe_command_leaves_no_files(
     tmp_path: Path, options: tuple[str, ...], cause: str
 ) -> None:
     require_success(run_network("charter", tmp_path / "exchange", *SOLE_BANK))
@@ -325,14 +325,14 @@ def test_failed_describe_leaves_no_files(
     assert [path.name for path in tmp_path.rglob("*")] == ["exchange", "charter.json"]
 
 
-def test_describe_never_overwrites_or_publishes_keys(root: Path) -> None:
+def test_describe_command_never_overwrites_or_publishes_keys(root: Path) -> None:
     assert_refused(describe(root, "alpha"), "already exists")
     assert PartyFolder.load(root / "alpha").open_root_keys()
     result = describe(root, "alpha", "--folder", root / "exchange" / "mine")
     assert_refused(result, "is in the exchange folder")
 
 
-def test_bank_founds_with_several_existing_keys(tmp_path: Path) -> None:
+def test_founding_bank_can_use_several_existing_keys(tmp_path: Path) -> None:
     password_file, signers = tmp_path / "password", [LocalSigner.generate() for _ in range(3)]
     password_file.write_text("secret\r\n")
     options: list[object] = ["--password-file", password_file]
@@ -350,7 +350,7 @@ def test_bank_founds_with_several_existing_keys(tmp_path: Path) -> None:
     assert provider[1] in (tmp_path / "alpha" / "node" / "issuers.toml").read_text()
 
 
-def test_key_holder_signs_only_the_coordinators_launch(configured_root: Path) -> None:
+def test_key_holder_signs_only_launch_prepared_by_coordinator(configured_root: Path) -> None:
     def open_holder(name: str) -> KeyHolder:
         folder = PartyFolder.load(configured_root / name)
         founding = party_config.read_own_founding(folder)
@@ -385,7 +385,7 @@ def test_key_holder_signs_only_the_coordinators_launch(configured_root: Path) ->
     )
 
 
-def test_later_bank_gets_a_joining_node_and_its_own_issuer(configured_root: Path) -> None:
+def test_new_bank_gets_joining_node_and_own_identity_provider(configured_root: Path) -> None:
     options = "--bank-id", 5, "--node-id", 2
     require_success(describe(configured_root, "echo", *options, source="invitation.json"))
     file, genesis = (
@@ -405,7 +405,7 @@ def test_later_bank_gets_a_joining_node_and_its_own_issuer(configured_root: Path
         read_bank_descriptor(configured_root / "exchange" / "alpha.descriptor.json", genesis)
 
 
-def test_validator_hosts_a_later_bank(configured_root: Path) -> None:
+def test_validator_can_host_bank_admitted_after_founding(configured_root: Path) -> None:
     file = configured_root / "echo.descriptor.json"
     options = "--bank-id", 5, "--out", file
     require_success(describe(configured_root, "echo", *options, source="Bänk B/network.json"))
@@ -423,7 +423,7 @@ def test_validator_hosts_a_later_bank(configured_root: Path) -> None:
     assert authenticate(configured_root / "Bänk B", token).participant == 5
 
 
-def test_host_can_confirm_the_genesis_hash_to_a_later_bank(configured_root: Path) -> None:
+def test_host_can_confirm_genesis_hash_to_new_bank(configured_root: Path) -> None:
     file, host = configured_root / "echo.descriptor.json", configured_root / "alpha"
     request = describe(configured_root, "echo", "--bank-id", 5, "--out", file, source="alpha")
     reply = run_node("host-bank", file, "--bank-id", 5, "--config", host / "node" / "node.toml")
@@ -432,7 +432,7 @@ def test_host_can_confirm_the_genesis_hash_to_a_later_bank(configured_root: Path
     assert digest in reply.stdout
 
 
-def test_later_bank_is_told_that_its_host_must_accept_it(
+def test_new_bank_is_told_that_its_host_must_accept_it(
     configured_root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def refuse_token(_wallet: Wallet) -> None:
@@ -461,7 +461,7 @@ def test_charter_states_its_fault_tolerance(
     assert tolerance in result.stdout
 
 
-def test_later_bank_with_conflicting_identity_is_refused(configured_root: Path) -> None:
+def test_new_bank_with_conflicting_identity_is_refused(configured_root: Path) -> None:
     for name, options, cause in (
         ("ALPHA", ("--bank-id", 5, "--node-id", 2), "differs only in case from 'alpha'"),
         ("echo", ("--bank-id", 2, "--node-id", 2), "belongs to alpha"),
@@ -472,7 +472,7 @@ def test_later_bank_with_conflicting_identity_is_refused(configured_root: Path) 
         assert_refused(describe(configured_root, name, *options, source="invitation.json"), cause)
 
 
-def test_party_founds_with_keys_in_a_token(tmp_path: Path, hsm: Any) -> None:
+def test_founding_party_can_use_keys_in_hardware_token(tmp_path: Path, hsm: Any) -> None:
     root_key, vote_key = hsm.uri("bank", "root"), hsm.uri("bank", "vote")
     public_key = generate_token_key(TokenUri.parse(ExternalKey(root_key)), SECP256K1).public_key
     require_success(run_network("charter", tmp_path / "exchange", *SOLE_BANK))

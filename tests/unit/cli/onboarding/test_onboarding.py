@@ -254,6 +254,6 @@ def test_invite_requires_host_for_wildcard_address(network: Path) -> None:
     assert "--host" in result.output
 
 
-def test_descriptor_role_follows_from_id() -> None:
+def test_descriptor_role_is_derived_from_node_id() -> None:
     assert Card(id=1000, name="x", certificate="").role == "observer"
     assert Card(id=999, name="x", certificate="").role == "member"

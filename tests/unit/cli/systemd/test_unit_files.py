@@ -106,7 +106,7 @@ def test_systemd_verifies_every_unit(network_folder: Path, tmp_path: Path) -> No
         assert (completed.returncode, completed.stderr) == (0, ""), service.unit
 
 
-def test_every_unit_meets_exposure_threshold(network_folder: Path, tmp_path: Path) -> None:
+def test_every_unit_meets_systemd_security_threshold(network_folder: Path, tmp_path: Path) -> None:
     for service in build_all_services(network_folder):
         completed = run_systemd_analyze(
             service, tmp_path, "security", "--offline=true", f"--threshold={EXPOSURE_MAX}"
@@ -117,7 +117,7 @@ def test_every_unit_meets_exposure_threshold(network_folder: Path, tmp_path: Pat
 @pytest.mark.control(
     "PCI 7.2.5", "a node's system service can write only its ledger and its double-sign guard"
 )
-def test_validator_can_write_only_ledger_and_guard(
+def test_validator_can_write_only_ledger_and_double_sign_guard(
     network_folder: Path, validator_service: Service
 ) -> None:
     node_folder = network_folder / "nodes" / "bank-a"
@@ -135,7 +135,7 @@ def test_validator_can_write_only_ledger_and_guard(
 
 
 @pytest.mark.control("PCI 7.2.5", "the books service runs as a different user from the nodes")
-def test_books_run_as_different_user_than_nodes(network_folder: Path) -> None:
+def test_books_service_runs_as_different_user_than_nodes(network_folder: Path) -> None:
     users = {service.kind: service.user for service in build_all_services(network_folder)}
     assert users["books"] == users["web3"] != users["node"] == users["observer"]
 
@@ -247,7 +247,7 @@ def test_scheduled_tasks_are_valid_oneshot_units(
         assert (completed.returncode, completed.stderr) == (0, "")
 
 
-def test_books_with_sign_in_get_secret_and_issuer_keys(
+def test_books_service_with_sign_in_gets_secret_and_issuer_keys(
     network_folder: Path, tmp_path: Path
 ) -> None:
     config = tmp_path / "books.toml"

@@ -68,7 +68,7 @@ def test_refusal_leaves_record_unchanged() -> None:
     )
 
 
-def test_slot_view_never_decreases() -> None:
+def test_signed_view_never_decreases_for_a_slot() -> None:
     guard = new_guard()
     assert guard.may_commit(V1, H1, A)
     assert not guard.may_commit(V0, H1, A)
@@ -76,7 +76,7 @@ def test_slot_view_never_decreases() -> None:
     assert not guard.may_commit(V1, H1, A)
 
 
-def test_kinds_and_heights_are_independent() -> None:
+def test_vote_types_and_heights_are_tracked_independently() -> None:
     """COMMIT(1) may follow PREPARE(2). Forbidding everything below the last signed position would
     prevent pipelining.
     """
@@ -98,7 +98,7 @@ def test_signing_in_abandoned_view_is_refused() -> None:
     assert guard.may_commit(V1, H1, A), "the view itself is open"
 
 
-def test_joining_view_raises_floor() -> None:
+def test_joining_a_view_prevents_signing_in_earlier_views() -> None:
     guard = new_guard()
     guard.join_view(V2)
     assert not guard.may_commit(V1, H1, A)
@@ -107,7 +107,7 @@ def test_joining_view_raises_floor() -> None:
     assert guard.floor == V2, "a floor never falls"
 
 
-def test_only_one_view_change_and_new_view_per_view() -> None:
+def test_guard_signs_one_view_change_and_one_new_view_message_per_view() -> None:
     guard = new_guard()
     assert guard.may_change_view(V1, A)
     assert guard.may_change_view(V1, A)
@@ -151,7 +151,7 @@ def test_first_prepare_of_view_can_have_any_height() -> None:
     assert guard.get_last_prepared(V1) == (H1, C)
 
 
-def test_prepare_chain_rule_survives_restart() -> None:
+def test_prepare_must_extend_previous_prepare_after_restart() -> None:
     guard = new_guard()
     guard.may_prepare(V0, H1, A, GENESIS, GENESIS)
     restarted = reload_guard(guard)
@@ -160,7 +160,7 @@ def test_prepare_chain_rule_survives_restart() -> None:
     assert restarted.may_prepare(V0, H2, C, A, GENESIS)
 
 
-def test_watermark_refuses_lower_heights_and_keeps_own_slot() -> None:
+def test_guard_refuses_to_sign_below_pruned_height() -> None:
     guard = new_guard()
     for height, link in ((H1, A), (H2, B), (H3, C)):
         guard.may_commit(V0, height, link)
@@ -173,7 +173,7 @@ def test_watermark_refuses_lower_heights_and_keeps_own_slot() -> None:
     assert not guard.may_commit(V1, H1, A), "a watermark never falls"
 
 
-def test_view_changes_survive_forget_below() -> None:
+def test_view_change_records_survive_pruning() -> None:
     guard = new_guard()
     guard.may_change_view(V1, A)
     guard.prune_below(Height(100))
@@ -250,7 +250,7 @@ def test_guard_never_permits_conflicts_across_restarts(
                 floor = view
 
 
-def test_guard_signs_only_in_its_generation_even_in_a_later_epoch() -> None:
+def test_guard_refuses_other_recovery_generation_even_in_later_epoch() -> None:
     old_view, new_view, link = View(5), first_view_in_generation(1), Link(bytes(32))
     guard = DoubleSignGuard(0, None)
     guard.join_view(new_view)

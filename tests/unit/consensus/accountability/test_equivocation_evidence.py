@@ -108,7 +108,7 @@ def test_votes_in_different_views_or_phases_are_not_evidence() -> None:
     assert cluster.found == {}
 
 
-def test_forged_second_vote_is_traced_without_evidence() -> None:
+def test_forged_second_vote_is_logged_but_produces_no_evidence() -> None:
     cluster = EvidenceCluster()
     cluster.handle_event(
         1, message_event(3, build_signed_vote(3, Phase.COMMIT, 0, 1, OTHER, GENESIS))
@@ -185,7 +185,7 @@ def test_conflicting_view_changes_produce_evidence() -> None:
     )
 
 
-def test_certificate_with_other_signers_is_not_conflict() -> None:
+def test_certificate_with_different_signers_is_not_a_conflict() -> None:
     first, second = build_certificate(OTHER), build_certificate(OTHER, signers=(1, 2, 3))
     assert certificate_digest(first) == certificate_digest(second)
     cluster = EvidenceCluster()
@@ -317,7 +317,7 @@ def _send_malicious_message(cluster: EvidenceCluster, rng: Random, hostile: int)
     assert isinstance(vote, Vote)
 
 
-def test_malicious_messages_do_produce_evidence() -> None:
+def test_malicious_messages_produce_evidence() -> None:
     """Without any equivocation in the generated runs, the property above would hold vacuously."""
     cluster, rng = EvidenceCluster(), Random(5)
     cluster.announce_work()

@@ -133,7 +133,7 @@ def propose_after_closing_block(cluster: EpochCluster) -> Proposal:
 
 
 @pytest.mark.parametrize("final", [False, True])
-def test_child_of_closing_block_is_not_validated(final: bool) -> None:
+def test_child_of_epoch_closing_block_is_not_validated(final: bool) -> None:
     cluster = EpochCluster(closing_height=1)
     cluster.handle_event(0, engine_api.WorkWaiting(1, 1, 1))
     cluster.deliver(lambda _, __, message: final or not is_commit(message))
@@ -256,7 +256,7 @@ def test_old_epoch_votes_are_ignored() -> None:
     assert cluster.engine(3).status().final_height == 1
 
 
-def test_spare_votes_are_ignored_before_its_epoch() -> None:
+def test_spare_validator_votes_are_ignored_before_it_joins() -> None:
     cluster = EpochCluster(closing_height=1)
     cluster.handle_event(0, engine_api.WorkWaiting(1, 1, 1))
     cluster.deliver(lambda _, __, message: not is_commit(message))
@@ -269,7 +269,7 @@ def test_spare_votes_are_ignored_before_its_epoch() -> None:
     assert "stranger" in cluster.validators[NodeId(0)].traces
 
 
-def test_later_epoch_is_reported_and_earlier_ignored() -> None:
+def test_message_from_later_epoch_is_reported_and_earlier_one_is_ignored() -> None:
     cluster = EpochCluster(closing_height=1)
     cluster.finish_epoch()
     cluster.start_next_epoch(0)

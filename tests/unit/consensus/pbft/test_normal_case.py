@@ -42,7 +42,7 @@ def test_block_is_finalized_on_all_validators(members: int) -> None:
     assert cluster.chains_agree()
 
 
-def test_four_validators_tolerate_one_failure_not_two() -> None:
+def test_four_validators_tolerate_one_failure_but_not_two() -> None:
     cluster = PbftCluster(4)
     cluster.announce_work()
     cluster.deliver(excluding_nodes(3))
@@ -52,7 +52,7 @@ def test_four_validators_tolerate_one_failure_not_two() -> None:
     assert cluster.heights() == [1, 1, 1, 0]
 
 
-def test_three_of_five_votes_are_not_quorum() -> None:
+def test_three_of_five_votes_are_not_a_quorum() -> None:
     """{a,b,c} and {c,d,e} overlap only in c, so with a quorum of 2f+1 both groups could decide."""
     cluster = PbftCluster(5)
     cluster.announce_work()
@@ -71,7 +71,7 @@ def test_pipeline_limits_blocks_in_flight() -> None:
     assert cluster.engine(0).status().in_flight == 3
 
 
-def test_child_certificate_commits_ancestors() -> None:
+def test_certificate_of_child_block_commits_its_ancestors() -> None:
     """The COMMIT votes for height 1 are lost. The votes for height 2 commit both blocks."""
     cluster = PbftCluster(4, pipeline=2, block_max=1)
     cluster.handle_event(0, engine_api.WorkWaiting(2, 2, 2))
@@ -98,7 +98,7 @@ def test_proposal_waits_until_parent_is_prepared() -> None:
     assert [(vote.height, vote.link) for vote in votes] == [(1, first.link), (2, second.link)]
 
 
-def test_child_of_unprepared_parent_gets_no_prepare() -> None:
+def test_child_of_unprepared_block_gets_no_prepare_vote() -> None:
     """The leader certifies b1, then proposes b2' on a different parent b1'. Preparing b2' would
     imply a parent that was never prepared.
     """
@@ -187,7 +187,7 @@ def test_unknown_sender_is_ignored() -> None:
     assert cluster.queued_messages(Vote, 1) == []
 
 
-def test_malformed_message_is_traced_and_ignored() -> None:
+def test_malformed_message_is_logged_and_ignored() -> None:
     cluster = PbftCluster(4)
     valid = MESSAGE.encode(StatusReport(Epoch(0), View(0), True, Height(0)))
     for junk in (b"", b"\x90", b"\xff" * 40, valid[:-1], valid + b"\x00"):
@@ -219,7 +219,7 @@ def test_forged_vote_does_not_block_valid_vote() -> None:
     assert Height(1) in cluster.engine(1)._state.prepared
 
 
-def test_second_vote_is_traced_as_double_vote() -> None:
+def test_second_vote_is_logged_as_double_vote() -> None:
     cluster = PbftCluster(4)
     for link in (b"\x01" * 32, b"\x02" * 32):
         vote = build_signed_vote(2, Phase.PREPARE, 0, 1, Link(link), GENESIS)
@@ -324,7 +324,7 @@ def test_alert_requires_f_plus_1_disagreements() -> None:
     )
 
 
-def test_disagreement_on_prepared_tip_halts_network() -> None:
+def test_result_mismatch_on_prepared_block_halts_network() -> None:
     """The block may already be committed elsewhere, so it is never dropped. Operators must
     investigate.
     """
@@ -423,7 +423,7 @@ def test_view_age_counts_from_last_certificate() -> None:
     assert validations[-1].view_age == 0
 
 
-def test_isolated_leader_stays_in_view_without_spinning() -> None:
+def test_isolated_leader_stays_in_view_without_busy_looping() -> None:
     cluster = PbftCluster(4)
     for node in (1, 2, 3):
         cluster.handle_event(0, engine_api.PeerDown(NodeId(node)))

@@ -8,7 +8,7 @@ from tallystick.network.proofs.quorum_certificates import max_byzantine_faults, 
 
 
 @pytest.mark.parametrize("members", range(4, 200))
-def test_quorums_intersect_in_honest_validator(members: int) -> None:
+def test_any_two_quorums_share_an_honest_validator(members: int) -> None:
     quorum, faults = pbft_quorum_size(members), max_byzantine_faults(members)
     assert 3 * faults < members <= 3 * faults + 3
     overlap = 2 * quorum - members
@@ -17,7 +17,7 @@ def test_quorums_intersect_in_honest_validator(members: int) -> None:
     assert 2 * (quorum - 1) - members <= faults, "a smaller quorum would do"
 
 
-def test_five_validators_need_more_than_2f_plus_1() -> None:
+def test_quorum_of_five_validators_is_larger_than_2f_plus_1() -> None:
     """{a,b,c} and {c,d,e} overlap only in c, which may be the Byzantine validator."""
     assert 2 * max_byzantine_faults(5) + 1 == 3
     assert pbft_quorum_size(5) == 4

@@ -45,7 +45,7 @@ def cluster_with_one_finalizer() -> PbftCluster:
 
 
 @pytest.mark.parametrize("silent", [0, 1, 2])
-def test_read_index_covers_block_final_at_one_validator(silent: int) -> None:
+def test_read_index_includes_block_finalized_by_only_one_validator(silent: int) -> None:
     """Validator 3 requests the read index. Whichever peer stays silent, another signer returns the
     prepared certificate.
     """
@@ -137,7 +137,7 @@ def build_view_change(cluster: PbftCluster, signer: int, view: int) -> ViewChang
     return sign_view_change(cluster.engine(signer)._state, View(view), None)
 
 
-def test_validators_follow_leader_leaving_its_view() -> None:
+def test_validators_change_view_when_leader_steps_down() -> None:
     cluster = PbftCluster(4)
     cluster.handle_event(0, engine_api.HandOver())
     cluster.deliver()
@@ -151,7 +151,7 @@ def test_validators_follow_leader_leaving_its_view() -> None:
     [(0, 2), (0, 10**9), (1, 1), (2, 1)],
     ids=["further than the next", "far away", "not the leader", "not the leader either"],
 )
-def test_other_single_view_change_does_not_end_view(signer: int, view: int) -> None:
+def test_single_view_change_from_non_leader_does_not_end_view(signer: int, view: int) -> None:
     cluster = PbftCluster(4)
     cluster.drop_messages()
     cluster.handle_event(3, message_event(signer, build_view_change(cluster, signer, view)))
@@ -159,7 +159,7 @@ def test_other_single_view_change_does_not_end_view(signer: int, view: int) -> N
     assert cluster.engine(3).status().active
 
 
-def test_transfer_is_allowed_only_to_next_leader() -> None:
+def test_leadership_can_be_transferred_only_to_next_leader() -> None:
     cluster = PbftCluster(4)
     cluster.handle_event(0, engine_api.HandOver(NodeId(2)))
     cluster.handle_event(1, engine_api.HandOver())

@@ -277,7 +277,7 @@ def assert_halted(cluster: PbftCluster, node: int) -> None:
     assert signed_messages(cluster, node) == []
 
 
-def test_forgotten_commit_halts_node() -> None:
+def test_node_halts_if_rollback_lost_its_commit_vote() -> None:
     cluster, backup = cluster_with_backup_before_commit()
     roll_back_disk(cluster, 1, backup)
     cluster.deliver(excluding_nodes(2))
@@ -285,7 +285,7 @@ def test_forgotten_commit_halts_node() -> None:
     assert_halted(cluster, 1)
 
 
-def test_forgotten_view_change_halts_node() -> None:
+def test_node_halts_if_rollback_lost_its_view_change() -> None:
     cluster = make_cluster()
     cluster.announce_work()
     cluster.deliver()
@@ -298,7 +298,7 @@ def test_forgotten_view_change_halts_node() -> None:
     assert_halted(cluster, 1)
 
 
-def test_forgotten_proposal_halts_node() -> None:
+def test_node_halts_if_rollback_lost_its_proposal() -> None:
     """After losing its state, the leader of the first view would propose a second block for the
     same height.
     """
@@ -355,7 +355,7 @@ def test_node_waits_while_too_few_peers_reply() -> None:
 # -- malicious peers --
 
 
-def test_forged_statement_blames_sender_without_halting() -> None:
+def test_forged_statement_penalizes_sender_without_halting() -> None:
     cluster = make_cluster()
     cluster.drop_messages()
     cluster.restart(1)
@@ -404,7 +404,7 @@ def test_forged_vote_is_never_returned_as_statement() -> None:
 # -- limits --
 
 
-def test_peer_keeps_one_statement_per_kind() -> None:
+def test_peer_keeps_one_signed_statement_per_message_type() -> None:
     cluster = make_cluster()
     for number in range(1, 200):
         link = Link(number.to_bytes(32, "big"))
@@ -420,7 +420,7 @@ def test_peer_keeps_one_statement_per_kind() -> None:
     }
 
 
-def test_reply_is_limited_to_one_statement_per_kind() -> None:
+def test_reply_is_limited_to_one_signed_statement_per_message_type() -> None:
     commit = make_statement(1, VotePhase.COMMIT, 0, 1, LINK_X)
     full_reply = SignedStatementsReply(Epoch(0), 0, (commit,) * len(Kind))
     assert MESSAGE.decode(MESSAGE.encode(full_reply)) == full_reply

@@ -23,7 +23,7 @@ def waiting_status(cluster: PbftCluster, node: int) -> WaitStatus:
     return cluster.engine(node).status().waiting
 
 
-def test_silent_leader_is_awaited_for_proposal() -> None:
+def test_status_reports_waiting_for_proposal_from_silent_leader() -> None:
     cluster = PbftCluster()
     cluster.announce_work()
     cluster.drop_messages()
@@ -59,7 +59,7 @@ def test_vote_for_another_block_does_not_count() -> None:
     assert waiting_status(cluster, 1).awaited == (0, 2, 3)
 
 
-def test_pending_validation_awaits_own_node() -> None:
+def test_status_names_local_node_while_validation_is_pending() -> None:
     cluster = PbftCluster()
     cluster.get_validation_result = lambda node, _: None if node == 2 else ValidationResult.AGREE
     cluster.announce_work()
@@ -94,7 +94,7 @@ def test_missing_view_changes_are_reported() -> None:
     assert waiting_status(cluster, 1).needed == 2
 
 
-def test_leader_missing_new_view_is_reported() -> None:
+def test_missing_new_view_message_from_leader_is_reported() -> None:
     cluster = PbftCluster()
     cluster.announce_work()
     cluster.drop_messages()
@@ -114,7 +114,7 @@ def test_missing_connections_are_reported_without_quorum() -> None:
     assert (status.phase, status.awaited, status.needed) == (Phase.CONNECTIONS, (1, 3), 1)
 
 
-def test_leader_without_tip_awaits_peers() -> None:
+def test_leader_missing_latest_block_reports_waiting_for_peers() -> None:
     cluster = PbftCluster()
     cluster.announce_work()
     cluster.deliver(

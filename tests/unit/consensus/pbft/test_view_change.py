@@ -51,7 +51,7 @@ def make_certificate(
 # -- decided blocks are preserved --
 
 
-def test_block_final_only_at_dead_leader_is_preserved() -> None:
+def test_block_finalized_only_by_crashed_leader_is_preserved() -> None:
     """The next leader finalizes the block exactly once. Compare indy-plenum PR 1268, where it was
     lost.
     """
@@ -84,7 +84,7 @@ def test_view_change_after_restart_has_commit_certificate() -> None:
     assert change.certificate.commits
 
 
-def test_failed_short_view_preserves_tip() -> None:
+def test_short_failed_view_preserves_chain_tip() -> None:
     """Height 2 is prepared in view 0. View 1 prepares the tip again and fails. View 2 must still
     build on that tip.
     """
@@ -106,7 +106,7 @@ def test_failed_short_view_preserves_tip() -> None:
     assert cluster.validators[NodeId(2)].chain[:2] == decided
 
 
-def test_tip_is_highest_certificate_within_view() -> None:
+def test_chain_tip_is_highest_certified_block_within_view() -> None:
     """Only one validator knows that heights 1 and 2 are committed. The old leader has a certificate
     for height 1 only.
     """
@@ -166,7 +166,7 @@ def test_later_view_outranks_greater_height() -> None:
     assert cluster.chains_agree()
 
 
-def test_new_leader_reproposes_only_tip_unchanged() -> None:
+def test_new_leader_reproposes_only_the_unchanged_chain_tip() -> None:
     cluster = PbftCluster(4, pipeline=2, block_max=1)
     cluster.handle_event(0, engine_api.WorkWaiting(2, 2, 2))
     cluster.deliver(lambda _, __, message: not is_commit(message))
@@ -191,7 +191,7 @@ def test_new_leader_reproposes_only_tip_unchanged() -> None:
     assert min(cluster.heights()) >= 2
 
 
-def test_validators_with_tip_help_lagging_peers() -> None:
+def test_validators_send_chain_tip_to_lagging_peers() -> None:
     cluster = PbftCluster(4)
     cluster.announce_work()
     cluster.deliver(lambda _, to, message: not is_commit(message) or to in (1, 2))
@@ -305,7 +305,7 @@ def test_nothing_is_signed_in_abandoned_view(left: PbftCluster) -> None:
     assert [vote for vote in left.queued_messages(Vote, 3) if vote.view == 0] == []
 
 
-def test_commit_votes_from_abandoned_view_still_decide() -> None:
+def test_commit_votes_from_abandoned_view_still_finalize_block() -> None:
     """Learning a decision is always safe. A quorum of view 0 COMMIT votes reaches a validator that
     has already left for view 1.
     """
@@ -326,7 +326,7 @@ def test_commit_votes_from_abandoned_view_still_decide() -> None:
 # -- termination --
 
 
-def test_f_plus_1_higher_views_advance_validator() -> None:
+def test_validator_advances_when_f_plus_1_peers_are_in_higher_views() -> None:
     cluster = PbftCluster(4)
     cluster.handle_event(3, message_event(0, make_view_change(cluster, 0, 5)))
     assert cluster.engine(3).status().view == 0

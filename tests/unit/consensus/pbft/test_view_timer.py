@@ -71,17 +71,17 @@ def test_late_tick_extends_timeout_once() -> None:
     assert synchronizer.check_timeout(late_ms + 10 * TIMEOUT), "forgiven already"
 
 
-def test_tick_at_lateness_limit_does_not_extend() -> None:
+def test_tick_at_lateness_limit_does_not_extend_timeout() -> None:
     assert make_synchronizer().check_timeout(TIMEOUT + LATE_TICK_MS)
 
 
-def test_suspected_leader_gets_third_of_timeout() -> None:
+def test_timeout_is_cut_to_one_third_for_suspected_leader() -> None:
     synchronizer = make_synchronizer()
     synchronizer.on_leader_disconnected(10)
     assert synchronizer.deadline_ms == 10 + TIMEOUT // 3
 
 
-def test_in_flight_block_does_not_clear_suspicion() -> None:
+def test_in_flight_block_does_not_clear_suspicion_of_leader() -> None:
     """The other validators' votes finalize the dead leader's last proposal. Restarting the full
     timeout at that point would prolong the outage.
     """
@@ -98,14 +98,14 @@ def test_in_flight_block_does_not_clear_suspicion() -> None:
     assert synchronizer.deadline_ms == 40 + synchronizer.timeout_ms
 
 
-def test_new_view_clears_suspicion() -> None:
+def test_new_view_clears_suspicion_of_leader() -> None:
     synchronizer = make_synchronizer()
     synchronizer.on_leader_disconnected(10)
     synchronizer.on_view_entered(400)
     assert synchronizer.deadline_ms == 400 + TIMEOUT
 
 
-def test_suspicion_after_failed_view_keeps_timeout() -> None:
+def test_suspecting_leader_after_failed_view_does_not_shorten_timeout() -> None:
     synchronizer = make_synchronizer()
     synchronizer.failed = 1
     synchronizer.on_leader_disconnected(10)

@@ -31,7 +31,7 @@ from tests.unit.consensus.raft.plays import (
 ONE_ENTRY_PER_APPEND = Tuning(entries_per_append=1)
 
 
-def test_figure_8_older_term_entry_not_committed_by_counting() -> None:
+def test_entry_from_older_term_is_not_committed_by_counting_replicas() -> None:
     """See section 3.6.2 of the Raft thesis, and CCF 3950, 3971 and 5748."""
     cluster = Cluster(5, tuning=ONE_ENTRY_PER_APPEND)
     cluster.elect(0)
@@ -278,7 +278,7 @@ def _decode_acks(promises: list[SendMessage]) -> list[AppendAck]:
     return [message for message in messages if isinstance(message, AppendAck)]
 
 
-def test_new_term_empty_block_commits_earlier_entries() -> None:
+def test_empty_block_in_new_term_commits_earlier_entries() -> None:
     cluster = cluster_led_by(0)
     cluster.add_work(0)
     deliver_messages(cluster, AppendEntries)
@@ -322,13 +322,15 @@ def _commit_by_counting(state: RaftState) -> None:
         state.commit = max(state.commit, Height(state.configuration.committed_index(matches)))
 
 
-def test_figure_8_test_detects_commit_by_counting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_figure_8_scenario_detects_commit_by_counting_replicas(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(replication, "advance_commit_index", _commit_by_counting)
     with pytest.raises(AssertionError, match="an entry of an older term counted"):
-        test_figure_8_older_term_entry_not_committed_by_counting()
+        test_entry_from_older_term_is_not_committed_by_counting_replicas()
 
 
-def test_ack_test_detects_acknowledging_whole_log(
+def test_mutant_that_acknowledges_whole_log_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     original = following._send_append_ack
@@ -341,7 +343,7 @@ def test_ack_test_detects_acknowledging_whole_log(
         test_ack_covers_only_entries_of_its_append()
 
 
-def test_match_index_test_detects_trusting_reject_hints(
+def test_mutant_that_trusts_reject_hints_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     original = replication.on_append_reject

@@ -244,7 +244,7 @@ def test_leader_without_progress_is_replaced() -> None:
     assert min(cluster.heights()) >= 5
 
 
-def test_countersign_test_detects_signing_on_append(
+def test_mutant_that_countersigns_on_append_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     original = countersignatures.sign_committed_entries

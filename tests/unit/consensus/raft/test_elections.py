@@ -151,7 +151,7 @@ def test_node_cut_off_from_leader_does_not_raise_term() -> None:
     assert cluster.heights()[0] > 50
 
 
-def test_pre_vote_elects_leader_despite_higher_term_short_log() -> None:
+def test_pre_vote_elects_leader_despite_node_with_higher_term_and_shorter_log() -> None:
     """An eligible candidate must eventually win, whatever terms the others have seen (etcd 8243,
     8501; openraft 1796).
     """
@@ -258,7 +258,7 @@ def test_two_leaders_in_one_term_raise_alarm_and_halt() -> None:
     assert cluster.members[cluster.ids[2]].engine.status().waiting_for.startswith("operator action")
 
 
-def test_isolated_node_test_fails_without_leader_stickiness(
+def test_isolated_node_disrupts_cluster_without_leader_stickiness(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The isolated-node test fails without pre-vote and leader stickiness, which shows that it

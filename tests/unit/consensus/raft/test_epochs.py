@@ -95,7 +95,7 @@ def assert_progress_in_next_epoch(cluster: Cluster, height: int) -> None:
 
 
 @pytest.mark.parametrize("pipeline", [1, 2, 3, 8])
-def test_leader_appends_nothing_above_closing_block(pipeline: int) -> None:
+def test_leader_appends_nothing_after_epoch_closing_block(pipeline: int) -> None:
     """P18: the leader appends nothing above the closing block and does not wake for pending
     transactions until that block is final.
     """
@@ -112,7 +112,7 @@ def test_leader_appends_nothing_above_closing_block(pipeline: int) -> None:
     assert_progress_in_next_epoch(cluster, 5)
 
 
-def test_entry_above_closing_block_raises_alarm_without_ack() -> None:
+def test_entry_after_epoch_closing_block_raises_alert_and_is_not_acknowledged() -> None:
     cluster = cluster_with_closing_block()
     deliver_messages(cluster, AppendEntries, 0, 1)
     block = get_state(cluster, 1).log.entries[-1].block
@@ -225,7 +225,7 @@ def test_new_leader_reproposes_closing_block_in_own_term() -> None:
     assert (certificate.epoch, certificate.view > 1, len(certificate.votes)) == (0, True, 2)
 
 
-def test_old_term_closing_block_is_not_committed_by_counting() -> None:
+def test_closing_block_from_old_term_is_not_committed_by_counting_replicas() -> None:
     """Raft's Figure 8 at an epoch boundary. Every node has the block, but a heartbeat response does
     not acknowledge the new entry.
     """
@@ -268,7 +268,7 @@ def test_committed_closing_block_survives_leader_change() -> None:
     assert not cluster.members[NodeId(1)].alarms
 
 
-def test_conflicting_closing_block_at_committed_height_alarms() -> None:
+def test_conflicting_closing_block_at_committed_height_raises_alert() -> None:
     """Only the identical block may be appended again. A different block would contradict a
     committed one.
     """
@@ -289,7 +289,7 @@ def test_conflicting_closing_block_at_committed_height_alarms() -> None:
     ("row_term", "nonce", "good"),
     [(7, CLOSING | 99, True), (1, CLOSING | 99, False), (7, 99, False)],
 )
-def test_only_current_term_closing_block_can_be_carried(
+def test_only_closing_block_in_current_term_is_accepted_as_reproposed(
     row_term: int, nonce: int, good: bool
 ) -> None:
     cluster = cluster_led_by(0, closes=(9,))
@@ -439,7 +439,7 @@ def replace_epoch(message, epoch: int):  # type: ignore[no-untyped-def]
     return type(message)(**(fields | {"epoch": Epoch(epoch)}))
 
 
-def test_epoch_change_discards_record_but_keeps_guard() -> None:
+def test_epoch_change_discards_raft_state_but_keeps_double_sign_guard() -> None:
     cluster = cluster_with_closing_block()
     cluster.quiesce()
     for node in cluster.ids:

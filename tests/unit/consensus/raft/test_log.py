@@ -77,7 +77,7 @@ def make_clock(jitter: int = 0) -> ElectionTimer:
     return ElectionTimer(Timing(400, 1_000, 2_000), itertools.repeat(jitter))
 
 
-def test_election_timeout_is_between_half_and_full_span() -> None:
+def test_election_timeout_is_between_half_and_full_configured_value() -> None:
     for jitter, wait_ms in ((0, 200), (200, 400), (201, 200)):
         election_clock = make_clock(jitter)
         election_clock.restart(1_000)
@@ -106,7 +106,7 @@ def test_leader_stickiness_ends_on_timeout_or_disconnect() -> None:
     assert election_clock.deadline_ms == 150 + 200 // 3
 
 
-def test_late_tick_postpones_expiry_once() -> None:
+def test_late_tick_postpones_election_timeout_once() -> None:
     election_clock = make_clock()
     election_clock.restart(0)
     assert not election_clock.check_timeout(199)

@@ -200,7 +200,7 @@ def test_transfer_from_follower_or_to_self_is_refused() -> None:
         assert validator.traces[-1].name == "transfer-refused"
 
 
-def test_transfer_without_target_picks_longest_connected_log() -> None:
+def test_transfer_without_target_picks_connected_follower_with_longest_log() -> None:
     cluster = cluster_led_by(0, members=5)
     cluster.crash(1)
     drop_matching(cluster, lambda wire: wire.to == 2)

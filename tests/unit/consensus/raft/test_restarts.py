@@ -176,7 +176,7 @@ def test_catch_up_updates_ledger_and_log_atomically() -> None:
         assert cluster.heights()[2] == cluster.heights()[0]
 
 
-def test_overlapping_catch_ups_end_at_later_certificate() -> None:
+def test_overlapping_catch_up_requests_end_at_later_certificate() -> None:
     """The second certificate arrives while the blocks for the first are still being fetched (etcd
     18055).
     """
@@ -271,7 +271,7 @@ def test_catch_up_during_truncation_drops_tail_and_replacement(
     assert len(set(cluster.heights())) == 1
 
 
-def test_restarted_leader_executes_old_tail_before_opening_term() -> None:
+def test_restarted_leader_executes_old_entries_before_starting_its_term() -> None:
     cluster = cluster_led_by(0)
     cluster.add_work(0)
     deliver_messages(cluster, AppendEntries)

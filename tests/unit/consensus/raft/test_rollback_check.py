@@ -160,7 +160,7 @@ def test_durable_send_before_rollback_check_violates_invariant() -> None:
 # -- a rolled-back machine --
 
 
-def test_node_halts_after_forgetting_countersignature() -> None:
+def test_node_halts_if_rollback_lost_its_countersignature() -> None:
     cluster = cluster_led_by(0)
     old_disk = copy_disk(cluster, 1)
     commit_blocks(cluster)

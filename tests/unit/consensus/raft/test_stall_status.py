@@ -39,7 +39,7 @@ def test_leader_reports_missing_append_acks() -> None:
     assert "one of members 1, 2" in status.unblocks
 
 
-def test_leader_awaits_itself_until_disk_syncs() -> None:
+def test_leader_reports_waiting_for_its_own_disk_sync() -> None:
     cluster = cluster_led_by(0)
     cluster.add_work(0)
     status = get_waiting_status(cluster, 0)
@@ -56,7 +56,7 @@ def test_leader_reports_missing_countersignatures() -> None:
     assert get_waiting_status(cluster, 0).phase is not Phase.COUNTERSIGNATURES
 
 
-def test_follower_awaits_leader_until_commit() -> None:
+def test_follower_reports_waiting_for_leader_until_commit() -> None:
     cluster = cluster_led_by(0)
     status = get_waiting_status(cluster, 1)
     assert (status.phase, status.awaited, status.needed) == (Phase.PROPOSAL, (0,), 1)
@@ -66,7 +66,7 @@ def test_follower_awaits_leader_until_commit() -> None:
     assert (status.phase, status.awaited) == (Phase.APPEND_ACKS, (0,))
 
 
-def test_follower_awaits_itself_during_validation() -> None:
+def test_follower_reports_waiting_for_its_own_validation() -> None:
     cluster = cluster_led_by(0)
     cluster.validate = lambda node, _: None if node == 1 else ValidationResult.AGREE
     cluster.add_work(0)
@@ -102,7 +102,7 @@ def test_lost_election_reports_automatic_retry() -> None:
     assert "the next one starts automatically" in get_waiting_status(cluster, candidate).unblocks
 
 
-def test_node_without_leader_awaits_peers() -> None:
+def test_node_without_leader_reports_waiting_for_peers() -> None:
     cluster = Cluster(3)
     status = get_waiting_status(cluster, 2)
     assert (status.phase, status.awaited, status.needed) == (Phase.LEADER, (0, 1), 1)
@@ -129,7 +129,7 @@ def test_two_leaders_in_one_term_require_operator() -> None:
     assert "both claim to be the leader of term 1" in status.unblocks
 
 
-def test_waiting_since_is_not_reset_by_election() -> None:
+def test_election_does_not_reset_stall_start_time() -> None:
     cluster = cluster_led_by(0)
     cluster.run_for(600)
     submitted_ms = cluster.now_ms

@@ -79,7 +79,7 @@ def test_replicas_survive_crashes_partitions_and_slow_disks(seed: int) -> None:
     assert result.height > 3
 
 
-def test_raft_receipt_has_cft_assurance() -> None:
+def test_raft_receipt_has_crash_fault_tolerant_assurance() -> None:
     plan = with_changes(build_plan(20, "raft"), members=3, faults=(), real_keys=True)
     simulation = run.Simulation(plan)
     simulation.run_fault_phase()

@@ -20,7 +20,7 @@ SECOND = Holder(b"\xa2" * 20, b"\xa2" * 20)
 """A later account with the same key, so its address is its account id."""
 
 
-def test_own_address_takes_precedence_over_spending_key() -> None:
+def test_account_address_takes_precedence_over_spending_key_address() -> None:
     reads = FakeReads(holders=[FIRST, SECOND], keys={KEY: [FIRST, SECOND]})
     assert resolve_payee(reads, KEY) == FIRST
     assert resolve_payee(reads, SECOND.address) == SECOND

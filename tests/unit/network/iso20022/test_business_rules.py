@@ -153,7 +153,7 @@ def test_header_must_match_document(old: str, new: str, sentence: str) -> None:
     assert sentence in validation_errors(sample_with_header().replace(old, new))[0]
 
 
-def test_advice_is_rejected_and_cover_needs_underlying_payment() -> None:
+def test_advice_is_rejected_and_cover_payment_requires_underlying_payment() -> None:
     text = sample_with_header("pacs.009.001.08")
     advice = text.replace("</MsgDefIdr>", "</MsgDefIdr><BizSvc>swift.cbprplus.adv.03</BizSvc>")
     assert "indicates an advice, which moves no funds" in validation_errors(advice)[0]

@@ -238,7 +238,7 @@ def test_definitions_match_published_schema(published_dir: Path, name: str) -> N
     assert len(seen) > (20 if name == "camt.018.001.05" else 30)
 
 
-def test_published_samples_get_expected_verdicts(published_dir: Path) -> None:
+def test_published_samples_give_expected_validation_results(published_dir: Path) -> None:
     verdicts = json.loads((published_dir / "verdicts.json").read_text("utf-8"))
     checked_count = 0
     for path, verdict in verdicts.items():

@@ -172,7 +172,7 @@ def test_recall_resolution_refers_to_its_case(
     assert find_texts(resolution.find(".//{*}Assgne"), "BICFI") == ["BANKDEFF"]
 
 
-def test_message_level_case_applies_to_recalled_payments() -> None:
+def test_message_level_case_id_applies_to_all_recalled_payments() -> None:
     bank = "<Cretr><Agt><FinInstnId><BICFI>BANKDEFF</BICFI></FinInstnId></Agt></Cretr>"
     case = f"<Case><Id>C-8</Id>{bank}</Case><Undrlyg>"
     recall = parse_single_message(
@@ -249,7 +249,7 @@ def test_status_for_stp_payment_uses_general_service() -> None:
     assert report.header.service == "swift.cbprplus.03"
 
 
-def test_split_out_order_keeps_its_number(judged) -> None:
+def test_order_extracted_from_batch_keeps_its_number(judged) -> None:
     text = sample_document("pain.001.001.09").replace(ORDER, "", 1)
     single_order = parse_single_message(
         text.replace(">2</Nb", ">1</Nb").replace("<CtrlSum>41</CtrlSum>", "")

@@ -178,7 +178,7 @@ def make_stored_checkpoint(*signers: int) -> StoredCheckpoint:
     return StoredCheckpoint(VALID_CHECKPOINT, lines)
 
 
-def test_quorum_note_verifies_against_vote_keys() -> None:
+def test_note_signed_by_quorum_verifies_against_vote_keys() -> None:
     note = parse_note(
         to_signed_note(make_stored_checkpoint(0, 1, 3), GENESIS, MEMBERS).text().encode()
     )

@@ -138,7 +138,7 @@ def test_reused_validator_id_is_accountable_only_for_own_epoch() -> None:
         assert get_failure_reason(file) == "statements: a signature was not made by validator 3"
 
 
-def test_spare_is_not_blamed_for_replaced_validator() -> None:
+def test_spare_is_not_blamed_for_misbehavior_of_replaced_validator() -> None:
     """Validator 3's statements from epoch 0 are attributed to the spare 9 in the spare's epoch."""
     evidence = make_equivocation(3, 0)
     for tampered in (
@@ -250,7 +250,7 @@ RANDOM_FIELD = st.sampled_from(["epoch", "signer", "kind", "view", "height", "ch
     st.booleans(),
     st.lists(st.tuples(st.integers(0, 10_000), st.integers(1, 255)), max_size=2),
 )
-def test_mutated_evidence_only_ever_names_offender(
+def test_mutated_evidence_never_accuses_another_validator(
     fields: list[tuple[str, int]],
     chain: list[EpochStep],
     keep_chain: bool,

@@ -80,7 +80,7 @@ def test_expected_values_must_match_one_paid_leg(
     assert fails or str(verdict.amount) == expected["amount"]
 
 
-def test_verdict_lists_all_legs_and_is_falsy_while_pending() -> None:
+def test_verification_result_lists_all_legs_and_is_falsy_while_pending() -> None:
     split = verify_receipt(RECEIPTS["a split"], NETWORK.genesis)
     assert (split.payment, [leg.amount_minor for leg in split.legs]) == (None, [9_000, 1_000])
     side = verify_receipt(RECEIPTS["a committed side"], NETWORK.genesis)

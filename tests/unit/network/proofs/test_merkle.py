@@ -123,7 +123,7 @@ def test_inclusion_path_does_not_prove_tree_size() -> None:
     assert verify_inclusion(LEAVES[1], 1, 4, path, tree.root)
 
 
-def test_only_true_prefixes_pass_consistency_proof() -> None:
+def test_consistency_proof_verifies_only_for_actual_prefixes() -> None:
     log = Log(LEAVES)
     for size2 in range(1, SMALL_SIZE):
         for size1 in range(1, size2 + 1):

@@ -43,7 +43,7 @@ def decode_transfer(receipt: Receipt) -> Transfer:
     return transaction
 
 
-def test_verdict_reports_payment_details(receipt: Receipt) -> None:
+def test_verification_result_reports_payment_details(receipt: Receipt) -> None:
     verdict, transfer = verify_receipt(receipt, GENESIS), decode_transfer(receipt)
     assert (verdict.payer, verdict.payee) == (transfer.account, transfer.creditor)
     assert (verdict.amount, verdict.asset) == (Decimal("125.50"), "USD")
@@ -84,7 +84,9 @@ def test_expected_values_accept_every_input_form(receipt: Receipt) -> None:
         {"reference": bytes(32)},
     ],
 )
-def test_mismatched_expectation_fails_named_check(receipt: Receipt, expected: dict) -> None:
+def test_mismatched_expected_value_fails_corresponding_check(
+    receipt: Receipt, expected: dict
+) -> None:
     verdict = verify_receipt(receipt, GENESIS, **expected)
     assert (verdict.ok, verdict.exit_code) == (False, EXIT_NOT_VERIFIED)
     assert verdict.failed.name == next(iter(expected))
@@ -131,7 +133,7 @@ def test_non_payment_transaction_has_no_payment_details() -> None:
     )
 
 
-def test_forged_receipt_fails_before_expectations(receipt: Receipt) -> None:
+def test_forged_receipt_fails_before_expected_values_are_checked(receipt: Receipt) -> None:
     forged = replace(receipt, outcome=replace(receipt.outcome, index=1))
     assert (
         verify_receipt(forged, GENESIS, payee=decode_transfer(receipt).creditor).failed.name

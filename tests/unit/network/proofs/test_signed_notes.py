@@ -48,7 +48,7 @@ def make_note() -> SignedNote:
 TEXT = make_note().text().encode()
 
 
-def test_go_note_example_key_id_and_signature_verify() -> None:
+def test_go_reference_example_has_matching_key_id_and_valid_signature() -> None:
     """The example is from the documentation of `Open` in golang.org/x/mod/sumdb/note."""
     key = parse_vkey("PeterNeumann+c74f20a3+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW")
     text = (

@@ -137,7 +137,7 @@ def test_key_match_spanning_two_entries_is_ignored() -> None:
     assert state.root == load_state({**pairs, probe_key: bytes(32)}).root
 
 
-def test_layers_stack_and_commit_in_order() -> None:
+def test_state_layers_are_stacked_and_committed_in_order() -> None:
     pairs = make_random_pairs(2_000)
     state = load_state(pairs)
     first = state.create_layer(None, make_random_pairs(100, 2))
@@ -167,7 +167,7 @@ def test_dropped_layer_leaves_no_trace() -> None:
     assert state.root == load_state(pairs | make_random_pairs(50, 5)).root
 
 
-def test_layer_off_committed_path_raises_invariant_error() -> None:
+def test_layer_on_abandoned_branch_raises_invariant_error() -> None:
     state = load_state(make_random_pairs(100))
     chosen, abandoned = (
         state.create_layer(None, make_random_pairs(5, 2)),
@@ -233,7 +233,7 @@ def test_layer_detects_stale_base() -> None:
     assert child.path(make_key(3))[0] == make_key(1) + bytes(32) + make_key(3) + bytes(32)
 
 
-def test_batch_leaf_hashing_matches_individual() -> None:
+def test_batch_leaf_hashing_matches_individual_hashing() -> None:
     heights = cycle((0, 7, 2**64 - 1))
     records = [
         (b"key %d" % size, b"v" * (17 * size), bytes([size]) * 16, next(heights))

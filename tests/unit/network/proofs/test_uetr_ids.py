@@ -18,14 +18,14 @@ UETR = "eb6305c9-1f7f-49de-aed0-16487c27b42d"
 UETR_BYTES = bytes.fromhex(UETR.replace("-", ""))
 
 
-def test_first_attempt_keeps_released_id() -> None:
+def test_first_attempt_uses_same_id_as_earlier_releases() -> None:
     assert derive_payment_id("pacs.008.001.08", UETR) == id_from_uetr(UETR)
     assert derive_payment_id("pain.001.001.09", UETR) == id_from_uetr(UETR)
     assert derive_payment_id("pacs.009.001.08", UETR) == b"pacs.009" + bytes(8) + UETR_BYTES
     assert derive_payment_id("pacs.004.001.10", UETR) == b"pacs.004" + bytes(8) + UETR_BYTES
 
 
-def test_later_attempt_encodes_its_number() -> None:
+def test_retry_id_encodes_attempt_number() -> None:
     assert derive_payment_id("pacs.008", UETR, 2) == bytes(15) + b"\x01" + UETR_BYTES
     assert derive_payment_id("pacs.004", UETR, 3) == b"pacs.004" + bytes(7) + b"\x02" + UETR_BYTES
 
@@ -41,7 +41,7 @@ def test_uetr_ids_are_distinct_and_parse() -> None:
     assert list_attempt_ids(ids[3]) == ids[:ATTEMPTS_MAX]
 
 
-def test_other_ids_have_one_attempt() -> None:
+def test_non_uetr_ids_allow_only_one_attempt() -> None:
     beyond_limit = bytes(15) + bytes([ATTEMPTS_MAX]) + UETR_BYTES
     for id_ in (id_from_reference("INV-1"), bytes(32), beyond_limit):
         assert parse_uetr_id(id_) is None

@@ -189,7 +189,7 @@ def test_invalid_commit_certificate_is_rejected(
     assert sentence in message
 
 
-def test_three_or_four_of_four_signers_verify() -> None:
+def test_certificate_signed_by_at_least_three_of_four_validators_verifies() -> None:
     for signers in ((1, 2, 3), (0, 1, 2, 3)):
         assert verify_receipt(receipt_with_certificate(signers, Phase.COMMIT, 0), GENESIS).ok
 
@@ -241,7 +241,7 @@ def test_invalid_anchor_is_rejected() -> None:
         assert get_failed_check(replace(chain.receipt(2, 0), block=block_proof))[0] == "link"
 
 
-def test_anchor_certificate_requires_anchor() -> None:
+def test_anchor_certificate_without_anchor_block_is_rejected() -> None:
     receipt = make_small_chain().receipt(1, 0, certified_height=3)
     assert (
         get_failed_check(replace(receipt, block=replace(receipt.block, anchor=None)))[0] == "link"
@@ -343,7 +343,7 @@ def test_deadline_range_is_inclusive() -> None:
     )
 
 
-def test_settle_by_is_inclusive_and_enforced() -> None:
+def test_settlement_deadline_is_inclusive_and_enforced() -> None:
     time_ms = TIME_MS + 1
     on_time = sign_transaction(replace(make_payment(1), settle_by_ms=time_ms))
     late = sign_transaction(replace(make_payment(1), settle_by_ms=time_ms - 1))
@@ -456,7 +456,7 @@ def test_inconsistent_interim_outcome_is_rejected(
     assert sentence in message
 
 
-def test_only_payments_within_settle_by_can_be_pending() -> None:
+def test_payment_can_be_pending_only_before_settlement_deadline() -> None:
     assert (
         "only a payment"
         in get_failed_check(build_receipt(sign_transaction(opening(), 2), SETTLED, **QUEUED))[1]
@@ -469,7 +469,7 @@ def test_only_payments_within_settle_by_can_be_pending() -> None:
     assert "waits after settle_by_ms" in get_failed_check(build_receipt(late, SETTLED, **QUEUED))[1]
 
 
-def test_only_settled_open_account_has_opened_id() -> None:
+def test_only_successful_account_opening_has_new_account_id() -> None:
     draft = sign_transaction(opening(), 2)
     assert verify_receipt(build_receipt(draft, ExecutionResult(opened=b"\x01" * 20)), GENESIS).ok
     assert get_failed_check(build_receipt(draft, ExecutionResult(opened=b"")))[0] == "outcome"
@@ -514,7 +514,7 @@ def chain_with_state_root(root: bytes) -> Chain:
 
 
 @pytest.mark.parametrize("accounts", [0, 10, 1_000])
-def test_account_inclusion_and_absence_proofs(accounts: int) -> None:
+def test_account_inclusion_and_non_inclusion_proofs_verify(accounts: int) -> None:
     state, _ = build_account_state(accounts)
     block = chain_with_state_root(state.root).build_proof(1)
     blind = blind_of(SEED, 1)

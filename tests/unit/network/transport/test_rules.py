@@ -54,7 +54,7 @@ def build_hello(node: int = 2, **changes: object) -> Hello:
 
 
 @given(st.integers(0, OBSERVER_ID_MIN - 1), st.integers(0, OBSERVER_ID_MIN - 1))
-def test_exactly_one_of_two_validators_dials(one: int, other: int) -> None:
+def test_exactly_one_of_two_validators_initiates_connection(one: int, other: int) -> None:
     expected = 0 if one == other else 1
     assert (
         should_dial(NodeId(one), NodeId(other)) + should_dial(NodeId(other), NodeId(one))
@@ -120,7 +120,7 @@ def test_session_messages_round_trip_and_reject_garbage() -> None:
 # -- rate limits --
 
 
-def test_bucket_allows_overdraft_and_returns_delay() -> None:
+def test_token_bucket_allows_overdraft_and_returns_delay() -> None:
     bucket = TokenBucket(Rate(per_second=1_000, burst=500), now_ms=0)
     assert bucket.spend(500, 0) == 0
     assert bucket.spend(1_000, 0) == 1_001
@@ -128,7 +128,7 @@ def test_bucket_allows_overdraft_and_returns_delay() -> None:
     assert bucket.spend(0, 1_001) == 0
 
 
-def test_bucket_caps_at_burst_and_ignores_clock_rollback() -> None:
+def test_token_bucket_is_capped_at_burst_and_ignores_clock_rollback() -> None:
     bucket = TokenBucket(Rate(per_second=1_000, burst=500), now_ms=10_000)
     assert bucket.spend(500, 60_000) == 0
     assert bucket.spend(1, 60_000) > 0
@@ -213,7 +213,7 @@ def test_full_outbox_drops_oldest_droppable_frame() -> None:
     assert not outbox.overrun
 
 
-def test_outbox_overruns_instead_of_dropping_vote() -> None:
+def test_full_outbox_reports_overflow_instead_of_dropping_vote() -> None:
     outbox = Outbox(bytes_max=1_000, frames_max=2)
     outbox.put(VOTE, reliable=True)
     outbox.put(VOTE, reliable=True)

@@ -78,7 +78,7 @@ def test_invalid_key_or_possession_proof_is_reported() -> None:
     assert "invalid proof of possession" in collect_genesis_errors(plain_signature, second, *rest)
 
 
-def test_key_file_is_write_once_and_signs_until_disabled(tmp_path: Path) -> None:
+def test_key_file_is_never_overwritten_and_key_signs_until_disabled(tmp_path: Path) -> None:
     path = tmp_path / "checkpoint.key"
     public, proof = write_checkpoint_key(path)
     assert bls.verify_possession(public, proof)

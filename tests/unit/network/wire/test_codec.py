@@ -251,13 +251,13 @@ def test_largest_transaction_is_well_below_size_limit() -> None:
     assert len(encode(largest)) < bounds.TRANSACTION_BYTES_MAX // 3
 
 
-def test_body_id_is_leaf_hash_including_signatures() -> None:
+def test_body_id_is_leaf_hash_of_transaction_including_signatures() -> None:
     raw = encode(transfer())
     signed = encode(replace(transfer(), witnesses=(Witness(0, bytes(33), bytes(64)),)))
     assert body_id(raw) == sha256(b"\x00" + raw).digest()
     assert body_id(raw) != body_id(signed)
 
 
-def test_kind_numbers_are_stable() -> None:
+def test_transaction_type_numbers_are_stable() -> None:
     assert [kind_number(example) for example in EVERY_KIND] == [*range(1, 13), *range(14, 29)]
     assert {type(example) for example in EVERY_KIND} == set(KINDS)

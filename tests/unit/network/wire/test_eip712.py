@@ -111,5 +111,5 @@ def test_asset_cache_eviction_does_not_change_digests(codes: list[str]) -> None:
     assert len(set(first)) == len(codes)
 
 
-def test_keccak_is_not_sha3() -> None:
+def test_keccak_differs_from_sha3() -> None:
     assert keccak(b"").hex().startswith("c5d2460186f7233c927e7db2dcc703c0")

@@ -38,7 +38,7 @@ PURE = load_pure_python(hashing, "tallystick.network.wire._hashing")
 
 @requires_extension
 @given(st.lists(st.binary(max_size=300), max_size=20))
-def test_leaf_hashes_match_python(leaves: list[bytes]) -> None:
+def test_c_leaf_hashes_match_python_implementation(leaves: list[bytes]) -> None:
     assert hashing.leaf_hashes(leaves) == PURE.leaf_hashes(leaves)
     assert hashing.leaf_hashes(tuple(leaves)) == PURE.leaf_hashes(leaves)
 
@@ -58,7 +58,7 @@ def test_leaf_hashes_match_python_for_mixed_lengths() -> None:
 
 @requires_extension
 @given(st.integers(0, 40), st.binary(min_size=32, max_size=32))
-def test_level_above_matches_python(hashes: int, first: bytes) -> None:
+def test_c_merkle_parent_hashes_match_python_implementation(hashes: int, first: bytes) -> None:
     level = b"".join(bytes([number]) + first[1:] for number in range(hashes))
     assert hashing.level_above(level) == PURE.level_above(level)
 

@@ -97,7 +97,7 @@ def test_format_amount_keeps_all_decimals() -> None:
     assert format_amount(1_000_000, 6) == "1.000000"
 
 
-def test_sums_saturate() -> None:
+def test_sums_saturate_instead_of_overflowing() -> None:
     assert saturating_sum(1, 2) == 3
     assert saturating_sum(bounds.AMOUNT_MINOR_MAX, 0) == bounds.AMOUNT_MINOR_MAX
     assert saturating_sum(bounds.AMOUNT_MINOR_MAX, 1) == bounds.AMOUNT_MINOR_MAX

@@ -53,7 +53,7 @@ def test_table_size_matches_unicode_16():
     assert sum(map(is_printable, ALL_CHARS)) == 154_810
 
 
-def test_javascript_table_matches():
+def test_javascript_character_table_matches_python():
     (ranges,) = re.findall(r"`\n(.*?)`", JS_TABLE_PATH.read_text(), re.DOTALL)
     assert ranges.split() == PRINTABLE.split()
 

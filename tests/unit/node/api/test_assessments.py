@@ -66,7 +66,7 @@ def make_assessment(harness: ControlsNetwork, payment: bytes, bank: int = BANK) 
     )
 
 
-def test_every_payment_type_waits_for_longest_row(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_payment_type_waits_for_longest_rule_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = ControlsNetwork()
     fields = {
         "account": harness.customer,

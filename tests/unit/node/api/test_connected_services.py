@@ -65,7 +65,7 @@ def node(harness):
     )
 
 
-async def test_concurrent_submissions_share_batch_and_ordering(harness, node):
+async def test_concurrent_submissions_are_assessed_and_ordered_in_one_batch(harness, node):
     payments = [make_transfer(harness) for _ in range(3)]
     tasks = [
         node.start(payments[:2]),
@@ -86,7 +86,7 @@ async def test_concurrent_submissions_share_batch_and_ordering(harness, node):
     )
 
 
-async def test_unprocessed_payments_are_offered_again(harness, node):
+async def test_unprocessed_payments_are_resent_to_service(harness, node):
     payments = [make_transfer(harness) for _ in range(2)]
     task = node.start(payments)
     for index, payment in enumerate(payments):
@@ -97,7 +97,7 @@ async def test_unprocessed_payments_are_offered_again(harness, node):
     assert node.ordering.score_count("scored") == 2
 
 
-async def test_deferred_payment_is_offered_again_and_delays_no_other(harness, node, monkeypatch):
+async def test_deferred_payment_is_retried_without_delaying_others(harness, node, monkeypatch):
     monkeypatch.setattr(assessment_queue, "DEFERRAL_S", 0.001)
     deferred, other = make_transfer(harness), make_transfer(harness)
     tasks = [node.start([deferred]), node.start([other])]
@@ -113,7 +113,7 @@ async def test_deferred_payment_is_offered_again_and_delays_no_other(harness, no
     assert node.ordering.score_count("scored") == 2
 
 
-async def test_payment_that_stays_deferred_causes_overload(harness, node):
+async def test_payment_that_stays_deferred_is_refused_as_overloaded(harness, node):
     harness.set_rows(replace(SCREENING, wait_ms=1))
     task = node.start([make_transfer(harness)], timeout_s=0.05)
     node.queue.complete_batch((await node.take_batch()).batch, [], 1, [0])
@@ -121,7 +121,7 @@ async def test_payment_that_stays_deferred_causes_overload(harness, node):
     assert node.ordering.submissions == []
 
 
-async def test_busy_service_causes_overload_and_late_result_is_ordered(harness, node):
+async def test_busy_service_gives_overload_error_but_late_result_is_still_ordered(harness, node):
     harness.set_rows(replace(SCREENING, wait_ms=1, if_missing=0))
     taken, queued, unscreened = (make_transfer(harness, asset) for asset in ("USD", "USD", "EUR"))
     task = node.start([taken, queued, unscreened], timeout_s=0.05)
@@ -136,7 +136,7 @@ async def test_busy_service_causes_overload_and_late_result_is_ordered(harness, 
     ]
 
 
-async def test_full_queue_causes_overload(harness, node, monkeypatch):
+async def test_full_queue_gives_overload_error(harness, node, monkeypatch):
     monkeypatch.setattr(assessment_queue, "QUEUED_PAYMENTS_MAX", 1)
     answers = await node.start([make_transfer(harness), make_transfer(harness)])
     assert {answer.reason for answer in answers} == {RejectReason.OVERLOADED}
@@ -146,7 +146,7 @@ async def test_full_queue_causes_overload(harness, node, monkeypatch):
 @pytest.mark.parametrize(
     "answer", [Answer("received", b""), Answer("refused", b"", RejectReason.OVERLOADED)]
 )
-async def test_unordered_assessment_causes_overload(harness, node, answer):
+async def test_assessment_that_cannot_be_ordered_gives_overload_error(harness, node, answer):
     node.ordering.answer, payment = answer, make_transfer(harness)
     task = node.start([payment])
     node.queue.complete_batch(
@@ -155,7 +155,7 @@ async def test_unordered_assessment_causes_overload(harness, node, answer):
     assert (await task)[0].reason is RejectReason.OVERLOADED
 
 
-async def test_optional_score_never_causes_overload(harness, node):
+async def test_optional_score_never_causes_overload_error(harness, node):
     harness.set_rows(replace(SCORING, wait_ms=1))
     assert (await node.start([make_transfer(harness)]))[0].state == "final"
 
@@ -205,7 +205,7 @@ def authenticate(harness, bank=BANK, key=BANK, token_bank=BANK, scope=Scope.READ
     )
 
 
-def test_attester_connects_with_own_token_or_read_all(harness):
+def test_attester_connects_with_own_token_or_read_all_scope(harness):
     assert authenticate(harness) == harness.root(BANK)
     assert authenticate(harness, token_bank=None, scope=Scope.READ_ALL, value=0) == harness.root(
         BANK

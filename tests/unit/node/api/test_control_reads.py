@@ -103,7 +103,7 @@ def api() -> ApiCaller:
     return ApiCaller()
 
 
-async def test_customer_cannot_see_hidden_rows_or_restrictions(api: ApiCaller) -> None:
+async def test_customer_cannot_see_hidden_limits_or_restrictions(api: ApiCaller) -> None:
     async def customer_view() -> dict[str, Any]:
         return await api.get("limits", "payer") | {"height": 0, "time_ms": 0}
 
@@ -165,7 +165,7 @@ async def test_bank_records_are_hidden_from_other_banks_and_customers(api: ApiCa
         assert await api.get("record", "supervisor", name=name) == "BAD_REQUEST"
 
 
-async def test_payee_sees_pending_but_not_held_or_rejected(api: ApiCaller) -> None:
+async def test_payee_sees_pending_payments_but_not_held_or_rejected_ones(api: ApiCaller) -> None:
     harness, shop = api.harness, api.harness.root(SHOP)
     authorized = harness.outcome(harness.authorization())
     legs = Leg(harness.customer, shop, "USD", 5), Leg(shop, harness.customer, "EUR", 5)
@@ -197,7 +197,7 @@ async def test_payee_bank_cannot_read_transfer_rejected_for_lack_of_funds(api: A
         assert await api.allowed_callers(route, rejected.id) == OWNERS
 
 
-async def test_state_proof_reveals_hold_to_payee_with_id(api: ApiCaller) -> None:
+async def test_state_proof_reveals_hold_to_payee_who_knows_payment_id(api: ApiCaller) -> None:
     """Shows the limit that docs/concepts/privacy.md describes."""
     harness = api.harness
     harness.restrict(RestrictionFlag.REVIEW)

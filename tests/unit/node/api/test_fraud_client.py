@@ -189,7 +189,7 @@ def make_scoring_rules(scoring: ScoringHarness) -> LedgerAssessmentRules:
     return LedgerAssessmentRules(reader, lambda transaction: make_checked(transaction).digest)
 
 
-def test_score_wait_follows_payer_rule() -> None:
+def test_score_timeout_is_taken_from_payers_rule() -> None:
     scoring = ScoringHarness(ScoreRule(7_000, within_ms=20))
     ledger, alice, bob = scoring.ledger, scoring.town.alice, scoring.town.bob
     scored = encode(scoring.payment())
@@ -205,7 +205,7 @@ def test_score_wait_follows_payer_rule() -> None:
         assert find_waits(score_rules, bodies, None) == {}
 
 
-def test_unorderable_payment_is_not_scored() -> None:
+def test_payment_that_cannot_be_ordered_is_not_scored() -> None:
     """Each score request affects the payer's next score, so an attacker could otherwise get the
     payer's next payment held.
     """
@@ -269,7 +269,7 @@ async def serve_payment(_: web.Request) -> web.Response:
         serve_payment,
     ],
 )
-async def test_failing_service_submits_payment_unscored(
+async def test_payment_is_submitted_unscored_when_service_fails(
     service: Handler,
 ) -> None:
     assert await submit_with_service(service, make_payment(), node=(node := FakeNode())) == [
@@ -288,7 +288,7 @@ async def test_failing_service_submits_payment_unscored(
         (None, "final", "503: it reads the past"),
     ],
 )
-async def test_unordered_score_is_counted_missing_and_logged(
+async def test_score_that_is_not_ordered_is_logged_and_counted_as_missing(
     said: Attest | None, answer: str, why: str
 ) -> None:
     async def service(_: web.Request) -> web.Response:

@@ -65,7 +65,7 @@ async def fetch_code(network, route, bank, id_, query) -> str:
     return "OK"
 
 
-def test_past_value_is_the_certified_one_or_is_refused(network):
+def test_historical_read_returns_certified_value_or_is_refused(network):
     reader, key = network.get_replica(0).reader, ACCOUNT_KEY_PREFIX + network.customer
     unremembered_height, proofs = reader.height, []
     for _ in range(3):
@@ -84,7 +84,7 @@ def test_past_value_is_the_certified_one_or_is_refused(network):
         reader.open_state(unremembered_height - 1)
 
 
-def test_writes_are_forgotten_by_age_and_by_count(network, monkeypatch):
+def test_write_history_is_evicted_by_age_and_count(network, monkeypatch):
     reader = network.get_replica(0).reader
     old_height = pay_shop(network)
     network.advance_time(2 * RECENT_MS)
@@ -115,7 +115,7 @@ async def test_access_to_a_pending_record_depends_on_its_value_at_that_height(ne
     assert unused == "FOREIGN_ACCOUNT"
 
 
-async def test_body_id_of_another_banks_rejected_duplicate_looks_unknown(network):
+async def test_rejected_duplicate_of_another_bank_is_reported_as_unknown(network):
     original = network.outcome(network.instruction())
     duplicate = network.outcome(network.instruction(7, id=original.id))
     assert duplicate.reason == RejectReason.ID_TAKEN.number

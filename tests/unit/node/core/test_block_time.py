@@ -15,13 +15,13 @@ from tallystick.node.core.block_time import (
 PARAMETERS = Parameters(precision_ms=500, late_ms=5_000)
 
 
-def test_block_time_is_clock_but_never_before_parent() -> None:
+def test_block_time_follows_clock_but_never_precedes_parent() -> None:
     assert choose_block_timestamp(1_000, 900) == 1_000
     assert choose_block_timestamp(1_000, 1_000) == 1_000
     assert choose_block_timestamp(1_000, 1_001) == 1_001
 
 
-def test_time_is_acceptable_within_precision() -> None:
+def test_block_time_within_clock_tolerance_is_accepted() -> None:
     assert earliest_acceptance_ms(10_500, PARAMETERS) == 10_000
 
 
@@ -34,11 +34,11 @@ def test_lateness_limit_grows_with_failed_views(view_age: int, allowed_ms: int) 
     assert is_timestamp_too_old(seen_ms - allowed_ms - 1, seen_ms, view_age, PARAMETERS)
 
 
-def test_future_time_is_never_late() -> None:
+def test_future_block_time_is_never_considered_late() -> None:
     assert not is_timestamp_too_old(10**9, 0, 0, PARAMETERS)
 
 
-def test_parent_time_is_always_acceptable() -> None:
+def test_block_time_equal_to_parent_is_always_accepted() -> None:
     clock = WallClockTracker(ahead_ms=-(10**9))
     assert clock.earliest_vote_ms(5_000, 5_000, 5_000, PARAMETERS) == 0
     assert clock.earliest_vote_ms(5_001, 5_000, 5_000, PARAMETERS) > 0
@@ -66,7 +66,7 @@ def test_leader_cannot_advance_time_faster_than_half_speed() -> None:
     assert time_ms - 100_000 <= (now_ms - 100_000) // 2
 
 
-def test_half_speed_time_from_older_leader_is_accepted() -> None:
+def test_block_time_advanced_at_half_speed_by_older_leader_is_accepted() -> None:
     """The clocks ran ahead and were then corrected. Leaders on release 0.1.0 advance block time at
     half speed after that, while current leaders wait.
     """
@@ -91,7 +91,7 @@ def test_fast_clock_advances_block_time_only_by_elapsed_time() -> None:
 @pytest.mark.parametrize(
     ("off_ms", "alarms"), [(5_000, False), (5_001, True), (-500, False), (-501, True)]
 )
-def test_clock_alarm_starts_beyond_vote_tolerance(off_ms: int, alarms: bool) -> None:
+def test_clock_alert_fires_when_skew_exceeds_vote_tolerance(off_ms: int, alarms: bool) -> None:
     assert (describe_clock_skew(off_ms, 100_000, PARAMETERS) is not None) == alarms
 
 

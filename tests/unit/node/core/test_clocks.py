@@ -65,7 +65,7 @@ def test_payments_settle_after_fast_clocks_are_corrected() -> None:
     assert submit_payment(lab).state == "final"
 
 
-def test_past_deadline_refusal_explains_clock_skew() -> None:
+def test_expired_deadline_error_mentions_clock_skew() -> None:
     lab = make_funded_network()
     set_clocks(lab, TEN_MINUTES_MS)
     lab.advance_time(2_000)

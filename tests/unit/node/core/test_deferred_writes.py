@@ -30,7 +30,7 @@ def record_payment_batches(wait: Wait) -> dict[int, list[DiskBatch]]:
     return batches
 
 
-def test_only_votes_and_final_reply_await_sync() -> None:
+def test_only_votes_and_final_reply_wait_for_disk_sync() -> None:
     batches = record_payment_batches(Wait.FINAL)
     # the payment, PREPARE, COMMIT and the final block
     assert [batch.awaited for batch in batches[ENTRY]] == [False, True, True, True]

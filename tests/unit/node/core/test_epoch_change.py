@@ -264,7 +264,7 @@ def test_full_pipeline_drains_before_next_epoch(pipeline: int) -> None:
     assert lab.is_in_sync()
 
 
-def test_spare_signs_nothing_before_its_epoch() -> None:
+def test_spare_validator_signs_nothing_before_it_joins() -> None:
     """P27: a spare receives all messages and has its key, but signs nothing until the block that
     activates it is final.
     """
@@ -400,7 +400,7 @@ def test_later_epoch_message_triggers_block_request() -> None:
     assert not lab.get_replica(2).catch_up.is_behind
 
 
-def test_unanswered_hint_does_not_delay_catch_up() -> None:
+def test_unanswered_speculative_block_request_does_not_delay_catch_up() -> None:
     lab = EpochNetwork(running=(2,))
     catch_up, peers = lab.get_replica(2).catch_up, [NodeId(node) for node in (0, 1, 3)]
     catch_up.on_peer_ahead(NodeId(3), lab.now_ms)

@@ -51,7 +51,7 @@ def test_grouping_of_findings_does_not_reveal_another_banks_finding():
         assert feed_builder._select_incoming(SimpleNamespace(incoming=logged), ALDER) == (twice,)
 
 
-def test_cosigner_refuses_range_that_no_page_covers(monkeypatch):
+def test_cosigner_refuses_range_that_matches_no_feed_page(monkeypatch):
     network = FeedNetwork(ledger_with_reports().town.ledger, ALDER)
     validator, height = network.validators[0], network.ledger.height
     assert validator.cosign(1, height).summary.last == height
@@ -60,7 +60,7 @@ def test_cosigner_refuses_range_that_no_page_covers(monkeypatch):
         validator.cosign(1, height)
 
 
-async def test_one_banks_requests_take_only_one_turn_each_round():
+async def test_feed_requests_are_served_round_robin_per_bank():
     throttle, turns = CpuThrottle(), []
 
     async def take_turn(bank):

@@ -53,7 +53,7 @@ def get_outcome(lab: ReplicaNetwork, node: int, token: int) -> Outcome:
     return lab.get_replica(node).reader.receipt(response.height, response.index).outcome
 
 
-def test_old_key_payment_is_ordered_and_rejected(lab: ReplicaNetwork) -> None:
+def test_payment_signed_with_old_key_is_ordered_and_rejected(lab: ReplicaNetwork) -> None:
     """Both transactions are pending together, so the second block is proposed and validated before
     the first is final on any node.
     """
@@ -80,7 +80,7 @@ def test_old_key_payment_is_ordered_and_rejected(lab: ReplicaNetwork) -> None:
     )
 
 
-def test_validators_accept_old_key_transaction_in_block(lab: ReplicaNetwork) -> None:
+def test_validators_accept_block_with_transaction_signed_by_old_key(lab: ReplicaNetwork) -> None:
     """Two of the four validators are cut off from the payment's entry node and first see the
     payment in the proposal.
     """

@@ -156,7 +156,7 @@ def with_steps(receipt: Receipt, steps: list[EpochStep]) -> Receipt:
     return replace(receipt, block=replace(receipt.block, epochs=tuple(steps)))
 
 
-def test_receipts_and_members_record_stop_growing(history: History) -> None:
+def test_receipt_and_membership_record_sizes_stay_bounded(history: History) -> None:
     assert history.receipts[64].block.epochs == tuple(history.steps[:64])
     assert history.newest.block.epochs == tuple(history.steps[-4:])
     # Only the digits of heights and epochs, and the depth of the state tree's paths, can grow.
@@ -181,7 +181,7 @@ def test_receipts_of_every_age_verify_with_current_trust_file(
         assert verify_in_both(other, tmp_path, history.receipts[epoch]) == ""
 
 
-def test_stale_trust_file_names_missing_changes_and_command(
+def test_stale_trust_file_error_names_missing_changes_and_update_command(
     history: History,
     tmp_path: Path,
     other: JsVerifier,  # noqa: F811
@@ -197,7 +197,7 @@ def test_stale_trust_file_names_missing_changes_and_command(
     assert verifier.receipt(history.newest).ok
 
 
-def test_forged_and_contradicting_steps_are_refused_with_cause(
+def test_forged_or_contradictory_epoch_changes_are_refused_with_reason(
     history: History,
     tmp_path: Path,
     other: JsVerifier,  # noqa: F811
@@ -270,7 +270,7 @@ def iter_served_steps(reader: LedgerReader) -> Iterator[EpochStep]:
         first += len(steps)
 
 
-def test_new_node_joins_pruned_network_and_serves_every_step(
+def test_new_node_joins_pruned_network_and_serves_every_epoch_change(
     history: History, tmp_path: Path
 ) -> None:
     network = history.network

@@ -225,7 +225,7 @@ def test_restart_in_later_epoch_restores_members(lab: EpochNetwork) -> None:
     assert lab.is_in_sync()
 
 
-def test_receipts_of_every_epoch_verify_as_cft(
+def test_receipts_of_every_epoch_verify_as_crash_fault_tolerant(
     lab: EpochNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settle_transaction(lab, 0, lab.issue())

@@ -48,7 +48,7 @@ def test_log_stays_bounded_as_ledger_grows(lab: ReplicaNetwork) -> None:
         assert len(pending) <= in_flight
 
 
-def test_node_behind_log_catches_up_from_ledger(lab: ReplicaNetwork) -> None:
+def test_node_behind_compacted_log_catches_up_from_ledger(lab: ReplicaNetwork) -> None:
     """The node catches up twice in a row. It re-executes every block instead of trusting a peer's
     state.
     """

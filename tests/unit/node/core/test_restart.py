@@ -43,7 +43,7 @@ def scan_rows(lab: ReplicaNetwork, node: int, prefix: bytes) -> list[tuple[bytes
 # -- batches --
 
 
-def test_received_is_reported_only_after_durable_write() -> None:
+def test_received_status_is_reported_only_after_durable_write() -> None:
     lab = make_lone_validator()
     lab.get_node(1).held = []
     token = lab.submit(1, lab.pay(), wait=Wait.RECEIVED)
@@ -120,7 +120,7 @@ def test_client_transaction_is_persisted_before_reply() -> None:
     assert body_id(first) in lab.get_replica(1).pool
 
 
-def test_batch_forwarded_during_reload_keeps_its_row() -> None:
+def test_batch_forwarded_during_reload_stays_in_storage() -> None:
     lab = make_lone_validator()
     raw = lab.pay()
     lab.deliver_bodies(2, 1, Forward((raw,)))
@@ -137,7 +137,7 @@ def test_batch_forwarded_during_reload_keeps_its_row() -> None:
     assert body_id(raw) in lab.get_replica(1).pool
 
 
-def test_batch_resubmitted_during_reload_keeps_row() -> None:
+def test_batch_resubmitted_during_reload_stays_in_storage() -> None:
     """The client resubmits a transaction that the node has already stored.
 
     The new copy is verified first and is still in an unwritten batch when the old row is found to
@@ -215,7 +215,7 @@ def test_block_lost_in_crash_is_recovered_by_catch_up() -> None:
 # -- the double-sign guard --
 
 
-def test_node_refuses_to_start_if_guard_is_ahead() -> None:
+def test_node_refuses_to_start_if_double_sign_guard_is_ahead_of_database() -> None:
     """The database was rolled back or replaced, so the node no longer knows what its key signed."""
     lab = ReplicaNetwork()
     old_rows = lab.get_node(3).store.snapshot()
@@ -317,7 +317,7 @@ def test_wiped_node_does_not_vote_under_old_id(engine: EngineName) -> None:
     assert submit_and_check_final(lab, lab.pay())
 
 
-def test_stale_guard_is_updated_before_sending() -> None:
+def test_stale_double_sign_guard_is_updated_before_sending() -> None:
     """The node crashed between the two writes."""
     lab = ReplicaNetwork()
     stale_guard = lab.get_node(3).guard.read()
@@ -382,7 +382,7 @@ def test_own_vote_counts_only_after_it_is_durable() -> None:
     assert len(box.find_traces("commit")) == 1
 
 
-def test_batch_row_key_is_batch_digest() -> None:
+def test_batch_is_stored_under_its_digest() -> None:
     lab = make_lone_validator()
     raw = lab.pay()
     lab.submit(1, raw, wait=Wait.RECEIVED)

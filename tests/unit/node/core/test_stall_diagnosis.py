@@ -48,7 +48,7 @@ class DropVotes(FrameDroppingNetwork):
         return channel is Channel.CONSENSUS and isinstance(MESSAGE.decode(payload), Vote)
 
 
-def test_missing_bodies_stall_names_queried_peer() -> None:
+def test_stall_on_missing_transactions_names_queried_peer() -> None:
     lab = DropBodiesToNode3()
     lab.cut = {
         (2, 3),

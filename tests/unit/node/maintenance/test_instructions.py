@@ -135,7 +135,9 @@ def test_repair_and_backup_keep_pending_instructions(
     verify_backup(cluster, write_backup(cluster, tmp_path / "backup", rows))
 
 
-def test_verify_reports_changed_copy_of_ended_instruction(scenario: InstructionScenario) -> None:
+def test_verify_reports_modified_copy_of_completed_instruction(
+    scenario: InstructionScenario,
+) -> None:
     rows, key = read_stored_rows(scenario.lab), schema.height_key(schema.BLOCK, scenario.end_height)
     rows[key] = msgspec.msgpack.encode(replace(BLOCK_RECORD.decode(rows[key]), ended=(b"other",)))
     assert [finding.key for finding in verify_rows(scenario.lab, rows, Depth.MERKLE).findings] == [
@@ -152,7 +154,7 @@ def test_block_below_level_4_keeps_old_format() -> None:
     assert get_ended_payments(record) == ()
 
 
-def test_instruction_ending_in_own_block_returns_final_outcome() -> None:
+def test_instruction_completed_in_same_block_returns_final_outcome() -> None:
     cluster = ControlsNetwork()
     raw = cluster.authorization()
     body = cluster.bodies.check(raw)
@@ -170,5 +172,5 @@ def test_instruction_ending_in_own_block_returns_final_outcome() -> None:
 
 
 @pytest.mark.parametrize("name", [b"pending/x", b"queue/x", b"netting/USD", b"calendar/USD"])
-def test_first_verification_depth_decodes_later_level_records(name: bytes) -> None:
+def test_shallowest_verification_decodes_records_of_newer_protocol_levels(name: bytes) -> None:
     assert find_row_error(schema.RECORD + name, b"damaged", "pbft") is not None

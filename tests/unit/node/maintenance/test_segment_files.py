@@ -26,7 +26,7 @@ def assert_refused(data: bytes, why: str, path: Path = SEGMENT_PATH) -> None:
         assert SEGMENT.decode(decrypt_segment(path, data, [OLD_KEY])) != ROWS
 
 
-def test_segment_opens_only_with_its_key() -> None:
+def test_segment_can_be_decrypted_only_with_its_key() -> None:
     data = encrypt_segment(SEGMENT_PATH.name, PLAINTEXT, NEW_KEY)
     assert b"known text" not in data
     assert decrypt_segment(SEGMENT_PATH, data, [OLD_KEY, NEW_KEY]) == PLAINTEXT

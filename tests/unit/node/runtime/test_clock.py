@@ -38,7 +38,7 @@ def test_monotonic_clock_ignores_wall_clock_jumps() -> None:
         assert machine.clock.steady_ms() == before_ms + 3 * HOLD_MS
 
 
-def test_clock_jump_is_adopted_after_hold_time() -> None:
+def test_clock_jump_is_adopted_only_if_it_persists() -> None:
     for by_ms in (600_000, -600_000):
         machine = FakeMachine()
         machine.wall_ms += by_ms
@@ -70,7 +70,7 @@ def test_difference_within_tolerance_is_ignored() -> None:
     assert machine.clock() == machine.wall_ms
 
 
-def test_frequent_small_steps_are_followed() -> None:
+def test_clock_follows_frequent_small_adjustments() -> None:
     """Simulate a virtual machine whose host corrects its clock every 0.9 s."""
     machine = FakeMachine()
     for _ in range(100):
@@ -79,7 +79,7 @@ def test_frequent_small_steps_are_followed() -> None:
         assert abs(machine.clock() - machine.wall_ms) <= 3 * (CLOCK_TOLERANCE_MS + 1)
 
 
-def test_wrong_reading_among_small_steps_is_ignored() -> None:
+def test_wrong_reading_among_small_adjustments_is_ignored() -> None:
     machine = FakeMachine()
     machine.wall_ms += 20
     machine.advance(HOLD_MS - 20)

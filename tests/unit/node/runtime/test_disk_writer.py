@@ -90,7 +90,7 @@ def submit_batches(disk: FakeDisk, writer: DiskWriter, tokens: Sequence[int]) ->
         writer.enqueue(DiskBatch(token, pairs, b"record-%d" % token))
 
 
-async def test_pending_batches_share_one_write_and_latest_guard() -> None:
+async def test_pending_batches_are_written_together_with_latest_guard_record() -> None:
     disk, listener = FakeDisk(), WriteListener()
     writer = DiskWriter(disk, FakeGuard(disk.log), guard_sync_s=60)
     writer.start(listener.on_written, listener.on_error)
@@ -105,7 +105,7 @@ async def test_pending_batches_share_one_write_and_latest_guard() -> None:
     assert disk.store.snapshot() == {b"newest": b"4"}
 
 
-async def test_unawaited_batch_is_deferred_to_next_write_or_stop(
+async def test_batch_without_waiter_is_deferred_until_next_write_or_shutdown(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(disk_writer, "DEFER_SECONDS", 60)
@@ -129,7 +129,7 @@ async def test_unawaited_batch_is_deferred_to_next_write_or_stop(
     ("rows", "delay_s", "is_read"),
     [(1, 0.001, False), (DEFERRED_ROWS_MAX + 1, 60, False), (1, 60, True)],
 )
-async def test_unawaited_batch_is_flushed_if_late_large_or_read(
+async def test_deferred_batch_is_flushed_when_overdue_or_large_or_read(
     rows: int, delay_s: float, is_read: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(disk_writer, "DEFER_SECONDS", delay_s)
@@ -246,7 +246,7 @@ async def test_failed_sync_is_reported_once_and_stops_writes() -> None:
     assert disk.store.get(b"newest") == b"3"  # the core can still read its staged writes
 
 
-async def test_guard_record_without_guard_is_error() -> None:
+async def test_writing_guard_record_without_guard_file_fails() -> None:
     disk, listener = FakeDisk(), WriteListener()
     disk.gate.set()
     writer = DiskWriter(disk, None)

@@ -88,7 +88,7 @@ async def test_reads_are_limited_and_refused_on_halt(
     assert await get_refusal_reason(core.leadership.confirm_quorum_read()) is RejectReason.NOT_READY
 
 
-async def test_hand_over_reports_whether_successor_took_over() -> None:
+async def test_leadership_transfer_reports_whether_successor_took_over() -> None:
     core = FakeCore()
     assert await core.leadership.hand_over(NodeId(2))
     assert core.events == [HandOver(NodeId(2))]
@@ -98,7 +98,7 @@ async def test_hand_over_reports_whether_successor_took_over() -> None:
     assert not await lone_core.leadership.hand_over(None, 0.02)
 
 
-async def test_resign_hands_over_only_from_running_leader() -> None:
+async def test_resigning_transfers_leadership_only_from_running_leader() -> None:
     core = FakeCore()
     await core.leadership.resign()
     assert core.events == [HandOver(None)]

@@ -33,7 +33,7 @@ async def get_checker_pid(verifiers: OffloadingVerifiers, count: int) -> int:
     return int(pid)
 
 
-async def test_large_jobs_use_workers_and_fall_back_inline() -> None:
+async def test_large_jobs_use_workers_and_fall_back_to_inline_execution() -> None:
     verifiers = OffloadingVerifiers(
         PidReportingChecker(), process_verifiers(PidReportingChecker, 1)
     )

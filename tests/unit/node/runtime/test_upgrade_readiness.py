@@ -40,7 +40,7 @@ def test_readiness_signature_verifies_for_upgrade(tmp_path: Path) -> None:
     assert verify_vote(lab.keys.public[1], message, statement.signature)
 
 
-def test_readiness_is_only_for_higher_supported_level(
+def test_readiness_is_signed_only_for_higher_supported_level(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lab = UpgradeCluster()
@@ -67,7 +67,7 @@ def test_conflicting_readiness_is_refused_until_expiry(tmp_path: Path) -> None:
     assert make_readiness_signer(lab, tmp_path).sign_readiness(2).member == 1
 
 
-def test_later_level_stays_protected_after_signing_for_others(
+def test_conflicting_readiness_is_still_refused_after_signing_other_levels(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     signer = make_readiness_signer(UpgradeCluster(), tmp_path)

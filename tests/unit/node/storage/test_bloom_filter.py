@@ -79,7 +79,7 @@ def test_encrypted_store_reports_absent_keys_in_plaintext(tmp_path: Path) -> Non
     store.close()
 
 
-def test_filter_reports_nothing_until_loaded(tmp_path: Path) -> None:
+def test_filter_reports_no_key_as_absent_until_loaded(tmp_path: Path) -> None:
     previous_store, old_rows = (
         open_filtered_store(tmp_path),
         make_rows(0, bloom_filter.KEYS_PER_WRITE_MAX),
@@ -117,7 +117,7 @@ def test_corrupt_table_halts_instead_of_reporting_absent(tmp_path: Path) -> None
     store.close()
 
 
-def test_deleted_keys_leave_filter_during_rebuild(
+def test_rebuild_removes_deleted_keys_from_filter(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bloom_filter, "DELETED_KEYS_MIN", 10)

@@ -137,7 +137,7 @@ def test_open_fails_if_both_slots_are_damaged(tmp_path: Path) -> None:
         GuardFile(path)
 
 
-def test_slot_copied_over_neighbor_is_ignored(tmp_path: Path) -> None:
+def test_slot_copied_over_other_slot_is_ignored(tmp_path: Path) -> None:
     path = tmp_path / "guard"
     data = _create_guard_file(path, b"one", b"two")
     path.write_bytes(data[SLOT_BYTES:] + data[SLOT_BYTES:])

@@ -46,7 +46,7 @@ def empty_pages() -> Pages:
     ),
     NAMES,
 )
-def test_c_and_python_match_model_for_any_history(
+def test_c_and_python_implementations_match_model_for_any_operations(
     history: list[tuple[list[tuple[bytes, bytes | None]], bytes]], asked: bytes
 ) -> None:
     pages, python_pages, model = empty_pages(), empty_pages(), dict[bytes, bytes | None]()

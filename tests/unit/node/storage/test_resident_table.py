@@ -62,7 +62,7 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     st.lists(st.tuples(WRITES, st.booleans()), max_size=40),
     NAMES,
 )
-def test_table_matches_dict_for_any_history(
+def test_table_behaves_like_dict_for_any_operations(
     singly: dict[bytes, bytes], writes: list[tuple[dict[bytes, bytes | None], bool]], asked: bytes
 ) -> None:
     """`singly` holds rows in an earlier release's format. Each write has a flag that says whether
@@ -214,7 +214,7 @@ def test_scan_hides_internal_tables(store: EncryptedStore) -> None:
     assert rows == list(store.scan(b"")) == [(ACCOUNT, b"row"), (b"t1", b"1")]
 
 
-def test_staged_write_overrides_resident_row(store: EncryptedStore) -> None:
+def test_staged_write_overrides_in_memory_row(store: EncryptedStore) -> None:
     store.write([{ACCOUNT: b"old", NEIGHBOR: b"old"}])
     store.stage({ACCOUNT: b"new", NEIGHBOR: None})
     assert (store.get(ACCOUNT), store.get(NEIGHBOR)) == (b"new", None)

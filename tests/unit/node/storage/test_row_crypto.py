@@ -24,13 +24,13 @@ HEIGHTS = st.builds(
 
 @compiled
 @given(st.lists(st.one_of(NAMES, HEIGHTS), max_size=20), st.binary(min_size=1, max_size=64))
-def test_opaque_names_match_python(names: list[bytes], key: bytes) -> None:
+def test_c_key_name_hashing_matches_python(names: list[bytes], key: bytes) -> None:
     assert row_crypto.opaque_names(names, key, b"BL") == PURE.opaque_names(names, key, b"BL")
     assert row_crypto.opaque_names(iter(names), key, b"") == PURE.opaque_names(names, key, b"")
 
 
 @compiled
-def test_opaque_names_match_for_all_lengths_and_offsets() -> None:
+def test_key_name_hashing_matches_for_all_lengths_and_offsets() -> None:
     names = [b"t" * size for size in range(1, row_crypto.NAME_BYTES_MAX + 1)]
     for start in range(5):
         expected = PURE.opaque_names(names[start:], KEY, b"B")
@@ -50,7 +50,7 @@ def test_opaque_names_match_for_all_lengths_and_offsets() -> None:
     st.integers(0, 2**32 - 1),
     st.integers(0, 2**32 - 20),
 )
-def test_sealed_rows_match_python(
+def test_c_row_encryption_matches_python(
     pairs: list[tuple[bytes, bytes, bytes | None]], number: int, counter: int
 ) -> None:
     """If rows share an obfuscated key, the last one wins."""
@@ -61,14 +61,16 @@ def test_sealed_rows_match_python(
 
 
 @compiled
-def test_large_sealed_row_matches_python() -> None:
+def test_c_encryption_of_large_row_matches_python() -> None:
     args = ([b"B"], [b"B"], [bytes(range(256)) * 2_000], KEY, 1, 2, SALT)
     assert row_crypto.sealed_rows(*args) == PURE.sealed_rows(*args)
 
 
 @compiled
 @given(st.sets(NAMES), st.sets(NAMES), st.integers(0, 12))
-def test_filter_bits_match_python(marked: set[bytes], asked: set[bytes], power: int) -> None:
+def test_c_bloom_filter_bits_match_python(
+    marked: set[bytes], asked: set[bytes], power: int
+) -> None:
     """Include small filters, in which keys collide."""
     bits, python_bits = bytearray(1 << power), bytearray(1 << power)
     row_crypto.mark(marked, bits)

@@ -31,7 +31,7 @@ def plain_folder(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
-def test_plain_database_with_key_error_suggests_encrypting(plain_folder: Path) -> None:
+def test_opening_plaintext_database_with_key_suggests_encrypting_it(plain_folder: Path) -> None:
     with pytest.raises(
         OperationalError, match=r"is not encrypted or its keyring is missing.*node encrypt"
     ):
@@ -102,7 +102,7 @@ def test_encrypting_plain_database_preserves_rows(
         encrypt_database(plain_folder, OLD)
 
 
-def test_sealing_requires_existing_unlocked_database(plain_folder: Path) -> None:
+def test_encryption_requires_existing_unlocked_database(plain_folder: Path) -> None:
     with pytest.raises(OperationalError, match="there is no database"):
         encrypt_database(plain_folder.parent / "other", OLD)
     store = LevelStore(plain_folder)
@@ -120,7 +120,7 @@ def _raise_power_cut(*_: object, **__: object) -> object:
 
 
 @pytest.mark.parametrize("step", range(1, 21))
-def test_sealing_recovers_from_crash_at_any_step(
+def test_encryption_recovers_from_crash_at_any_step(
     plain_folder: Path, monkeypatch: pytest.MonkeyPatch, step: int
 ) -> None:
     """A step is a write, rename, replace or directory removal. An interrupted removal deletes half
@@ -174,7 +174,7 @@ def test_sealing_recovers_from_crash_at_any_step(
     assert step < 20 or finished, "sealing takes more steps than this test"
 
 
-def test_height_tables_list_is_complete() -> None:
+def test_list_of_height_keyed_tables_is_complete() -> None:
     """Tables that are scanned in order use `schema.height_key` keys, so an encrypted store must not
     obfuscate those keys.
     """

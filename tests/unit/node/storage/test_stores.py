@@ -41,13 +41,13 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Store]:
     instance.close()
 
 
-def test_staged_pair_is_readable_before_durable(store: Store) -> None:
+def test_staged_write_is_readable_before_it_is_durable(store: Store) -> None:
     store.stage({b"a": b"1"})
     assert store.get(b"a") == b"1"
     assert list(store.scan(b"")) == [(b"a", b"1")]
 
 
-def test_staged_deletion_hides_durable_pair(store: Store) -> None:
+def test_staged_deletion_hides_durable_value(store: Store) -> None:
     store.write([{b"a": b"1", b"b": b"2"}])
     store.stage({b"a": None})
     assert store.get(b"a") is None
@@ -67,7 +67,7 @@ def test_releasing_older_batch_keeps_newer_value(store: Store) -> None:
     assert store.get(b"a") == b"new"
 
 
-def test_delete_put_delete_never_exposes_middle_value(store: Store) -> None:
+def test_value_written_between_two_deletes_is_never_exposed(store: Store) -> None:
     store.write([{b"a": b"0"}])
     batches: list[dict[bytes, bytes | None]] = [{b"a": None}, {b"a": b"1"}, {b"a": None}]
     marks = []
@@ -86,7 +86,7 @@ def test_batches_in_one_write_apply_in_order(store: Store) -> None:
     assert store.get(b"b") is None
 
 
-def test_scan_is_snapshot_limited_to_prefix(store: Store) -> None:
+def test_scan_returns_snapshot_of_keys_with_prefix(store: Store) -> None:
     store.write([{b"p/1": b"durable", b"q/1": b"other", b"p": b"short"}])
     store.stage({b"p/0": b"staged", b"p/1": b"newer"})
     scan = store.scan(b"p/")
@@ -103,7 +103,7 @@ def test_height_table_scan_is_ordered_with_staged_rows(store: Store) -> None:
     assert list(store.scan(b"H")) == sorted(expected.items())
 
 
-def test_releasing_unstaged_mark_violates_invariant(store: Store) -> None:
+def test_releasing_unstaged_batch_raises_invariant_error(store: Store) -> None:
     with pytest.raises(InvariantError, match="never staged"):
         store.release(store.mark + 1)
 
@@ -127,7 +127,7 @@ _BATCHES = st.lists(
     max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 @given(batches=_BATCHES, durable=st.integers(0, 6), prefix=st.binary(max_size=1))
-def test_durable_and_staged_mix_reads_like_dict(
+def test_store_with_durable_and_staged_writes_behaves_like_dict(
     tmp_path_factory: pytest.TempPathFactory,
     batches: list[dict[bytes, bytes | None]],
     durable: int,
@@ -160,7 +160,7 @@ def test_durable_and_staged_mix_reads_like_dict(
         store.close()
 
 
-def test_second_open_error_names_lock_holder(tmp_path: Path) -> None:
+def test_opening_store_twice_gives_error_naming_lock_holder(tmp_path: Path) -> None:
     first = LevelStore(tmp_path / "data")
     with pytest.raises(OperationalError, match=r"in use by process [0-9]+"):
         LevelStore(tmp_path / "data")
@@ -232,7 +232,7 @@ def test_interrupted_database_creation_is_completed(tmp_path: Path) -> None:
     LevelStore(tmp_path).close()
 
 
-def test_verify_counts_every_pair(tmp_path: Path) -> None:
+def test_verify_counts_every_key_value_pair(tmp_path: Path) -> None:
     store = LevelStore(tmp_path / "data")
     store.write([{b"%d" % number: b"" for number in range(1_000)}])
     assert store.verify() == 1_000

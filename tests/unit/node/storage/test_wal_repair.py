@@ -235,7 +235,7 @@ def test_hole_before_torn_newer_log_is_reported(tmp_path):
         fixture.open_with_log(hole)
 
 
-def test_record_lookalike_in_payload_does_not_block_open(tmp_path):
+def test_payload_resembling_log_record_does_not_prevent_opening(tmp_path):
     """A payment id is long enough to hold a log record with a valid checksum, but that record's
     sequence number is not the next one.
     """

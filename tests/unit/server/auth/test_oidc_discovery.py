@@ -202,7 +202,9 @@ async def test_concurrent_refreshes_fetch_keys_once(issuer: FakeIssuer, tmp_path
     assert issuer.asked == ["/.well-known/openid-configuration", "/keys"]
 
 
-async def test_issuer_is_limited_to_its_bank_and_scopes(issuer: FakeIssuer, tmp_path: Path) -> None:
+async def test_identity_provider_is_limited_to_its_bank_and_scopes(
+    issuer: FakeIssuer, tmp_path: Path
+) -> None:
     store = make_credential_store(tmp_path, issuer.entry())
     await refresh_keys(store)
     assert store.tokens is not None
@@ -212,7 +214,7 @@ async def test_issuer_is_limited_to_its_bank_and_scopes(issuer: FakeIssuer, tmp_
         store.tokens.authenticate(make_token(issuer, participant=3))
 
 
-async def test_account_bound_token_gets_no_bank_wide_read(
+async def test_account_bound_token_gets_no_bank_wide_read_access(
     issuer: FakeIssuer, tmp_path: Path
 ) -> None:
     store = make_credential_store(tmp_path, issuer.entry())
@@ -279,7 +281,9 @@ async def test_missing_audience_error_explains_fix(issuer: FakeIssuer, tmp_path:
             store.tokens.authenticate(make_token(issuer, aud=aud))
 
 
-async def test_bound_token_requires_its_certificate(issuer: FakeIssuer, tmp_path: Path) -> None:
+async def test_certificate_bound_token_requires_its_certificate(
+    issuer: FakeIssuer, tmp_path: Path
+) -> None:
     store = make_credential_store(tmp_path, issuer.entry())
     await refresh_keys(store)
     assert store.tokens is not None

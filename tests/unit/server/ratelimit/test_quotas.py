@@ -96,7 +96,7 @@ def test_principals_share_their_participant_quota() -> None:
     quotas.consume_transactions("e", None, 100)
 
 
-def test_participant_refusal_consumes_no_principal_quota() -> None:
+def test_request_refused_by_bank_quota_consumes_no_principal_quota() -> None:
     clock = FakeClock()
     quotas, bank = Quotas(10, 100, 150, clock), ParticipantId(1)
     quotas.consume_transactions("a", bank, 100)

@@ -82,7 +82,7 @@ def test_gateways_count_locally_while_counter_is_down() -> None:
     assert count_admitted(make_gateways(counter, clock), 2_000) == 600
 
 
-def test_unused_lease_expires_and_spent_quota_is_retried() -> None:
+def test_unused_lease_expires_and_exhausted_quota_is_rechecked() -> None:
     counter, clock = FakeSharedCounter(), FakeClock()
     leases = QuotaLeases(counter, clock)
     assert all(
@@ -125,7 +125,7 @@ class OutOfMemoryRedis(socketserver.StreamRequestHandler):
             self.wfile.write(replies.get(command, b"-OOM command not allowed") + b"\r\n")
 
 
-def test_redis_that_refuses_writes_is_unavailable(
+def test_redis_that_refuses_writes_is_treated_as_unavailable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(redis_quotas, "RETRY_S", 0.0)

@@ -186,7 +186,7 @@ async def test_manually_restored_store_raises_alert_and_is_repaired(site):
 
 
 @only_sqlite
-async def test_manually_restored_keys_raise_alerts_until_discard(site):
+async def test_manually_restored_keys_raise_alerts_until_discarded(site):
     await site.erase_erika()
     async with site.running() as books:
         await books.database.write_durably(
@@ -213,7 +213,7 @@ async def test_new_store_with_old_keys_alerts_and_is_restorable(site):
 
 
 @only_sqlite
-async def test_fresh_keys_do_not_count_as_erasure_log(site):
+async def test_new_key_store_is_not_treated_as_erasure_log(site):
     await site.erase_erika()
     for path in site.folder.glob("*.sqlite*"):
         path.unlink()
@@ -226,7 +226,7 @@ async def test_fresh_keys_do_not_count_as_erasure_log(site):
 
 @only_sqlite
 @pytest.mark.parametrize("newer_keys", ["merged into old keys", "current"])
-async def test_reapplied_erasure_spares_returning_customer(site, newer_keys):
+async def test_reapplied_erasure_does_not_affect_returning_customer(site, newer_keys):
     ids = await site.erase_erika()
     async with site.running() as books:
         returning_customer = books.keys.get_or_create_person(
@@ -331,7 +331,7 @@ def test_password_is_not_passed_on_command_line(url):
     assert environment["PGPASSWORD"] == "p@ss"
 
 
-async def test_restore_keeps_newer_lists_and_confirmations(site):
+async def test_restore_keeps_newer_sanctions_lists_and_confirmations(site):
     def publish(store, name, now_ms):
         version = screening_lists.ListVersion(
             BANK_VIEWER.bank, name, 0, bytes([now_ms]), 1, 1, "", now_ms, now_ms
@@ -386,7 +386,7 @@ async def test_restore_keeps_newer_lists_and_confirmations(site):
     [("sqlite", False), ("postgresql", False), ("sqlite", True)],
     indirect=["url"],
 )
-async def test_restore_reopens_later_hits_and_requires_list_import(site, server, is_lost):
+async def test_restore_reopens_newer_screening_hits_and_requires_list_import(site, server, is_lost):
     account = site.max.account
     version = screening_lists.ListVersion(BANK_VIEWER.bank, "un", 0, b"digest", 1, 1, "", 1, 1)
     party = screening_hits.ScreenedParty("Oskel Varnik", "customer", account=account)

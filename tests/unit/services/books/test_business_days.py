@@ -21,7 +21,7 @@ ZURICH = ZoneInfo("Europe/Zurich")
         ("2026-03-27 12:00", "2026-03-30 09:00"),  # spans a daylight saving change
     ],
 )
-def test_next_business_day_begins_at_nine(now: str, then: str) -> None:
+def test_next_business_day_begins_at_9_am(now: str, then: str) -> None:
     now_ms, expected_ms = (
         int(datetime.fromisoformat(text).replace(tzinfo=ZURICH).timestamp() * 1000)
         for text in (now, then)

@@ -56,7 +56,7 @@ async def find_subject(books, text):
     return (await load_subject_data(books, KINDS, *books.keys.search_persons(text))).subject
 
 
-async def test_subject_report_does_not_reveal_case(books, vault):
+async def test_data_subject_report_does_not_reveal_compliance_case(books, vault):
     async def build_report():
         data = await load_subject_data(books, KINDS, vault.get_or_create_person(MULE))
         return subject_data_to_json(data, 5, TODAY), format_subject_data(data, 5, TODAY)
@@ -121,7 +121,7 @@ async def test_case_follows_account_when_subjects_are_separated(books, vault):
 
 
 @pytest.mark.slow
-async def test_restore_recovers_cases_and_log_head_reveals_loss(url, tmp_path):
+async def test_restore_recovers_cases_and_audit_log_head_reveals_lost_entries(url, tmp_path):
     site = Installation(url, tmp_path)
     async with site.running() as books:
         await open_case(books, ANNA, site.erika.account, "A victim called.", NOW)

@@ -104,7 +104,7 @@ async def test_accounts_of_one_customer_share_case(books, monkeypatch):
     )
 
 
-async def test_unreviewed_high_scores_become_payer_bank_alerts(database, vault):
+async def test_unreviewed_high_scores_raise_alerts_for_payer_bank(database, vault):
     story = build_fraud_alert_scenario()
     books = await load_books(database, story.town, vault)
     await database.write_durably(story.write_alerts)
@@ -271,7 +271,7 @@ async def test_supervisor_sees_review_statistics_per_bank(database, vault):
         (Viewer("token:shop", participant=ALDER, accounts=frozenset({b"a"})), True, set()),
     ],
 )
-def test_compliance_record_visibility_by_viewer(viewer, compliance, visible):
+def test_compliance_record_visibility_depends_on_viewer(viewer, compliance, visible):
     assert {
         detail
         for detail in ComplianceDetail

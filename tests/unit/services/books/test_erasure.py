@@ -69,7 +69,9 @@ def find_traces(*contents: bytes) -> list[str]:
     "GDPR 17",
     "an erased data subject appears in no database, log, cache, topic, backup or log file",
 )
-async def test_erasure_removes_all_traces_and_spares_others(bank, vault, url, tmp_path, capfd):
+async def test_erasure_removes_all_data_of_subject_and_keeps_other_subjects(
+    bank, vault, url, tmp_path, capfd
+):
     books, erika, max_ = bank
     if url.startswith("sqlite"):
         back_up_store(tmp_path)
@@ -157,7 +159,7 @@ async def test_old_backup_is_unreadable_only_for_erased_subject(bank, vault, tmp
     "AML keep",
     "erasure is refused while a retention obligation applies, and the obligation is reported",
 )
-async def test_hold_balance_and_retention_are_reported_as_obstacles(bank, vault):
+async def test_legal_hold_balance_and_retention_are_reported_as_blocking_erasure(bank, vault):
     books, _, _ = bank
     [person] = vault.search_persons("Max Muster")
     vault.set_legal_hold(person, "Amtsgericht, 7 C 1/26", 1)

@@ -40,7 +40,7 @@ def export_verifies(stage: BooksHarness, name: str, **changes: object) -> bool:
 @pytest.mark.parametrize(
     "name", ["split", "authorized", "captured", "voided", "matched", "second_side", "hit"]
 )
-def test_honest_payment_verifies(stage, name):
+def test_unmodified_payment_verifies(stage, name):
     assert export_verifies(stage, name)
 
 

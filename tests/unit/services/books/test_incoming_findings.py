@@ -82,7 +82,7 @@ async def list_findings(books, viewer=SUPERVISOR):
     return await books.ask(list_incoming_findings, viewer, ControlQuery())
 
 
-def test_node_serves_log_in_bounded_parts(monkeypatch):
+def test_node_serves_findings_log_in_pages_of_limited_size(monkeypatch):
     reader = LedgerReader(ledger_with_reports().town.ledger)
     assert len(msgspec.msgpack.decode(reader.incoming_batches(reader.height, 0))) == 3
     monkeypatch.setattr(block_ranges, "RANGE_BLOCKS_MAX", 2)

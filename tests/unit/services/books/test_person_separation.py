@@ -104,14 +104,14 @@ async def test_erasing_one_person_keeps_others_records(clerk, format_1):
     assert await clerk.get_subject_data(ANNA) == anna_data
 
 
-async def test_corrected_entry_without_iban_leaves_no_name(clerk):
+async def test_correcting_entry_without_iban_removes_old_name(clerk):
     await clerk.add_payee(MAX, MAX_IBAN, clerk.max)
     await clerk.add_payee(ANNA, "", clerk.max)
     await clerk.add_payee(ANNA, "", clerk.anna)
     await assert_separated(clerk)
 
 
-async def test_removing_wrong_entry_separates_people(clerk):
+async def test_removing_wrong_entry_separates_merged_data_subjects(clerk):
     await clerk.add_payee(MAX, MAX_IBAN, clerk.max)
     await clerk.add_payee(ANNA, ANNA_IBAN, clerk.max)
     await clerk.remove(ANNA)

@@ -61,7 +61,7 @@ async def test_blocks_round_trip_from_any_height(tmp_path: Path) -> None:
     await database.close()
 
 
-async def test_jointly_certified_blocks_have_valid_receipts(tmp_path: Path) -> None:
+async def test_blocks_sharing_one_certificate_have_valid_receipts(tmp_path: Path) -> None:
     """After a node catches up, one certificate covers the records of several blocks."""
     fake_ledger = FakeLedger()
     payee = fake_ledger.open(ALDER)

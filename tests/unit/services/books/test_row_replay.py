@@ -20,14 +20,14 @@ action = "reject"
 """
 
 
-def test_basic_limits_replay_on_splits_and_authorizations() -> None:
+def test_replay_applies_basic_limits_to_splits_and_authorizations() -> None:
     result = replay_limits(
         InMemoryHistory(shared_settlement_scenario().town), make_limits(99_00, ROLLING_MINOR), 1
     )
     assert [difference.amount_minor for difference in result.differences] == [100_00, 120_00]
 
 
-async def test_rules_replay_on_top_of_active_rules(database, vault) -> None:
+async def test_proposed_rules_are_replayed_on_top_of_active_rules(database, vault) -> None:
     scenario = shared_settlement_scenario()
     books = await load_books(database, scenario.town, vault)
 

@@ -70,7 +70,9 @@ async def test_proven_statement_verifies_and_matches_books(
 
 
 @pytest.mark.slow
-async def test_statement_over_markers_verifies_and_counts_only_payments(database: Database) -> None:
+async def test_statement_with_marker_transactions_verifies_and_counts_only_payments(
+    database: Database,
+) -> None:
     ledger = StatementFixture()
     town, alice, first = ledger.town, ledger.alice, len(ledger.town.blocks) + 1
     notes = b"missed-date:2026-01-05".ljust(32, b"\0"), b"n" * 32
@@ -132,7 +134,7 @@ async def test_proof_gap_over_24_hours_is_reported(database: Database) -> None:
     assert (reason, "within 24 hours after block 1" in message) == (RejectReason.NOT_FOUND, True)
 
 
-async def test_proofs_are_due_only_for_enabled_accounts(
+async def test_proofs_are_collected_only_for_enabled_accounts(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await load_books(database, get_fixture().town)

@@ -30,7 +30,7 @@ def test_utc_works_without_tzdata(no_tzdata: None) -> None:
     assert (moment.tzname(), load_time_zone("UTC").key) == ("UTC", "UTC")
 
 
-def test_other_zone_error_suggests_tzdata(no_tzdata: None) -> None:
+def test_non_utc_zone_without_tzdata_suggests_installing_it(no_tzdata: None) -> None:
     with pytest.raises(ValueError, match="install the tzdata package"):
         load_time_zone("Europe/Zurich")
 

@@ -107,7 +107,7 @@ def test_bank_view_uses_only_its_own_payments() -> None:
         ]
 
 
-def test_each_bank_alerts_on_top_half_percent() -> None:
+def test_each_bank_gets_alerts_for_top_half_percent_of_scores() -> None:
     scores = [(index, 0, 0) for index in range(1_000)]
     assert select_alerts(scores, [0] * 1_000) == [999, 998, 997, 996, 995]
     assert select_alerts(scores, [0] * 600 + [1] * 390 + [2] * 10) == [599, 598, 597, 989, 988, 999]

@@ -26,7 +26,7 @@ def test_strongest_reason_is_first_and_shows_usual_value() -> None:
     )
 
 
-def test_negative_weight_gives_no_reason() -> None:
+def test_feature_with_negative_weight_is_not_listed_as_reason() -> None:
     features = replace(BASELINE, just_below_day=5, payers_day=8)
     assert explain_score(features, build_weights(just_below_day=1, payers_day=-1)) == (
         Reason("5 payments at or just below the per-payment limit within 24 hours"),

@@ -41,7 +41,7 @@ async def find_problem(bank, signer) -> str:
     return " ".join(bank.stream.progress.not_ready_reasons)
 
 
-async def test_external_signer_signs_each_score_once_and_off_the_loop(bank):
+async def test_external_signer_signs_each_score_once_outside_event_loop(bank):
     hsm, ledger = FakeHsm(bank.signer), bank.town
     bank.answers._attester = ScoreAttester(ledger.genesis, bank.attester.account, hsm.signer)
     payment = ledger.make_holdable_payment(bank.alice, bank.bob, 20_00)
@@ -64,7 +64,7 @@ async def test_key_of_another_account_is_reported(bank):
     assert "account" not in await find_problem(bank, bank.signer)
 
 
-async def test_threshold_above_one_is_reported(bank):
+async def test_signature_threshold_above_one_is_reported(bank):
     ledger, keys = bank.town, tuple(sorted((bank.signer.key, LocalSigner.generate().key)))
     replacement = decode(ledger.make_key_replacement(bank.attester, bank.attester.key))
     two_keys = structs.replace(replacement, keys=keys, threshold=2, witnesses=())

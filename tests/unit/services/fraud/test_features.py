@@ -79,7 +79,7 @@ def test_rapid_payments_at_limit_are_counted() -> None:
 
 
 @pytest.mark.parametrize(("minor", "counts"), [(899_99, 0), (900_00, 1), (LIMIT, 1), (1_000_01, 0)])
-def test_just_below_limit_range_is_90_to_100_percent(minor: int, counts: int) -> None:
+def test_near_limit_feature_covers_90_to_100_percent_of_limit(minor: int, counts: int) -> None:
     assert FakeLedger().pay("alice", "bob", minor).just_below_day == counts
 
 
@@ -96,7 +96,7 @@ def test_new_payee_burst_is_compared_with_previous_month() -> None:
     assert result.amount_of_usual == result.amount_of_greatest == 450
 
 
-def test_pass_through_shows_in_payer_and_payee_features() -> None:
+def test_pass_through_activity_appears_in_payer_and_payee_features() -> None:
     ledger = FakeLedger()
     for number in range(8):
         ledger.pay(f"victim {number}", "mule", 100_00, later_ms=60_000)
@@ -219,7 +219,7 @@ def test_least_recently_active_account_is_evicted(monkeypatch: pytest.MonkeyPatc
     assert ledger.pay("alice", "shop", 1_00).payer_days == UNKNOWN
 
 
-def test_backward_time_or_duplicate_violates_invariant() -> None:
+def test_out_of_order_or_duplicate_payment_raises_invariant_error() -> None:
     ledger = FakeLedger()
     ledger.pay("alice", "bob", 1_00)
     with pytest.raises(InvariantError):

@@ -42,7 +42,7 @@ class FakeLedger:
         return payment_features
 
 
-def test_pair_totals_cover_week_and_month() -> None:
+def test_payer_payee_totals_cover_week_and_month() -> None:
     ledger = FakeLedger()
     for day, amount_minor in ((0, 9_000_00), (1, 500_00), (23, 1_000_00), (24, 1_500_00)):
         ledger.pay(day, "victim", "scammer", amount_minor)
@@ -68,7 +68,7 @@ def test_near_threshold_payments_count_for_both_parties(minor: int, near: int) -
     assert counts == (2 * near, 3 * near, 4 * near)
 
 
-def test_missing_threshold_or_kind_is_unknown() -> None:
+def test_missing_threshold_or_customer_type_gives_unknown_feature() -> None:
     result = FakeLedger().pay(
         0, "a", "b", 9_000_00, threshold_minor=0, payee_kind=CustomerKind.BUSINESS
     )

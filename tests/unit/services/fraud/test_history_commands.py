@@ -57,7 +57,7 @@ def test_history_options_require_history_file(office: Path) -> None:
     )
 
 
-def test_history_evaluation_starts_at_since(tmp_path: Path) -> None:
+def test_history_evaluation_starts_at_given_date(tmp_path: Path) -> None:
     payments = read_history(write_history(tmp_path, 300))
     evaluation = evaluate_history(strict_model(), payments, (START_S + 600 * 100) * 1_000, 0.02)
     assert (evaluation.payments, evaluation.amount.precision, evaluation.amount.recall) == (

@@ -74,7 +74,7 @@ def test_common_time_formats_are_parsed(tmp_path, first, second):
     assert summarize_payments(read_content(tmp_path, HEADER + rows)) == EXPECTED
 
 
-def test_statement_sign_sets_direction_and_duplicates_merge(tmp_path):
+def test_amount_sign_sets_direction_and_duplicate_rows_are_merged(tmp_path):
     payments = read_content(
         tmp_path,
         "id|booked at|account|counterparty|amount|fraud type\n"
@@ -144,7 +144,7 @@ def test_large_file_is_sorted_with_multiline_rows(tmp_path, monkeypatch):
     assert not any(labelled.is_labelled for labelled in payments)
 
 
-def test_settings_supply_threshold_and_missing_kinds(tmp_path):
+def test_settings_supply_threshold_and_missing_customer_types(tmp_path):
     path = tmp_path / "history.csv"
     path.write_text("date,from,to,amount,ccy,payer type\n2027-03-04,A,B,5,JPY,Retail\n")
     kinds = dict.fromkeys(map(parse_account, "AB"), CustomerKind.BUSINESS)

@@ -45,7 +45,7 @@ async def record_dispositions(bank, *dispositions):
     await bank.books.database.write_durably(lambda db: db.execute(insert(VERDICTS), rows) and None)
 
 
-async def test_label_precedence_is_supervisor_bank_then_decision(bank):
+async def test_supervisor_label_overrides_bank_label_which_overrides_decision(bank):
     town, officer = bank.town, bank.town.get_root_holder(ALDER)
     town.seal(*(town.make_transfer(bank.alice, bank.bob, CAP_MINOR) for _ in range(2)))
     await bank.catch_up()
@@ -84,7 +84,7 @@ async def test_label_precedence_is_supervisor_bank_then_decision(bank):
     ]
 
 
-async def test_bank_labels_are_capped_at_sum_of_others(bank, monkeypatch):
+async def test_labels_from_one_bank_are_capped_at_total_of_other_banks(bank, monkeypatch):
     monkeypatch.setattr(ledger_examples, "BANK_QUOTA_MIN", 2)
     await record_dispositions(
         bank,

@@ -27,7 +27,7 @@ def read_decision_lines(models: Path) -> list[str]:
     return (models / LOG_FILE).read_text().splitlines()
 
 
-def test_new_model_runs_in_shadow_until_second_person_approves(tmp_path: Path) -> None:
+def test_new_model_runs_in_shadow_mode_until_second_person_approves(tmp_path: Path) -> None:
     assert read_approval_state(tmp_path, APPROVERS).active is None
     said(tmp_path, "made", OLD, "anna")
     with pytest.raises(OperationalError, match="a different person must approve it"):
@@ -88,7 +88,7 @@ def test_malformed_decision_error_names_line(tmp_path: Path, line: str) -> None:
         read_approval_state(tmp_path, APPROVERS)
 
 
-def test_trusted_until_keeps_only_earlier_decisions_valid(
+def test_decisions_signed_with_retired_key_are_valid_only_up_to_trust_cutoff(
     tmp_path: Path,
 ) -> None:
     said(tmp_path, "made", OLD, "anna")

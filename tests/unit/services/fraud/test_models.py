@@ -107,7 +107,7 @@ def test_too_little_training_data_gives_clear_error() -> None:
         training.train_model(training_examples()[:500])
 
 
-def test_score_reflects_rarity() -> None:
+def test_rarer_payments_get_higher_scores() -> None:
     scale = calibrate_scale(range(100_000))
     count_above = {50: 1_000, 75: 100, 100: 10}
     for percent, payments in count_above.items():

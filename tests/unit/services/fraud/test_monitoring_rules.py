@@ -78,7 +78,7 @@ def test_large_payment_is_flagged_only_for_new_payee():
     assert harness.pay("ann", "Stranger", 2_500_00, 46 * HOUR_MS) == []
 
 
-def test_fan_in_flags_person_but_not_business():
+def test_fan_in_rule_flags_individual_but_not_business():
     harness = MonitorHarness(STARTER)
     assert [harness.pay(f"P{n}", "shop", 500_00) for n in range(3)] == [[]] * 3
     assert [harness.pay(f"P{n}", "mule", 500_00) for n in range(3)] == [[]] * 2 + [["fan-in"]]
@@ -97,7 +97,7 @@ def test_pass_through_is_flagged_but_salary_and_rent_are_not():
     assert harness.pay("mule", "B", 800_00) == ["pass-through"]
 
 
-def test_structuring_counts_only_in_band_amounts_per_week():
+def test_structuring_rule_counts_only_amounts_in_range_per_week():
     harness = MonitorHarness(STARTER)
     harness.pay("shop", "A", 9_000_00)
     for amount_minor in (7_999_99, 10_000_00, 9_999_99, 8_000_00):
@@ -200,7 +200,7 @@ def test_payee_bank_sees_payment_only_on_settlement():
     ]
 
 
-def test_unknown_value_matches_only_is_unknown():
+def test_unknown_value_matches_only_explicit_unknown_condition():
     assert MonitorHarness(build_rule_file("since_received < 1 day")).pay("ann", "Bob", 1) == []
     assert MonitorHarness(build_rule_file("since_received is unknown")).pay("ann", "Bob", 1) == [
         "test"
@@ -214,7 +214,7 @@ def test_hourly_alert_limit_exempts_held_payments():
     assert harness.pay("ann", "Bob", 1, HOUR_MS) == ["test"]
 
 
-def test_in_flight_payments_count_towards_hold():
+def test_in_flight_payments_count_towards_hold_rule():
     harness = MonitorHarness(
         build_rule_file("sent_24h > 250", fields='asset = "USD"\naction = "hold"')
     )
@@ -230,7 +230,7 @@ def test_in_flight_payments_count_towards_hold():
     assert "300.00 USD" in harness.alerts[0].details.reasons[0]
 
 
-def test_alert_rules_and_other_bank_rules_do_not_hold():
+def test_alert_rules_and_rules_of_other_banks_do_not_hold_payments():
     hold = 'asset = "USD"\naction = "hold"'
     harness = MonitorHarness(
         build_rule_file("amount > 0"), build_rule_file("amount > 0", fields=hold, bank=OTHER_BANK)
@@ -250,7 +250,7 @@ def test_alert_rules_and_other_bank_rules_do_not_hold():
         ("passed_on_7d >= 1,000%", 1_000),
     ],
 )
-def test_thresholds_accept_human_units(written, threshold):
+def test_thresholds_accept_human_readable_units(written, threshold):
     assert parse_text(build_rule_file(written)).rules[0].conditions[0].threshold == threshold
 
 

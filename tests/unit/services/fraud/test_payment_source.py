@@ -83,7 +83,7 @@ def test_self_transfer_is_excluded(ask: RunQuery) -> None:
     assert 4_44 not in [payment.amount_minor for payment in read_all_payments(ask)]
 
 
-def test_payment_carries_limit_in_force(ask: RunQuery) -> None:
+def test_payment_includes_limit_in_force_at_the_time(ask: RunQuery) -> None:
     limits = [
         payment.limit_minor
         for payment in read_all_payments(ask)

@@ -68,7 +68,7 @@ def test_payments_are_ordered_funded_and_between_open_accounts(month):
         pytest.param(lambda p: p.time_ms // DAY_MS, 0.03, id="day"),
     ],
 )
-def test_amount_and_time_do_not_identify_fraud(month, group_of, fraud_share_max):
+def test_amount_and_time_alone_do_not_predict_fraud(month, group_of, fraud_share_max):
     totals = Counter(map(group_of, month.test))
     fraud = Counter(group_of(payment) for payment in month.test if payment.is_fraud)
     assert max(count / totals[group] for group, count in fraud.items()) < fraud_share_max

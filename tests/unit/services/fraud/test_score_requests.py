@@ -106,7 +106,7 @@ async def test_expired_score_is_ignored(bank):
     assert (in_time.status, late.status) == (Status.SETTLED, Status.HELD)
 
 
-async def test_in_flight_burst_is_held_before_indexing(bank):
+async def test_burst_of_in_flight_payments_is_held_before_indexing(bank):
     outcomes = await bank.pay(*[CAP_MINOR] * 4)
     assert outcomes[-1].status == Status.HELD
     await bank.catch_up()

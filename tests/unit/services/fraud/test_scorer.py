@@ -80,7 +80,7 @@ def test_scores_are_unaffected_by_restarts(counts):
     assert continuous.dump() == warmed_state()  # scoring leaves the same state as only recording
 
 
-def test_probing_affects_only_probing_payer():
+def test_probing_payments_affect_only_scores_of_their_payer():
     scorer = warmed_scorer(strict_model())
     in_flight, prober_payment, other_payment = (
         InFlightPayments(scorer.memory, 300_000),
@@ -130,7 +130,7 @@ def test_unordered_in_flight_payment_expires():
     assert in_flight.compute_features(third) == scorer.memory.compute_features(third)
 
 
-def test_poisoning_affects_only_own_bank_online_trees():
+def test_data_poisoning_affects_only_online_model_of_same_bank():
     """The bank repeats one kind of theft until its own trees consider it normal."""
 
     def score_theft(scorer, bank):

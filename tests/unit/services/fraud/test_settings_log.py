@@ -26,7 +26,7 @@ def write_and_load_config(folder, text):
     return load_config(folder / "fraud.toml")
 
 
-def test_thresholds_and_kinds_accept_human_formats(tmp_path):
+def test_thresholds_and_customer_types_accept_human_readable_formats(tmp_path):
     (tmp_path / "c.csv").write_text(f"Name;Account;Customer type\nA;0x{'AB' * 20};Company\n")
     text = "customers = 'c.csv'\n[thresholds]\nusd = 10000\nEUR = '15.000,00'\nJPY = '2,000,000'"
     settings = load_feature_settings(write_and_load_config(tmp_path, text))

@@ -95,7 +95,7 @@ async def test_replay_matches_across_crashes_and_model_changes(bank, monkeypatch
     assert (report.payments, report.models, report.differ) == (14 + 4 + 2, 2, ())
 
 
-async def test_replay_skips_payment_in_later_created_asset(bank):
+async def test_replay_skips_payment_in_asset_created_later(bank):
     bank.town.seal(bank.town.make_transfer(bank.alice, bank.bob, 5, "GBP"))
     send_burst(bank, 1)
     await bank.catch_up()
@@ -216,7 +216,7 @@ async def test_only_approved_unmodified_model_is_active(bank, tmp_path):
     assert reload_models()[0] == DIGEST.hex()
 
 
-async def test_rolled_back_model_stops_even_if_previous_is_lost(bank, tmp_path):
+async def test_rolled_back_model_is_deactivated_even_if_previous_model_is_missing(bank, tmp_path):
     approvers = ModelApprovers(tmp_path)
     approvals = DecisionLogReader(approvers.config.models, approvers.config.keys)
     first, second = approvers.made("the first"), approvers.made("the second")

@@ -82,7 +82,7 @@ def test_reserved_funds_are_booked_but_not_available(filled: PopulatedBooks) -> 
     ]
 
 
-def test_open_day_has_report_but_no_statement(filled: PopulatedBooks) -> None:
+def test_open_day_has_intraday_report_but_no_statement(filled: PopulatedBooks) -> None:
     with pytest.raises(Refused) as caught:
         fetch_pages(filled, build_statement_scenario().alice, today())
     assert "not ended yet in the books service. Request a camt.052" in caught.value.detail

@@ -65,7 +65,7 @@ def town() -> FakeLedger:
     return ledger
 
 
-def test_statement_is_available_at_close(filled):
+def test_statement_is_available_at_close_of_business_day(filled):
     (dollar,) = fetch_pages(
         filled, town().get_root_holder(ALDER), TODAY
     )  # the euro day lasts until midnight

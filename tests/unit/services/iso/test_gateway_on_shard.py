@@ -76,7 +76,7 @@ def _list_accounts(bank: int) -> list[bytes]:
     )
 
 
-async def test_reports_and_notifications_are_identical(
+async def test_reports_and_notifications_match_unsharded_service(
     bank: int, full_and_shard: list[Books]
 ) -> None:
     async def generate_files(books: Books) -> tuple[list[ReportFile], list[ReportFile]]:

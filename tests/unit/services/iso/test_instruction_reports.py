@@ -74,13 +74,13 @@ def test_authorization_is_pending_until_captured(filled):
     assert usd_pages(filled, scenario.alice, NOTIFICATION)[0].pending == []
 
 
-def test_deal_is_booked_in_both_currencies_and_open_side_pending(filled):
+def test_deal_is_booked_in_both_currencies_and_unmatched_side_is_pending(filled):
     euro, dollar = fetch_pages(filled, shared_settlement_scenario().carol, None, INTRADAY_REPORT)
     assert (euro.moved[-1], euro.pending) == (-50_00, [-50_00])
     assert (dollar.moved[-2:], dollar.pending) == ([55_00, 100_00], [])
 
 
-def test_redemption_is_debit(filled):
+def test_redemption_is_reported_as_debit(filled):
     assert entry_notes(*usd_pages(filled, town().get_root_holder(CENTRAL))) == [
         ("Redemption", -500_00)
     ]

@@ -56,7 +56,7 @@ def test_order_without_bics_or_structured_address_is_forwarded(judged, bank: str
     assert find_missing_fields(payment) == ()
 
 
-def test_2009_elements_are_converted(judged) -> None:
+def test_elements_of_2009_message_version_are_converted(judged) -> None:
     initiator = (
         "<PstlAdr><AdrTp>BIZZ</AdrTp><TwnNm>Köln</TwnNm><Ctry>DE</Ctry></PstlAdr>"
         "<Id><OrgId><BICOrBEI>MUELDEFF</BICOrBEI></OrgId></Id><CtctDtls><Othr>ask Eva</Othr></CtctDtls>"

@@ -158,7 +158,7 @@ def test_account_is_found_by_ledger_number_or_alias(filled: PopulatedBooks) -> N
         ),
     ],
 )
-def test_unreportable_request_is_refused_with_reason(
+def test_unsupported_report_request_is_refused_with_reason(
     filled: PopulatedBooks, asked: Any, code: str, said: str
 ) -> None:
     [(name, body)] = fetch_responses(filled, asked())

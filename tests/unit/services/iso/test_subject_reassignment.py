@@ -11,7 +11,7 @@ from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.keys import share_one_key
 from tests.unit.network.iso20022.samples import IBAN, sample_document
 from tests.unit.services.iso.gateway.stage import make_uetrs, payment_xml, running_gateway
-from tests.unit.services.iso.gateway.test_erasing import (
+from tests.unit.services.iso.gateway.test_erasure import (
     NAME,
     REASON_WITH_NAME,
     SUBJECT_PAYMENT,
@@ -22,7 +22,7 @@ from tests.unit.services.iso.gateway.test_erasing import (
 OTHER_IBAN = "DE02120300000000202051"
 
 
-async def test_separation_assigns_messages_by_account(tmp_path):
+async def test_separating_data_subjects_reassigns_messages_by_account(tmp_path):
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
     async with running_gateway(tmp_path, database) as bank:
         vault, books = bank.vault, SimpleNamespace(keys=bank.vault, database=database)

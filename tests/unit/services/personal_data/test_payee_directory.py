@@ -101,7 +101,7 @@ async def test_directories_are_isolated_per_bank(store, vault):
     assert await store(find_account, vault, ALDER, iban=IBAN) == ACCOUNT_A
 
 
-async def test_duplicate_is_ignored_and_conflict_needs_replace(store, vault):
+async def test_duplicate_payee_is_ignored_and_conflict_requires_replace_option(store, vault):
     acme = build_payee("Acme", ACCOUNT_A, iban=IBAN)
     await put(store, vault, acme)
     assert (await put(store, vault, acme, build_payee("ACME", ACCOUNT_A))).known == 2
@@ -124,7 +124,7 @@ async def test_duplicate_is_ignored_and_conflict_needs_replace(store, vault):
     )
 
 
-async def test_shared_name_requires_distinct_ibans(store, vault):
+async def test_payees_with_same_name_require_distinct_ibans(store, vault):
     first, second = (
         build_payee("Li Wei", ACCOUNT_A, iban=IBAN),
         build_payee("Li Wei", ACCOUNT_B, iban=SECOND_IBAN),

@@ -94,7 +94,7 @@ def test_postgresql_scrub_deletes_statistics(server, postgres):
     assert not any(secret.hex() in read_statistics() for secret in secrets)
 
 
-def test_deleted_statistics_leave_catalog_file(server, postgres):
+def test_deleted_statistics_are_removed_from_catalog_file(server, postgres):
     vault, _, database = postgres
     people = [(bytes([n]) * 16, bytes([n]) * 16, bytes([n]) * 32) for n in (1, 2)]
     marks = [("name:erika mustermann", people[0][0]), ("name:max muster", people[1][0])]

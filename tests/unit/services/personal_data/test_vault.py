@@ -123,7 +123,7 @@ def test_merged_people_keep_old_records_readable(vault, open_another_vault):
     assert vault.open([by_account], ciphertexts[1], "m") == b"two"
 
 
-def test_bulk_person_lookup_matches_single(vault):
+def test_bulk_person_lookup_matches_individual_lookups(vault):
     marks = [[f"iban:{number % 700}", f"name:{number % 7}"] for number in range(1_500)]
     people = vault.get_or_create_persons(marks)
     assert len(set(people)) == 700
@@ -220,7 +220,7 @@ async def test_record_is_linked_to_each_data_subject(vault, server):
     await store.close()
 
 
-async def test_store_binds_only_to_its_own_keys(vault, open_another_vault, server, tmp_path):
+async def test_store_refuses_keys_of_another_store(vault, open_another_vault, server, tmp_path):
     store = open_database(server.create_database())
     await store.write(migrate)
     await store.write(pair_with_key_database, vault)

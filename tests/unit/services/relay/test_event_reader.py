@@ -53,7 +53,7 @@ def read_api_lines(run_query: RunQuery, viewer: Viewer) -> list[dict[str, object
     return documents
 
 
-def test_events_match_books_api_lines(ask: RunQuery) -> None:
+def test_events_match_books_api_entries(ask: RunQuery) -> None:
     events = [
         msgspec.to_builtins(published_event.entry)
         for published_event in read_all_events(ask, ALL_EVENTS)

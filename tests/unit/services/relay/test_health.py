@@ -10,7 +10,7 @@ from tallystick.services.relay.publisher import RelayStatus
 from tallystick.testing import free_base_port
 
 
-async def test_waiting_relay_reports_not_ready_and_lag() -> None:
+async def test_waiting_relay_reports_not_ready_status_and_its_lag() -> None:
     progress = RelayStatus(
         blocked_reason="Kafka cannot be reached", published=Place(7, 3), published_ms=7_000
     )

@@ -164,7 +164,7 @@ async def test_second_relay_replaces_first() -> None:
     assert kafka.ids == EVENT_IDS
 
 
-async def test_relay_waits_for_rolled_back_books_without_duplicates() -> None:
+async def test_relay_waits_after_database_rollback_and_sends_no_duplicates() -> None:
     kafka, books = FakeKafka(), FakeSource()
     await make_relay(kafka, source=books).run(once=True)
     books.height = 7

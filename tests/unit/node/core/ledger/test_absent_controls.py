@@ -18,7 +18,7 @@ class CountingRows(WriteBuffer):
         return super().get(key)
 
 
-def test_controls_filter_finds_stored_and_skips_absent() -> None:
+def test_controls_lookup_finds_stored_records_and_skips_absent_ones() -> None:
     initial_state = build_genesis_state(ReplicaNetwork(running=(0,)).get_replica(0).ledger.genesis)
     stored = {
         CONTROLS + b"%d" % number: CONTROLS_RECORD.encode(ControlsRecord(incoming_total=number))

@@ -82,7 +82,7 @@ def assert_nodes_agree(lab: ReplicaNetwork) -> None:
     assert [box.halted for box in lab.nodes.values()] == [None] * 4
 
 
-def test_unordered_payment_is_proven_absent_after_close(lab: ReplicaNetwork) -> None:
+def test_unordered_payment_is_proven_absent_after_window_closes(lab: ReplicaNetwork) -> None:
     unordered = lab.transfer()
     paid = lab.transfer(valid_until_ms=unordered.valid_until_ms)
     lab.submit_one(0, lab.sign(paid, 0))
@@ -95,13 +95,13 @@ def test_unordered_payment_is_proven_absent_after_close(lab: ReplicaNetwork) -> 
     assert get_proof_refusal(lab, paid) is RejectReason.ALREADY_ORDERED
 
 
-def test_empty_window_proves_absence(lab: ReplicaNetwork) -> None:
+def test_empty_window_yields_non_inclusion_proof(lab: ReplicaNetwork) -> None:
     unordered = lab.transfer(valid_until_ms=lab.now_ms + 30_000)
     lab.advance_time(30_000 + 2 * WINDOW_MS)
     assert prove_absence(lab, unordered).proof.window is None
 
 
-def test_wrong_key_copy_is_recorded_in_window(lab: ReplicaNetwork) -> None:
+def test_copy_signed_with_wrong_key_is_recorded_in_expiry_window(lab: ReplicaNetwork) -> None:
     unordered = lab.transfer()
     ledger = lab.get_replica(0).ledger
     forged_copy = lab.bodies.check(lab.sign(unordered, 2))
@@ -124,7 +124,7 @@ def test_wrong_key_copy_is_recorded_in_window(lab: ReplicaNetwork) -> None:
     assert any(verifier.Verifier(lab.genesis).digest(unordered) in row for row in rows)
 
 
-def test_window_backlog_after_outage_is_closed(lab: ReplicaNetwork) -> None:
+def test_backlog_of_expiry_windows_is_closed_after_outage(lab: ReplicaNetwork) -> None:
     """Seven windows contain more leaves than one block can hash. Each lost payment eventually gets
     its proof.
     """
@@ -150,7 +150,7 @@ def test_window_backlog_after_outage_is_closed(lab: ReplicaNetwork) -> None:
     assert_nodes_agree(lab)
 
 
-def test_restarted_validator_resumes_window_at_cursor(lab: ReplicaNetwork) -> None:
+def test_restarted_validator_resumes_closing_window_at_saved_cursor(lab: ReplicaNetwork) -> None:
     until_ms = lab.now_ms + 30_000
     for _ in range(5):
         lab.submit(0, *[lab.pay(valid_until_ms=until_ms) for _ in range(LEAVES_PER_BLOCK)])
@@ -225,7 +225,7 @@ def close_due_windows(ledger: Ledger, at_ms: int) -> None:
             return
 
 
-def test_pending_blocks_close_window_to_same_root(lab: ReplicaNetwork) -> None:
+def test_uncommitted_blocks_compute_same_window_root(lab: ReplicaNetwork) -> None:
     """Hashing starts before any entry of the window is certified. The entries are in pending
     layers, and each branch has its own.
     """
@@ -285,7 +285,7 @@ def test_each_branch_hashes_own_window_entries(lab: ReplicaNetwork) -> None:
     assert close_branch_window(first_bodies) == close_branch_window(first_bodies)
 
 
-def test_corrupt_consumed_row_violates_invariant(lab: ReplicaNetwork) -> None:
+def test_corrupt_consumed_transaction_row_raises_invariant_error(lab: ReplicaNetwork) -> None:
     until_ms = lab.now_ms + 2_000
     start_ms = window_start(until_ms, WINDOW_MS)
     lab.submit(0, *[lab.pay(valid_until_ms=until_ms) for _ in range(2)])

@@ -13,7 +13,7 @@ PREFIXES = b"controls/", b"customer/", b"pending/", b"deal/", b"due/"
 
 
 @pytest.mark.parametrize("count", [0, 3, 400])
-def test_absent_records_cost_no_read_and_cache_is_bounded(
+def test_absent_records_need_no_disk_read_and_cache_is_bounded(
     count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "RECENT_BYTES_MAX", 16 * module.ENTRY_BYTES)

@@ -36,7 +36,7 @@ def test_reply_is_sent_when_requested_state_is_reached(wait: Wait, enough: int) 
         assert sent_states == ([[state]] if step == enough else [])
 
 
-def test_later_state_satisfies_earlier_wait() -> None:
+def test_reaching_later_state_completes_wait_for_earlier_state() -> None:
     submissions = build_submissions(Wait.RECEIVED, A)
     submissions.notify_waiters(Answer("final", A))
     assert reply_states(submissions.drain()) == [["final"]]
@@ -120,7 +120,7 @@ def test_clients_waiting_for_acceptance_are_counted() -> None:
     assert submissions.accept_waiters == 0
 
 
-def test_disconnected_client_reply_lists_received_transactions() -> None:
+def test_reply_to_disconnected_client_lists_received_transactions() -> None:
     submissions = build_submissions(Wait.FINAL, A, B)
     submissions.mark_received([A])
     assert submissions.drain() == []
@@ -129,7 +129,7 @@ def test_disconnected_client_reply_lists_received_transactions() -> None:
     assert reply_states(submissions.drain()) == [["received", "pending"]]
 
 
-def test_final_block_answers_with_transaction_positions() -> None:
+def test_reply_after_finalization_includes_transaction_positions() -> None:
     submissions = build_submissions(Wait.RECEIVED, A)
     submissions.open_submission(2, Wait.FINAL, (B, A))
     for index, body_id in enumerate((B, A)):

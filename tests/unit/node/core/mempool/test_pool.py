@@ -71,7 +71,7 @@ def test_duplicate_transaction_is_counted_once() -> None:
     )
 
 
-def test_take_respects_limit_and_reduces_ready_count() -> None:
+def test_taking_transactions_respects_limit_and_reduces_ready_count() -> None:
     pool = build_pool(0, 0, 0)
     first = pool.select_for_block(2, 10_000)
     assert len(first) == 2
@@ -106,14 +106,14 @@ def test_every_bank_gets_fair_share_of_block(banks: list[int], size: int) -> Non
 PREBUILT_BODIES = [build_body() for _ in range(60)]
 
 
-def test_block_respects_cost_limit_but_takes_at_least_one() -> None:
+def test_block_respects_cost_limit_but_includes_at_least_one_transaction() -> None:
     pool = build_pool(0, 0, 0)
     assert len(pool.select_for_block(10, 2 * PAYMENT_COST)) == 2
     assert len(build_pool(0, 0).select_for_block(10, 2 * PAYMENT_COST - 1)) == 1
     assert len(build_pool(0, 0).select_for_block(10, 1)) == 1
 
 
-def test_block_takes_one_body_per_digest() -> None:
+def test_block_includes_one_transaction_per_digest() -> None:
     draft = LAB.transfer()
     pool = Mempool(ME)
     genuine, forged = build_body(LAB.sign(draft, 0)), build_body(LAB.sign(draft, 99))
@@ -134,7 +134,7 @@ def test_block_takes_one_body_per_digest() -> None:
     assert not pool.waits(genuine.key)
 
 
-def test_put_back_restores_arrival_order() -> None:
+def test_returned_transactions_keep_arrival_order() -> None:
     pool = build_pool(0, 1, 0)
     before = pool.oldest(10, 10)
     pool.select_for_block(2, 10_000)
@@ -345,7 +345,7 @@ def test_early_transaction_is_forwarded_last() -> None:
     assert pool.oldest(9, 4) == ([*(transaction.raw for transaction in due), early.raw], 5)
 
 
-def test_has_room_requires_minimum_capacity() -> None:
+def test_capacity_check_requires_minimum_free_space() -> None:
     replica = ReplicaNetwork(members=4, running=(0,)).get_replica(0)
     replica.pool._count_by_entry_node[replica.me] = OWN_WAITING_MAX - FREE_CAPACITY_MIN
     assert replica.has_capacity
@@ -353,7 +353,7 @@ def test_has_room_requires_minimum_capacity() -> None:
     assert not replica.has_capacity
 
 
-def test_excluded_transactions_return_in_order() -> None:
+def test_excluded_transactions_return_to_pool_in_order() -> None:
     pool = build_pool(0, 0, 0, 0)
     taken = pool.select_for_block(3, 10_000)
     pool.requeue_left_out(taken[:1], taken[1:])

@@ -68,7 +68,7 @@ def test_opening_account_assigns_pending_payment_to_bank() -> None:
     assert early.bank == BANK
 
 
-def test_reassigned_transaction_keeps_order_and_moves_quota() -> None:
+def test_reassigned_transaction_keeps_order_and_counts_toward_new_quota() -> None:
     pool = Mempool(ME)
     first, second, third = (build_pending(bank) for bank in (1, 2, 1))
     for pending in (first, second, third):

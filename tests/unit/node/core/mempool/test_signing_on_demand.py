@@ -26,19 +26,19 @@ def count_prepares(network: ReplicaNetwork, node: int) -> int:
     return sum(vote.phase == Phase.PREPARE for vote in votes)
 
 
-def test_wait_for_final_needs_no_acknowledgements() -> None:
+def test_waiting_for_finality_needs_no_acknowledgements() -> None:
     network = ReplicaNetwork()
     assert network.submit_one(1, network.pay()).state == "final"
     assert [count_acknowledgements(network, node) for node in range(4)] == [0] * 4
 
 
-def test_wait_for_accepted_collects_acknowledgements() -> None:
+def test_waiting_for_acceptance_collects_acknowledgements() -> None:
     network = ReplicaNetwork()
     assert network.submit_one(1, network.pay(), Wait.ACCEPTED).state == "accepted"
     assert [count_acknowledgements(network, node) for node in (0, 2, 3)] == [1] * 3
 
 
-def test_later_wait_for_accepted_forwards_payment_again() -> None:
+def test_later_wait_for_acceptance_forwards_payment_again() -> None:
     """With two of four validators running, nothing is ordered, but two acknowledgements are enough
     for acceptance.
     """

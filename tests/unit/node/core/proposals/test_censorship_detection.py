@@ -116,7 +116,7 @@ def test_honest_leader_survives_uneven_load(seed: int) -> None:
     assert [box.find_traces("unfair") for box in cluster.nodes.values()] == [[]] * 4
 
 
-def test_transaction_counts_only_after_leader_could_receive_it() -> None:
+def test_transaction_counts_as_censored_only_after_leader_could_receive_it() -> None:
     pool = Mempool(NodeId(0))
     fairness = CensorshipDetector(pool, 10, 1_000)
     (body,) = make_checked_bodies(1)
@@ -157,7 +157,7 @@ def test_serving_only_newer_transactions_counts_as_censorship() -> None:
     assert results[-1] == 0
 
 
-def test_expired_transaction_does_not_reset_count() -> None:
+def test_expired_transaction_does_not_reset_censorship_count() -> None:
     pool, fairness = make_overdue_pool(1, each=2)
     for _ in range(UNFAIR_BLOCKS_MAX):
         fairness.count_unfair_block({7: 99})
@@ -165,7 +165,7 @@ def test_expired_transaction_does_not_reset_count() -> None:
     assert fairness.count_unfair_block({7: 99}) == 0
 
 
-def test_serving_bank_resets_count() -> None:
+def test_including_banks_transaction_resets_censorship_count() -> None:
     pool, fairness = make_overdue_pool(1, each=2)
     assert {fairness.count_unfair_block({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX)} == {None}
     pool.remove([next(iter(pool._transactions))])
@@ -174,7 +174,7 @@ def test_serving_bank_resets_count() -> None:
     assert results == [None] * UNFAIR_BLOCKS_MAX + [0]
 
 
-def test_new_view_resets_count() -> None:
+def test_new_view_resets_censorship_count() -> None:
     pool, fairness = make_overdue_pool(1)
     assert {fairness.count_unfair_block({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX)} == {None}
     fairness.on_view_entered()

@@ -19,7 +19,7 @@ def proposals_by_slot(cluster: ReplicaNetwork, leader: int) -> dict[tuple[int, i
     return by_slot
 
 
-def test_first_proposal_of_view_waits_for_disk() -> None:
+def test_first_proposal_of_view_waits_for_disk_sync() -> None:
     cluster = ReplicaNetwork(running=())
     cluster.get_node(0).held = []
     for node in range(4):

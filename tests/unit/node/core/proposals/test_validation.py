@@ -102,7 +102,7 @@ def stage() -> ProposalHarness:
     return ProposalHarness()
 
 
-def test_valid_block_is_prepared(stage: ProposalHarness) -> None:
+def test_valid_block_gets_prepare_vote(stage: ProposalHarness) -> None:
     raw = stage.cluster.pay()
     data = stage.block(raw)
     stage.hand_over(raw)
@@ -153,7 +153,9 @@ DISAGREED: dict[str, Change] = {
 
 
 @pytest.mark.parametrize("why", DISAGREED)
-def test_wrong_result_gives_signed_disagreement(stage: ProposalHarness, why: str) -> None:
+def test_wrong_execution_result_produces_signed_disagreement(
+    stage: ProposalHarness, why: str
+) -> None:
     raw = stage.cluster.pay()
     valid = stage.block(raw)
     stage.hand_over(raw)
@@ -182,7 +184,7 @@ def test_block_size_limit_is_inclusive(stage: ProposalHarness) -> None:
     assert propose_invalid_block(ProposalHarness(), *raws, stage.cluster.pay()) == "BLOCK_TOO_LARGE"
 
 
-def test_block_beyond_metered_budget_is_refused() -> None:
+def test_block_over_execution_cost_budget_is_refused() -> None:
     with StrictDayWorkload.network(seed=2):
         harness = ProposalHarness(replace(PARAMETERS, block_work_max=28))
         raws = harness.cluster.issue(), harness.cluster.issue()
@@ -203,7 +205,7 @@ def test_block_with_expired_payment_is_refused(stage: ProposalHarness) -> None:
     assert note.facts["reason"] == "PAST_DEADLINE"
 
 
-def test_block_at_payment_deadline_is_prepared(stage: ProposalHarness) -> None:
+def test_block_at_exact_payment_deadline_gets_prepare_vote(stage: ProposalHarness) -> None:
     raw = stage.cluster.pay(valid_until_ms=stage.cluster.now_ms + 10)
     stage.hand_over(raw)
     stage.propose(stage.block(raw, at_ms=stage.cluster.now_ms + 10))
@@ -266,12 +268,12 @@ def test_block_time_slightly_ahead_waits_for_clock(stage: ProposalHarness) -> No
     assert len(stage.prepared_links) == 1
 
 
-def test_block_time_within_precision_does_not_wait(stage: ProposalHarness) -> None:
+def test_block_time_within_clock_tolerance_is_accepted_immediately(stage: ProposalHarness) -> None:
     stage.propose(stage.block(at_ms=stage.cluster.now_ms + PARAMETERS.precision_ms))
     assert len(stage.prepared_links) == 1
 
 
-def test_leader_far_in_future_gets_no_vote_and_is_replaced(stage: ProposalHarness) -> None:
+def test_leader_with_clock_far_ahead_gets_no_vote_and_is_replaced(stage: ProposalHarness) -> None:
     stage.propose(stage.block(at_ms=stage.cluster.now_ms + 315_360_000_000))
     assert stage.prepared_links == []
     assert stage.verdicts == [], "it may come true"
@@ -348,7 +350,9 @@ def test_requested_body_bypasses_sender_quota(stage: ProposalHarness) -> None:
     assert len(stage.prepared_links) == 1
 
 
-def test_known_header_with_wrong_result_keeps_state_layer(stage: ProposalHarness) -> None:
+def test_known_header_with_wrong_result_does_not_discard_executed_state(
+    stage: ProposalHarness,
+) -> None:
     """The leader proposes a block and its child. In its next view, it proposes the first header
     again with a wrong result.
     """

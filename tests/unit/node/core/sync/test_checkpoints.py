@@ -99,7 +99,7 @@ def test_checkpoints_are_due_by_block_count_or_time() -> None:
     assert not is_checkpoint_due(parameters, 101, 20_001, 20_000)
 
 
-def test_no_shares_are_sent_without_checkpoint_keys() -> None:
+def test_no_signature_shares_are_sent_without_checkpoint_keys() -> None:
     cluster = ReplicaNetwork(4, PARAMETERS, make_signing_replica)
     advance_to_height(cluster, INTERVAL)
     assert all(not sent_shares(cluster, node) for node in range(4))
@@ -107,7 +107,7 @@ def test_no_shares_are_sent_without_checkpoint_keys() -> None:
         cluster.get_replica(0).reader.checkpoint(None)
 
 
-def test_late_third_share_completes_checkpoint() -> None:
+def test_late_third_signature_share_completes_checkpoint() -> None:
     silent = {2, 3}
 
     def make_replica(*parts: object) -> Replica:
@@ -159,7 +159,7 @@ def test_invalid_share_is_reported_once_and_others_still_count() -> None:
     assert document.checkpoint.signers == bytes(7) + bytes([0b1101])
 
 
-def test_share_with_wrong_note_or_statement_is_ignored() -> None:
+def test_signature_share_with_wrong_note_or_statement_is_ignored() -> None:
     cluster = make_cluster()
     cluster.cut |= {(a, b) for a in range(4) for b in range(4) if a != b and (a == 3 or b == 3)}
     advance_to_height(cluster, INTERVAL)
@@ -175,14 +175,14 @@ def test_share_with_wrong_note_or_statement_is_ignored() -> None:
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x93", bytes(1_024), b"\xff" * 300])
-def test_malformed_share_is_reported(payload: bytes) -> None:
+def test_malformed_signature_share_is_reported(payload: bytes) -> None:
     cluster = make_cluster()
     cluster.deliver_frame(1, 0, Channel.CHECKPOINTS, payload)
     assert [event.facts["peer"] for event in cluster.get_node(0).find_traces("peer-garbage")] == [1]
     assert cluster.get_replica(0).halted is None
 
 
-def test_early_shares_are_used_once_block_is_final() -> None:
+def test_early_signature_shares_are_used_once_block_is_final() -> None:
     cluster = make_cluster()
     cluster.cut |= {(0, 3), (1, 3), (2, 3)}
     advance_to_height(cluster, INTERVAL)
@@ -199,7 +199,7 @@ def test_early_shares_are_used_once_block_is_final() -> None:
     assert stored_checkpoint(cluster, 3, INTERVAL) is not None
 
 
-def test_share_is_sent_only_after_it_is_durable() -> None:
+def test_signature_share_is_sent_only_after_it_is_durable() -> None:
     cluster = make_cluster()
     advance_to_height(cluster, INTERVAL - 1)
     cluster.get_node(1).held = []
@@ -273,7 +273,7 @@ def test_rounds_without_quorum_are_limited() -> None:
     assert len(sent_shares(cluster, 0)) == ROUNDS_MAX + 3
 
 
-def test_stored_share_mismatching_ledger_prevents_start() -> None:
+def test_stored_signature_share_that_contradicts_ledger_prevents_startup() -> None:
     from tallystick.network.wire.errors import InvariantError
 
     cluster = make_cluster()
@@ -287,7 +287,7 @@ def test_stored_share_mismatching_ledger_prevents_start() -> None:
         cluster.start(2)
 
 
-def test_note_needs_quorum_of_valid_signatures() -> None:
+def test_signed_note_requires_quorum_of_valid_signatures() -> None:
     cluster = ReplicaNetwork(4, PARAMETERS, make_signing_replica, change=with_checkpoint_keys)
     advance_to_height(cluster, INTERVAL)
     _, note = cluster.get_replica(0).reader.checkpoint(INTERVAL)

@@ -62,7 +62,7 @@ def test_evidence_is_readable_and_survives_crash() -> None:
     assert cluster.get_replica(0).reader.list_evidence() == []
 
 
-def test_spare_evidence_includes_epoch_change() -> None:
+def test_evidence_against_spare_validator_includes_epoch_change() -> None:
     """The evidence is the same before and after a crash. Evidence from before the validator set
     change does not include that change.
     """

@@ -142,7 +142,7 @@ def test_backup_contains_ledger_but_no_consensus_state(lab: ReplicaNetwork, back
     verify_backup(lab, backup)
 
 
-def test_any_changed_byte_is_refused_naming_file(
+def test_any_changed_byte_gives_error_that_names_file(
     tiny: tuple[ReplicaNetwork, Path], tmp_path: Path
 ) -> None:
     lab, backup = tiny

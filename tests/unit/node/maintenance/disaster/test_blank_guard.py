@@ -13,7 +13,7 @@ pytestmark = pytest.mark.parametrize("engine", ENGINES)
 
 
 @pytest.mark.parametrize("has_backup", [True, False])
-def test_empty_guards_cannot_resume_network_after_recovery(engine, has_backup):
+def test_validators_with_empty_guards_cannot_resume_network_after_recovery(engine, has_backup):
     network = DisasterNetwork(engine)
     for _ in range(2):
         network.settle(network.pay())
@@ -42,7 +42,7 @@ def test_restored_ledger_containing_own_vote_is_refused_offline(engine):
         network.start(voter)
 
 
-def test_blank_guard_halts_while_catching_up_into_a_later_epoch(engine):
+def test_node_with_empty_guard_halts_when_catching_up_to_later_epoch(engine):
     network = DisasterNetwork(engine, running=(0, 1, 2))
     network.settle(network.change(joining=(NEW_NODE,)))
     network.crash(1)
@@ -91,7 +91,7 @@ def test_plan_replayed_on_an_old_backup_halts_after_the_survivors_restart(engine
     assert list(network.list_halts()) == [3]
 
 
-def test_blank_guard_stays_blank_until_the_rollback_check_completes(engine):
+def test_empty_guard_stays_empty_until_rollback_check_completes(engine):
     network = DisasterNetwork(engine)
     network.settle(network.pay())
     network.crash(3)
@@ -117,7 +117,7 @@ def test_blank_guard_stays_blank_until_the_rollback_check_completes(engine):
     assert network.get_node(3).guard.read() is None
 
 
-def test_empty_guard_halts_after_missed_recovery_even_without_stored_vote(engine, monkeypatch):
+def test_node_with_empty_guard_halts_after_missed_recovery_without_stored_vote(engine, monkeypatch):
     monkeypatch.setattr(signing_history, "SEARCHED_BLOCKS_MAX", 1)
     network = DisasterNetwork(engine)
     network.settle(network.pay())

@@ -78,7 +78,7 @@ def test_revived_validator_catches_up_from_an_old_backup(network):
     assert network.balance(2, bank=1) == 50
 
 
-def test_plan_refuses_too_few_distinct_reports(network):
+def test_recovery_plan_requires_enough_distinct_reports(network):
     network.stop_all()
     report = network.freeze(0)
     with pytest.raises(OperationalError, match="needs reports from 2 of them, but has 1"):
@@ -123,7 +123,7 @@ def test_plan_ignores_a_log_that_its_validator_did_not_sign(network):
     assert (plan.tip_height, plan.tip_link) == (height, link)
 
 
-def test_freeze_is_repeatable_until_the_generation_is_used(network):
+def test_freeze_can_be_repeated_until_new_generation_starts(network):
     network.stop_all()
     assert network.freeze(0) == network.freeze(0)
     with pytest.raises(OperationalError, match="can freeze for generation 1 or 2"):
@@ -151,7 +151,7 @@ def test_freeze_refuses_a_validator_without_its_history(network):
         network.freeze(signer)
 
 
-def test_apply_completes_after_a_crash_between_its_two_writes(network):
+def test_applying_plan_completes_after_crash_between_its_two_writes(network):
     finalize_on_lost_validators(network, network.pay())
     stale_guard = network.copy_disk(3)[1]
     plan = network.recover()
@@ -165,7 +165,7 @@ def test_apply_completes_after_a_crash_between_its_two_writes(network):
     assert not network.list_halts()
 
 
-def test_apply_changes_nothing_once_the_validator_has_resumed(network):
+def test_applying_plan_is_a_no_op_once_validator_has_resumed(network):
     plan = network.recover()
     network.start_all(range(3))
     network.settle(network.pay())
@@ -228,7 +228,7 @@ def test_stale_and_frozen_validators_cannot_commit_or_serve_reads(network):
     assert (network.heights(), network.readable) == (heights, set())
 
 
-def test_generation_continues_into_an_epoch_with_new_validators(network):
+def test_recovery_generation_carries_over_to_epoch_with_new_validators(network):
     network.recover()
     network.start_all((0, 1, 2, 3, SPARE, NEW_NODE))
     network.settle(network.build_spare_activation())
@@ -262,7 +262,7 @@ def test_epoch_closing_block_requires_reports_from_next_validator_set(network):
     assert get_generation(network, 0) == 1
 
 
-def test_survivor_in_the_previous_epoch_counts_and_resumes(network):
+def test_surviving_validator_in_previous_epoch_is_counted_and_resumes(network):
     network.uninformed = {0}
     network.settle(network.change(leaving=(3,), joining=(NEW_NODE,)), node=1)
     assert network.epochs_by_node()[0] == 0
@@ -273,7 +273,7 @@ def test_survivor_in_the_previous_epoch_counts_and_resumes(network):
     assert (network.epochs_by_node()[0], get_generation(network, 0)) == (1, 1)
 
 
-def test_old_guard_does_not_vote_on_a_ledger_of_a_later_generation(network):
+def test_node_with_old_guard_does_not_vote_on_recovered_ledger(network):
     old_rows, old_guard = network.copy_disk(3)
     network.recover(lost=(2,))
     network.start_all(range(3))

@@ -60,7 +60,7 @@ def upgrade_to(play: HistoryBuilder, *levels: int) -> None:
 
 
 class ThreeDayHistory(QueueScenario):
-    """Three closed days through all protocol levels. `test_questions` has their totals."""
+    """Three closed days through all protocol levels. `test_example_queries` has their totals."""
 
     def __init__(self) -> None:
         play = HistoryBuilder(1)

@@ -65,7 +65,7 @@ def test_resume_after_crash_redoes_only_unfinished_day(
     assert read_export_files(new_folder) == read_export_files(folder)
 
 
-def test_complete_export_reads_no_blocks(folder: Path) -> None:
+def test_rerunning_complete_export_reads_no_blocks(folder: Path) -> None:
     source = MemoryBlockSource([])
     assert (written_days(run_export(folder, source)), source.starts) == ([], [])
 
@@ -108,7 +108,7 @@ def test_corrupt_saved_state_is_ignored(
     assert read_export_files(new_folder) == read_export_files(folder)
 
 
-def test_short_source_exports_only_complete_days(
+def test_only_complete_days_are_exported_from_incomplete_source(
     records: list[BlockRecord], tmp_path: Path
 ) -> None:
     with pytest.raises(ProblemFound, match=f"ends early.*no certified block after {THIRD}"):

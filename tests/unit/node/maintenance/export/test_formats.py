@@ -75,7 +75,7 @@ def test_query_ignores_local_time_zone(mixed_export: Path, records: list[BlockRe
     assert json.loads(output)["rows"] == [[record.header.time_ms] for record in records[:-2]]
 
 
-def test_row_checksums_are_independent_of_quorum(
+def test_row_checksums_do_not_depend_on_which_validators_signed(
     original_export: Path, records: list[BlockRecord], tmp_path: Path
 ) -> None:
     other_quorum = [

@@ -188,7 +188,7 @@ def test_false_parquet_statistics_are_refused(folder: Path) -> None:
     assert "has false statistics for business_date" in str(expect_mismatch(folder))
 
 
-def test_forged_duckdb_only_statistics_are_refused(folder: Path) -> None:
+def test_forged_statistics_that_only_duckdb_reads_are_refused(folder: Path) -> None:
     forge_table(folder, FIRST, "payments", lambda _: None)  # writes statistics for every column
     path = folder / f"day={FIRST}/payments.parquet"
     data, writer = path.read_bytes(), pq.read_metadata(path).created_by.encode()

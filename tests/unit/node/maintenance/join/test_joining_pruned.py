@@ -65,7 +65,9 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> ReplicaNetwork:
     return network
 
 
-def test_joined_ledger_matches_validator_except_transactions(lab: ReplicaNetwork) -> None:
+def test_joined_ledger_matches_validator_ledger_except_for_transactions(
+    lab: ReplicaNetwork,
+) -> None:
     store, _ = run_join(lab, FakeSnapshotSources(lab))
     rows, validator_rows = store.snapshot(), read_stored_rows(lab)
     for prefix in IDENTICAL_TABLES:
@@ -79,7 +81,7 @@ def test_joined_ledger_matches_validator_except_transactions(lab: ReplicaNetwork
     )
 
 
-def test_forged_pruning_boundary_drops_source(lab: ReplicaNetwork) -> None:
+def test_source_that_sends_forged_pruning_boundary_is_dropped(lab: ReplicaNetwork) -> None:
     honest = lab.get_replica(0).ledger.blocks.pruning_boundary
     assert honest is not None
     forgeries = (
@@ -174,7 +176,7 @@ def make_late_boundary_tamper(network: ReplicaNetwork) -> ResponseTamperer:
 
 @pytest.mark.parametrize("turn", range(7))
 @pytest.mark.parametrize("here", [range(7), (0, 1, 2, 5, 6), (0, 5, 6)])
-def test_join_tolerates_f_malicious_sources_after_growth(
+def test_join_tolerates_f_malicious_sources_after_validator_set_grows(
     grown_network: ReplicaNetwork, here: tuple[int, ...], turn: int
 ) -> None:
     """With fewer validators reachable, the malicious boundary is accepted at first, then discarded
@@ -188,7 +190,7 @@ def test_join_tolerates_f_malicious_sources_after_growth(
     assert_matches_executed_ledger(grown_network, store)
 
 
-def test_late_boundary_is_discarded_despite_power_failure(
+def test_late_pruning_boundary_is_discarded_despite_power_failure(
     grown_network: ReplicaNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallystick.node.maintenance.join.snapshot_import.DELETE_BATCH_ROWS", 3)
@@ -232,7 +234,7 @@ def test_false_pruning_claim_does_not_block_join_from_genesis() -> None:
         assert first_stored_height(store) == 1
 
 
-def test_join_overtaken_by_pruning_restarts(
+def test_join_restarts_when_sources_prune_needed_blocks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallystick.node.core.sync.block_outlines.RANGE_BLOCKS_MAX", 2)

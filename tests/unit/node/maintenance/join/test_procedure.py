@@ -65,7 +65,7 @@ def lab() -> ReplicaNetwork:
     return build_populated_cluster()
 
 
-def test_joined_ledger_matches_executed_except_transactions(lab: ReplicaNetwork) -> None:
+def test_joined_ledger_matches_executed_ledger_except_for_transactions(lab: ReplicaNetwork) -> None:
     sources = FakeSnapshotSources(lab)
     store, attempt = run_join(lab, sources)
     assert_matches_executed_ledger(lab, store)
@@ -86,7 +86,7 @@ def test_joined_ledger_matches_executed_except_transactions(lab: ReplicaNetwork)
     assert len(stored_bodies) == len(select_table(store.snapshot(), schema.REJECTED)) == 1
 
 
-def test_joined_node_serves_same_outlines(lab: ReplicaNetwork) -> None:
+def test_joined_node_serves_same_block_outlines(lab: ReplicaNetwork) -> None:
     store, _ = run_join(lab, FakeSnapshotSources(lab))
     joined_ledger, executed = Ledger(lab.genesis, store), lab.get_replica(0).ledger
     for height in range(1, executed.height + 1):
@@ -158,7 +158,7 @@ def test_join_resumes_after_power_failure_at_any_write(
     assert writes > 8
 
 
-def test_released_state_is_requested_again(lab: ReplicaNetwork) -> None:
+def test_snapshot_is_requested_again_after_source_discards_it(lab: ReplicaNetwork) -> None:
     sources = FakeSnapshotSources(lab, (0,))
     released_count = 0
 
@@ -194,7 +194,7 @@ def test_state_download_resumes_where_it_stopped(
     assert_matches_executed_ledger(lab, store)
 
 
-def test_power_failure_while_dropping_state_blames_no_source(
+def test_power_failure_while_discarding_state_does_not_penalize_source(
     lab: ReplicaNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Some rows of the discarded state are already deleted. Resuming with the rest would wrongly
@@ -233,7 +233,7 @@ def test_joining_nodes_share_one_read_budget(lab: ReplicaNetwork) -> None:
     )
 
 
-def test_frequent_requester_gets_no_larger_share(
+def test_frequent_requester_gets_no_larger_share_of_read_budget(
     lab: ReplicaNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One peer sends a request every 1 ms and the other every 20 ms. They get equal shares, and
@@ -283,7 +283,7 @@ def test_large_rows_cost_less_budget_than_small_rows(lab: ReplicaNetwork) -> Non
     assert waits[0] > 3 * waits[1]
 
 
-def test_peer_ignoring_retry_later_gets_no_response(lab: ReplicaNetwork) -> None:
+def test_peer_that_ignores_retry_delay_gets_no_response(lab: ReplicaNetwork) -> None:
     ledger, snapshots, request = lab.get_replica(0).ledger, SnapshotServer(), StateRequest(0, 0)
     responses = [
         snapshots.handle_request(request, NodeId(1), ledger, lab.now_ms, 0)
@@ -301,7 +301,7 @@ def test_peer_ignoring_retry_later_gets_no_response(lab: ReplicaNetwork) -> None
     assert [event.name for event in step.trace_events] == ["peer-asks-too-much"]
 
 
-def test_served_states_are_limited_and_expire(lab: ReplicaNetwork) -> None:
+def test_served_snapshots_are_limited_and_expire(lab: ReplicaNetwork) -> None:
     ledger, snapshots, at_ms = lab.get_replica(0).ledger, SnapshotServer(), lab.now_ms
 
     def request_state(height: int, number: int, peer: int) -> CatchUpMessage | None:
@@ -360,7 +360,7 @@ def test_snapshot_excludes_non_final_blocks() -> None:
 # -- data below the snapshot --
 
 
-def test_reads_below_snapshot_report_below_snapshot(lab: ReplicaNetwork) -> None:
+def test_reading_blocks_before_snapshot_gives_below_snapshot_error(lab: ReplicaNetwork) -> None:
     store, _ = run_join(lab, FakeSnapshotSources(lab))
     ledger, executed = Ledger(lab.genesis, store), lab.get_replica(0).reader
     reader = LedgerReader(ledger)

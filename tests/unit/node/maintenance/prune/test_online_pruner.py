@@ -77,7 +77,7 @@ def pay(network: ReplicaNetwork, node: int) -> Answer:
     return network.submit_one(node, network.pay(valid_until_ms=network.now_ms + 5_000))
 
 
-def test_online_pruning_matches_offline_and_keeps_settling(
+def test_online_pruning_matches_offline_pruning_while_payments_settle(
     lab: ReplicaNetwork, tmp_path: Path
 ) -> None:
     offline = MemoryStore(read_stored_rows(lab))
@@ -101,7 +101,7 @@ def test_online_pruning_matches_offline_and_keeps_settling(
     assert verify_rows(lab, read_stored_rows(lab), Depth.EXECUTE).findings == ()
 
 
-def test_resubmitted_pruned_payment_reports_below_snapshot(
+def test_resubmitting_pruned_payment_gives_below_snapshot_error(
     lab: ReplicaNetwork, tmp_path: Path
 ) -> None:
     """The id is reusable, so a client that is told "past its deadline" might sign the payment again
@@ -284,7 +284,7 @@ def test_pruner_deletes_in_order_and_retries_errors(
     ],
     ids=["rests", "has time", "keeps pace", "is late", "gathers", "has nothing to do"],
 )
-def test_pause_shrinks_when_blocks_outpace_pruning(
+def test_pruner_pauses_less_when_it_falls_behind(
     monkeypatch: pytest.MonkeyPatch, gone: PendingDeletions | None, pauses_s: float
 ) -> None:
     """Under heavy load, a fixed pause between pruning steps would let the disk fill up."""

@@ -105,7 +105,9 @@ def test_pruned_ledger_is_valid_and_small(lab: ReplicaNetwork, tmp_path: Path) -
     assert ledger.blocks.history.root() == lab.get_replica(0).ledger.blocks.history.root()
 
 
-def test_pruned_reads_report_below_snapshot(lab: ReplicaNetwork, tmp_path: Path) -> None:
+def test_reading_pruned_data_gives_below_snapshot_error(
+    lab: ReplicaNetwork, tmp_path: Path
+) -> None:
     store = make_pruned_store(lab, tmp_path)
     reader, full_reader = LedgerReader(Ledger(lab.genesis, store)), lab.get_replica(0).reader
     last_height, position = lab.get_replica(0).ledger.height, last_payment_position(lab)
@@ -315,7 +317,7 @@ def test_rebuilt_ledger_does_not_overwrite_archive(lab: ReplicaNetwork, tmp_path
     assert verify_rows(lab, store.snapshot(), Depth.EXECUTE).findings == ()
 
 
-def test_archive_restores_under_rebuilt_ledger(lab: ReplicaNetwork, tmp_path: Path) -> None:
+def test_archive_can_be_restored_into_rebuilt_ledger(lab: ReplicaNetwork, tmp_path: Path) -> None:
     """The last archived block has its child's certificate, but the child has a different
     certificate in the re-downloaded ledger.
     """

@@ -253,7 +253,9 @@ def test_damaged_pending_block_counts_as_lost_vote_record(
         run_repair(lab, folder, None, rebuild=True)
 
 
-def test_guard_ahead_of_database_is_refused(lab: ReplicaNetwork, rows: dict[bytes, bytes]) -> None:
+def test_repair_refuses_double_sign_guard_that_is_ahead_of_database(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes]
+) -> None:
     record = GUARD_RECORD.decode(rows[schema.GUARD])
     ahead_record = GUARD_RECORD.encode(replace(record, sequence=record.sequence + 1))
     with pytest.raises(VoteRecordLost, match="guard is ahead of the database"):
@@ -278,7 +280,7 @@ def test_wrong_genesis_is_detected_before_repair(
     check_network(MemoryStore({**rows, newest_key: rows[newest_key][:9]}), other_genesis)
 
 
-def test_held_batches_are_dropped_only_on_request(
+def test_pending_batches_are_dropped_only_on_request(
     lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     batch = schema.BATCH + bytes(32)

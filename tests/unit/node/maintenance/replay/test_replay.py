@@ -313,7 +313,7 @@ def test_snapshot_changed_between_reads_is_refused(sources: ReplaySources) -> No
         read_snapshot_rows(snapshot)
 
 
-def test_missing_block_is_reported_and_later_segments_are_conditional(
+def test_missing_block_is_reported_and_later_segments_are_marked_conditional(
     sources: ReplaySources,
 ) -> None:
     height = sources.snapshots[0].height + 1
@@ -356,7 +356,7 @@ def test_altered_block_is_not_reported_as_divergence(sources: ReplaySources, par
     ]
 
 
-def test_certified_block_with_different_result_is_divergence(
+def test_certified_block_with_different_result_is_reported_as_divergence(
     sources: ReplaySources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def reexecute(
@@ -431,7 +431,7 @@ def test_replay_fails_when_segment_always_kills_worker(sources: ReplaySources) -
         sources.replay(dies=lambda name: name == "execute")
 
 
-def test_range_starts_at_previous_snapshot(sources: ReplaySources) -> None:
+def test_range_replay_starts_at_preceding_snapshot(sources: ReplaySources) -> None:
     start_height, last_height = sources.snapshots[1].height, sources.snapshots[3].height + 1
     report = sources.replay(first=start_height + 1, last=last_height)
     assert (report.segments[0][0].first_height, report.verified_height.height) == (
@@ -441,7 +441,7 @@ def test_range_starts_at_previous_snapshot(sources: ReplaySources) -> None:
     assert report.problems == ()
 
 
-def test_thinning_keeps_newest_snapshot_and_spreads_rest(tmp_path: Path) -> None:
+def test_thinning_keeps_newest_snapshot_and_spaces_out_the_rest(tmp_path: Path) -> None:
     for height in range(1, 33):
         (tmp_path / f"state-{height:016}").mkdir()
         (tmp_path / f"state-{height:016}" / "head.seg").write_bytes(bytes(10))
@@ -451,7 +451,7 @@ def test_thinning_keeps_newest_snapshot_and_spreads_rest(tmp_path: Path) -> None
     assert max(map(int.__sub__, heights[1:], heights)) <= 16
 
 
-def test_final_segment_starts_first_then_largest_first(
+def test_last_segment_is_scheduled_first_and_others_by_size(
     sources: ReplaySources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(history_module, "SIZE_SAMPLE_COUNT", 10_000)

@@ -44,7 +44,7 @@ async def test_oversized_snapshot_leaves_no_files(ledger: Ledger, tmp_path: Path
     assert list(tmp_path.iterdir()) == []
 
 
-async def test_stopping_abandons_snapshot(ledger: Ledger, tmp_path: Path) -> None:
+async def test_shutdown_aborts_snapshot_in_progress(ledger: Ledger, tmp_path: Path) -> None:
     stopped_keeper = make_keeper(ledger, tmp_path)
     await stopped_keeper.stop()
     assert await stopped_keeper.write_snapshot() is None

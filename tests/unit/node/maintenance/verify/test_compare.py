@@ -67,7 +67,7 @@ def test_other_network_is_reported_as_genesis_difference(cluster: ReplicaNetwork
     assert compare_rows(cluster, read_stored_rows(cluster), other_rows).kind == "genesis"
 
 
-def test_same_chain_with_different_rows_reports_first_key(cluster: ReplicaNetwork) -> None:
+def test_comparison_reports_first_differing_key_on_same_chain(cluster: ReplicaNetwork) -> None:
     rows = read_stored_rows(cluster)
     key = max(key for key in rows if key.startswith(schema.ACCOUNT))
     difference = compare_rows(
@@ -126,7 +126,7 @@ def test_result_divergence_reports_transaction_and_key(
     )
 
 
-def test_divergence_bundle_holds_both_sides(
+def test_divergence_report_includes_data_from_both_ledgers(
     cluster: ReplicaNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     difference = compare_rows(
@@ -145,7 +145,7 @@ def test_divergence_bundle_holds_both_sides(
     assert bundle["keys"][0]["table"] == "accounts"
 
 
-def test_height_ordered_twice_reports_double_signers(cluster: ReplicaNetwork) -> None:
+def test_conflicting_blocks_at_same_height_identify_double_signers(cluster: ReplicaNetwork) -> None:
     rows = read_stored_rows(cluster)
     key = schema.height_key(schema.BLOCK, 6)
     record = BLOCK_RECORD.decode(rows[key])

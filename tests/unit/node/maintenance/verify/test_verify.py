@@ -224,7 +224,7 @@ def test_damaged_block_gives_exactly_one_finding(
     assert [(finding.table, finding.height) for finding in report.findings] == [("blocks", 3)]
 
 
-def test_certified_block_executing_differently_is_divergence(
+def test_certified_block_with_different_result_is_reported_as_divergence(
     cluster: ReplicaNetwork, rows: dict[bytes, bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Simulate a release that changed the behavior of transfers."""
@@ -238,7 +238,7 @@ def test_certified_block_executing_differently_is_divergence(
     assert "re-execution differs from transaction 0 on" in finding.what
 
 
-def test_findings_are_capped_and_rest_counted(
+def test_findings_over_limit_are_only_counted(
     cluster: ReplicaNetwork, rows: dict[bytes, bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(findings, "FINDINGS_MAX", 3)
@@ -247,7 +247,7 @@ def test_findings_are_capped_and_rest_counted(
     assert (len(report.findings), report.left_out) == (3, 6)
 
 
-def test_covering_certificate_is_accepted_only_when_valid(
+def test_certificate_of_later_block_is_accepted_only_when_valid(
     cluster: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
     later_certificate = read_block_record(rows, 5).certificate
@@ -320,7 +320,7 @@ def test_damaged_snapshot_marker_is_reported(
     assert verify_rows(cluster, next_height_rows, Depth.MERKLE).findings == ()
 
 
-def test_checksum_failure_on_absent_row_is_not_counted_as_block(rows: dict[bytes, bytes]) -> None:
+def test_checksum_failure_on_absent_row_is_not_counted_as_a_block(rows: dict[bytes, bytes]) -> None:
     """Otherwise a repair would request a block that never existed."""
     link_key, absent_block_key = (
         schema.height_key(table, 8) for table in (schema.LINK, schema.BLOCK)

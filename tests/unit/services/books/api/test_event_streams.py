@@ -213,7 +213,7 @@ def test_stream_survives_database_outage(tmp_path: Path, monkeypatch: pytest.Mon
     asyncio.run(database.close())
 
 
-def test_foreign_account_is_refused_before_stream_starts(streams: StreamFixture) -> None:
+def test_unauthorized_account_is_refused_before_stream_starts(streams: StreamFixture) -> None:
     with streams.open_stream(streams.alice, streams.harness.bank(streams.bob)) as listener:
         assert listener.answer.status == 403
         assert b"FOREIGN_ACCOUNT" in listener.answer.read()
@@ -234,7 +234,9 @@ def test_client_ahead_of_server_waits_for_new_events(streams: StreamFixture) -> 
         assert read_amounts(listener, 1) == ["2"]
 
 
-def test_foreign_account_at_future_position_ends_stream(streams: StreamFixture) -> None:
+def test_stream_for_unauthorized_account_at_future_position_is_closed(
+    streams: StreamFixture,
+) -> None:
     with streams.open_stream(
         streams.alice, streams.harness.bank(streams.bob), "?from=48210-17"
     ) as listener:

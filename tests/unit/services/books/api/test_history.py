@@ -68,7 +68,9 @@ def test_history_pages_follow_link_headers(stage: BooksHarness, day: EverydaySce
     assert oldest_first == all_lines[::-1]
 
 
-def test_balances_as_of_height_or_time(stage: BooksHarness, day: EverydayScenario) -> None:
+def test_balances_can_be_queried_at_height_or_time(
+    stage: BooksHarness, day: EverydayScenario
+) -> None:
     base = f"/v1/accounts/{day.alice.account.hex()}/balances"
     current = stage.get(base, stage.supervisor).document
     assert {balance["asset"]: int(balance["balance_minor"]) for balance in current["balances"]} == {
@@ -89,7 +91,7 @@ def test_balances_as_of_height_or_time(stage: BooksHarness, day: EverydayScenari
     assert (day_before["height"], day_before["balances"][0]["balance_minor"]) == (0, "0")
 
 
-def test_payment_lookup_by_position_or_account_and_id(
+def test_payment_is_found_by_position_or_by_account_and_id(
     stage: BooksHarness, day: EverydayScenario
 ) -> None:
     position = "{}-{}".format(*day.places["SETTLED"])

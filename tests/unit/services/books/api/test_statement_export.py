@@ -150,7 +150,7 @@ def test_concurrent_exports_are_limited_per_principal(
         limiter.reserve("token:tester", 1).__enter__()
 
 
-def test_receipt_by_position_and_id_match_and_verify(
+def test_receipts_fetched_by_position_and_by_id_match_and_verify(
     stage: BooksHarness, day: EverydayScenario
 ) -> None:
     position = "{}-{}".format(*day.places["SETTLED"])

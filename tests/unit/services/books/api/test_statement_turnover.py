@@ -27,7 +27,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksHarness]:
         ("authorized", "voided", "95", "33"),
     ],
 )
-async def test_reservations_are_not_turnover(stage, first, last, paid, reserved):
+async def test_reserved_funds_do_not_count_as_turnover(stage, first, last, paid, reserved):
     ledger = shared_settlement_scenario()
     alice, token = ledger.alice.account, stage.customer(ledger.alice)
     heights = ledger.places[first].height, ledger.places[last].height

@@ -80,7 +80,7 @@ def collect_visible_text(harness, made, token, viewer, holder) -> str:
     return b"".join([*bodies, stream.text, *(item.body for item in events)]).decode()
 
 
-def test_only_account_bank_sees_its_controls(stage, scenario):
+def test_account_controls_are_visible_only_to_its_bank(stage, scenario):
     alice = scenario.alice
     own_bank_text = collect_visible_text(
         stage, scenario, stage.bank(alice), Viewer("b", participant=ALDER), alice
@@ -120,7 +120,7 @@ def test_kafka_topics_hide_confidential_data(stage):
         assert [term for term in CONFIDENTIAL if term in text] == []
 
 
-def test_customer_sees_visible_rows_and_neutral_reason(stage, scenario):
+def test_customer_sees_only_visible_limits_and_generic_reason(stage, scenario):
     token = stage.customer(scenario.alice)
     (limit_set,) = control_schemas.LimitSets(**stage.get("/v1/limits", token).document).sets
     assert ([row.threshold for row in limit_set.rows], limit_set.change) == (["444444"], None)
@@ -134,7 +134,7 @@ def test_customer_sees_visible_rows_and_neutral_reason(stage, scenario):
     } == {json.dumps(["DECLINED", declined[0]["advice"], []])}
 
 
-def test_authority_bank_cannot_read_order_against_other_bank(stage, scenario):
+def test_bank_hosting_authority_cannot_read_order_against_other_bank(stage, scenario):
     path, host_bank_token = (
         f"/v1/receipts/{scenario.places['ordered']}",
         stage.token("read:own", CENTRAL),

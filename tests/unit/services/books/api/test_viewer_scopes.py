@@ -24,6 +24,6 @@ APP = AccountId(b"\xab" * 20)
         (set(), Viewer("t")),
     ],
 )
-def test_narrowest_scope_determines_viewer(scopes: set[Scope], seen: Viewer) -> None:
+def test_narrowest_scope_determines_visibility(scopes: set[Scope], seen: Viewer) -> None:
     principal = Principal("t", frozenset(scopes), ParticipantId(2), frozenset({APP}))
     assert build_viewer(principal) == seen

@@ -70,7 +70,7 @@ async def test_no_matching_host_gives_retryable_error(server: Server) -> None:
     await database.close()
 
 
-async def test_permanent_error_is_reported_over_down_hosts(
+async def test_permanent_error_takes_precedence_over_unreachable_hosts(
     server: Server,
 ) -> None:
     url = server.create_database().replace("/books_", "/nobodys_")

@@ -63,7 +63,9 @@ def test_unsupported_option_is_refused_at_startup(option: str) -> None:
         open_database(f"{URL}?{option}")
 
 
-async def test_server_settings_pass_and_unknown_one_is_reported(server: Server) -> None:
+async def test_server_settings_are_passed_through_and_unknown_one_is_reported(
+    server: Server,
+) -> None:
     url = server.create_database()
     database = open_database(f"{url}&application_name=night%20run&connect_timeout=9")
     assert await database.read(read_application_name) == "night run"

@@ -9,7 +9,7 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tests.books.ledgers import ALDER, load_books
-from tests.unit.services.books.queries.test_plans import SCENARIO, find_full_scans
+from tests.unit.services.books.queries.test_query_plans import SCENARIO, find_full_scans
 
 BLOCK = SCENARIO.town.blocks[-3]
 ALICE = SCENARIO.alice.account

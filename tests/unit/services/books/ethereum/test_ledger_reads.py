@@ -215,7 +215,7 @@ async def test_viewer_sees_only_permitted_payments(books: Books, day: EverydaySc
         assert (await read_ledger(books, viewer, "payment", rejected) is not None) is sees_rejected
 
 
-async def test_excess_logs_are_refused_and_reach_is_limited(
+async def test_log_query_over_scan_limit_is_refused(
     books: Books, day: EverydayScenario, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     height = day.town.blocks[-1].header.height

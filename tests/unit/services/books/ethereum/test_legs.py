@@ -112,7 +112,7 @@ async def test_events_sum_to_balances_and_supply(books: Books, monkeypatch: Any)
     )
 
 
-async def test_customer_sees_only_own_legs_and_neutral_reason(books: Books) -> None:
+async def test_customer_sees_only_own_payment_legs_and_generic_reason(books: Books) -> None:
     scenario = shared_settlement_scenario()
     alice, shop = (
         RpcHarness(books, Viewer("a customer", accounts=frozenset({holder.account})))

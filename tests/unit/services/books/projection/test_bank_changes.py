@@ -72,7 +72,7 @@ async def test_tables_match_the_ledger_before_and_after_a_rebuild(
     await books.ask(check_against_ledger)
 
 
-async def test_only_a_suspended_banks_queue_counts_as_stopped(database: Database) -> None:
+async def test_only_queue_of_suspended_bank_is_reported_as_stopped(database: Database) -> None:
     scenario = shared_bank_scenario()
     books = await load_books(database, scenario.town)
     accounts = [holder.account for holder in (scenario.alice, scenario.shop, scenario.carol)]

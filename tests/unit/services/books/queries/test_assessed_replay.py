@@ -72,7 +72,7 @@ def make_assessed_scenario() -> SettlementScenario:
     return scenario
 
 
-async def test_attested_rows_replay_only_recorded_results(database):
+async def test_replay_of_attested_rules_uses_only_recorded_results(database):
     scenario = make_assessed_scenario()
     books, names = (
         await load_books(database, scenario.town),

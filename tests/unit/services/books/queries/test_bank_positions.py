@@ -149,7 +149,7 @@ def test_accounts_without_asset_filter_list_all_balances(ask: RunQuery) -> None:
     assert any(len(entry.balances) == 3 for entry in accounts)
 
 
-def test_too_many_accounts_to_sort_is_refused_with_hint(
+def test_sorting_too_many_accounts_is_refused_with_hint(
     ask: RunQuery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(account_balances, "SORTED_MAX", 5)

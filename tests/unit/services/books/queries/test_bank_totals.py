@@ -128,7 +128,7 @@ def test_throughput_equals_settled_total(ask: RunQuery) -> None:
     assert 0 < sum(quarter.payments for quarter in birch_quarters) < len(amounts)
 
 
-def test_rejection_counts_include_usual_day_baseline(ask: RunQuery) -> None:
+def test_rejection_counts_include_typical_day_baseline(ask: RunQuery) -> None:
     begin = quarter_after(0.5)
     expected, expected_usual = defaultdict(int), defaultdict(int)
     window_ms = -(-(town().now_ms + 1) // 900_000) * 900_000 - begin

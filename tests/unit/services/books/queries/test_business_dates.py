@@ -55,7 +55,7 @@ def test_calendar_matches_ledger_with_extension(ask):
     ]
 
 
-def test_block_has_business_date_of_parent_time(ask):
+def test_business_date_of_block_is_derived_from_parent_timestamp(ask):
     scenario = shared_queue_scenario()
     blocks = scenario.town.blocks[scenario.places["calendar"].height - 1 :]
     for parent, block in pairwise(blocks):
@@ -185,7 +185,7 @@ def make_long_close_network() -> QueueScenario:
 
 
 @pytest.mark.parametrize("batch", [1, 2, 100])
-async def test_day_lasts_until_last_netting_ends(database, batch):
+async def test_business_day_lasts_until_final_netting_ends(database, batch):
     network, writer = make_long_close_network(), BlockWriter()
     ledger, last_height = network.town, network.places["onward_netted"].height
     assert len(network.get_queue(CEDAR)) == 1

@@ -43,7 +43,7 @@ def test_values_beyond_limits_are_refused_with_message(given: dict[str, Any]) ->
     assert exc_info.value.detail.endswith(".")
 
 
-def test_next_query_keeps_direction() -> None:
+def test_next_page_query_keeps_direction() -> None:
     page: Page[Any] = Page((), AsOf(9, 0), Place(5, 1))
     assert PaymentQuery().next(page) == PaymentQuery(before=Place(5, 1))
     assert PaymentQuery(newest_first=False).next(page) == PaymentQuery(

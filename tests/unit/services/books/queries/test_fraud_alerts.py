@@ -44,7 +44,7 @@ from tests.books.noticed import (
     SCORES,
     build_fraud_alert_scenario,
 )
-from tests.unit.services.books.queries import test_plans
+from tests.unit.services.books.queries import test_query_plans
 
 SCENARIO = build_fraud_alert_scenario()
 NOW_MS = SCENARIO.town.now_ms
@@ -148,7 +148,7 @@ def test_held_payment_has_same_alert_at_both_positions(ask):
     assert not ask(require_fraud_alert, ALDER_BANK, SCENARIO.get_position("waits, low")).is_high
 
 
-def test_score_maps_to_rarity(ask):
+def test_fraud_score_is_converted_to_rarity(ask):
     alert = ask(require_fraud_alert, ALDER_BANK, SCENARIO.get_position("abroad"))
     rarities = [
         replace(alert, score=score).one_in for score in (0, 2_500, 5_000, 7_500, 8_750, 10_000)
@@ -209,7 +209,7 @@ def test_long_author_name_is_truncated(filled, ask):
     )
 
 
-def test_past_day_ignores_later_dispositions(filled, ask):
+def test_query_for_past_day_ignores_later_dispositions(filled, ask):
     def list_at_midnight(snapshot, reviewed):
         query = FraudAlertQuery(reviewed=reviewed, reviewed_before_ms=MIDNIGHT_MS)
         return alert_names(
@@ -248,22 +248,23 @@ def test_paging_and_limited_scans_miss_no_alerts(filled, ask, monkeypatch, limit
 
 @pytest.mark.parametrize("viewer", [ALDER_BANK, SUPERVISOR_VIEWER])
 def test_alert_queries_do_no_full_table_scan(ask, monkeypatch, viewer):
-    large = (*test_plans.LARGE_TABLES, NOTICES.name, VERDICTS.name, "fraud_verdict_history")
-    monkeypatch.setattr(test_plans, "LARGE_TABLES", large)
+    large = (*test_query_plans.LARGE_TABLES, NOTICES.name, VERDICTS.name, "fraud_verdict_history")
+    monkeypatch.setattr(test_query_plans, "LARGE_TABLES", large)
     assert (
         ask(
-            test_plans.find_full_scans,
+            test_query_plans.find_full_scans,
             query_fraud_alerts,
             (viewer, FraudAlertQuery(reviewed=False)),
         )
         == []
     )
     assert (
-        ask(test_plans.find_full_scans, list_alerts_reviewed_between, (viewer, 0, NOW_MS, 10)) == []
+        ask(test_query_plans.find_full_scans, list_alerts_reviewed_between, (viewer, 0, NOW_MS, 10))
+        == []
     )
     assert (
         ask(
-            test_plans.find_full_scans,
+            test_query_plans.find_full_scans,
             require_fraud_alert,
             (viewer, SCENARIO.get_position("settled later")),
         )
@@ -271,7 +272,7 @@ def test_alert_queries_do_no_full_table_scan(ask, monkeypatch, viewer):
     )
 
 
-def test_service_is_silent_or_behind_only_past_thresholds(filled, ask):
+def test_service_is_reported_silent_or_lagging_only_past_thresholds(filled, ask):
     assert ask(get_fraud_service_status, ALDER_BANK, NOW_MS) is None
     filled.write(SCENARIO.write_health)
     assert not ask(get_fraud_service_status, ALDER_BANK, NOW_MS + UNRESPONSIVE_AFTER_MS).is_silent

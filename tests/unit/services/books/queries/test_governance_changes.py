@@ -123,7 +123,7 @@ def test_tier_change_is_visible_only_to_customers_bank(ask: RunQuery) -> None:
 @pytest.mark.control(
     "AML same decision", "a query for a past day shows the rules in force on that day"
 )
-def test_past_day_shows_rules_in_force_then(ask: RunQuery) -> None:
+def test_past_day_shows_rules_in_force_on_that_day(ask: RunQuery) -> None:
     def query_cap(snapshot: ReadSnapshot, day: int) -> int:
         limits = query_at_day_end(snapshot, day, get_current_limits)
         return latest_limits(limits)[1, "USD", 2].limit_minor

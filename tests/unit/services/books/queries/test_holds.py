@@ -132,7 +132,7 @@ async def test_hold_includes_payers_usual_activity(database: Database) -> None:
     assert usual.largest_minor == CAP_MINOR + 1
 
 
-async def test_held_and_released_payments_use_no_limit(database: Database) -> None:
+async def test_held_and_released_payments_do_not_consume_limit(database: Database) -> None:
     scenario = build_held_payment_scenario()
     scenario.town.seal(scenario.town.make_transfer(scenario.alice, scenario.bob, 3_00))
     books = await load_books(database, scenario.town)

@@ -111,7 +111,7 @@ def test_reserved_funds_and_totals_match_ledger(ask, scenario):
     assert (usd.issued_minor, usd.redeemed_minor) == (15_500_00, 500_00)
 
 
-def test_capture_pays_once_and_authorization_is_not_received(ask, scenario):
+def test_capture_is_counted_once_and_authorization_is_not_income(ask, scenario):
     assert not read_lines_at(ask, scenario, scenario.shop, "authorized")
     (received,), (paid,) = (
         read_lines_at(ask, scenario, holder, "captured")
@@ -157,7 +157,7 @@ def test_paging_never_splits_or_repeats_legs(ask, newest_first):
     assert max(Counter(line.place for line in paged_lines).values()) == 32
 
 
-def test_cache_and_relay_return_same_lines(ask, filled, scenario):
+def test_cache_and_relay_return_same_entries(ask, filled, scenario):
     cached_books = Books(filled.books.database, scenario.town.genesis, QueryCache())
     lines = ask(queries.history, SUPERVISOR, scenario.alice.account, OLDEST_FIRST).lines
     for _ in range(2):
@@ -186,12 +186,12 @@ def test_cache_and_relay_return_same_lines(ask, filled, scenario):
     ]
 
 
-def test_refunds_belong_to_one_leg(ask, scenario):
+def test_refund_is_attributed_to_one_payment_leg(ask, scenario):
     refunds = [ask(list_refunds, scenario.places["split"], leg) for leg in (0, 1, 2, None)]
     assert refunds == [(), (), (scenario.places["refund"],), (scenario.places["refund"],)]
 
 
-def test_fraud_service_reads_every_leg_once_and_no_seizure(ask, scenario):
+def test_fraud_service_reads_every_leg_once_and_skips_seizures(ask, scenario):
     all_payments, until, read_payments = (
         ask(fetch_payments_after, BEFORE_ALL, 1_000).payments,
         BEFORE_ALL,

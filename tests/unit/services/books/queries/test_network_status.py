@@ -17,7 +17,7 @@ from tests.unit.network.proofs.test_statement_verifier import get_fixture
 BANK_VIEWER = Viewer("a bank", participant=2)
 
 
-async def test_validators_include_newest_signed_block(database: Database) -> None:
+async def test_validator_list_includes_newest_signed_block(database: Database) -> None:
     """Lists the latest epoch's validators. Two of the six have never signed, because four votes
     form a quorum.
     """
@@ -42,7 +42,7 @@ async def test_validators_include_newest_signed_block(database: Database) -> Non
     assert last_votes == [AsOf(last_header.height, last_header.time_ms)] * 4 + [None] * 2
 
 
-async def test_alerts_stay_open_until_resolved_for_supervisor_only(
+async def test_alerts_stay_open_until_resolved_and_only_supervisor_sees_them(
     database: Database,
 ) -> None:
     books = await load_books(database, build_random_ledger(1, blocks=1))

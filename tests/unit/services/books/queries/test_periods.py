@@ -107,7 +107,7 @@ def test_invalid_period_error_shows_expected_format(text: str) -> None:
     assert raised.value.reason is RejectReason.BAD_REQUEST
 
 
-def test_year_one_precedes_every_block(ask: RunQuery) -> None:
+def test_date_in_year_one_precedes_every_block(ask: RunQuery) -> None:
     for zone in (ZURICH, NEPAL, ZoneInfo("UTC")):
         period = ask(parse_named_period, "0001", zone)
         assert (period.first_height, period.last_height) == (1, 0)

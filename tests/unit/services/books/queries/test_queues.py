@@ -135,7 +135,7 @@ def test_liquidity_figures_treat_netting_pass_as_one_step(ask):
         assert [point.balance_minor // MILLION for point in curve] == [10, expected, expected]
 
 
-async def test_queue_keeps_ledger_order_when_blocks_arrive_singly(database):
+async def test_queue_keeps_ledger_order_when_blocks_arrive_one_at_a_time(database):
     scenario, writer = shared_queue_scenario(), BlockWriter()
     await database.write(initialize_books, scenario.town.genesis)
     for block in scenario.town.blocks:
@@ -173,7 +173,7 @@ def test_reported_funds_needed_are_exactly_enough_to_release_queue(ask):
         assert (len(scenario.get_queue(ALDER)) == 1) == is_released  # the timed payment stays
 
 
-def test_supervisor_sees_which_banks_are_short(ask):
+def test_supervisor_sees_which_banks_lack_liquidity(ask):
     (gridlock,) = ask(list_gridlocks, SUPERVISOR)
     shortfalls = [
         (entry.account.participant, entry.shortfall_minor // MILLION) for entry in gridlock.accounts

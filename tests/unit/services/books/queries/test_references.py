@@ -75,7 +75,7 @@ def test_payment_is_found_by_payer_reference(ask: RunQuery, typed: str, index: i
             assert [line.place for line in page.lines] == [Place(4, index)]
 
 
-def test_account_and_id_find_payment_that_used_id(ask: RunQuery) -> None:
+def test_lookup_by_account_and_id_finds_payment_that_consumed_id(ask: RunQuery) -> None:
     _, alice, bob = build_scenario()
     viewer = Viewer("a", participant=ALDER)
     assert ask(get_payment, viewer, (alice.account, b"\x66" * 32)).place == Place(4, 4)

@@ -37,7 +37,7 @@ def test_advice_never_suggests_evading_limit() -> None:
     assert not any(word in advice_text for word in ("split", "parts", "smaller", "another account"))
 
 
-def test_hidden_reason_advises_contacting_bank() -> None:
+def test_advice_for_hidden_reason_is_to_contact_bank() -> None:
     assert get_rejection_advice(None, Status.REJECTED) == Advice(
         "The payment did not settle", "No money was moved. Contact your bank for details."
     )

@@ -81,7 +81,7 @@ async def test_wallet_finds_its_shard(
         assert await wallet.books.outcome(BOB.account, bytes(32), 0) is None
 
 
-async def test_shard_listed_as_full_books_never_reports_id_unused(
+async def test_shard_misconfigured_as_unsharded_never_reports_id_as_unused(
     harnesses: list[BooksHarness], tmp_path: Path
 ) -> None:
     async with Wallet(
@@ -94,7 +94,7 @@ async def test_shard_listed_as_full_books_never_reports_id_unused(
 
 @pytest.mark.parametrize("kind", ["bank", "customer"])
 @pytest.mark.parametrize("is_listed", [True, False])
-async def test_retry_after_nodes_prune_id_never_reports_it_unused(
+async def test_id_pruned_by_nodes_is_never_reported_as_unused_on_retry(
     harnesses: list[BooksHarness], tmp_path: Path, kind: str, is_listed: bool
 ) -> None:
     """The nodes have pruned the payment, or do not let a customer's token ask for it."""
@@ -143,7 +143,9 @@ def test_doctor_reports_bank_without_shard(
     assert (finding.verdict, says in finding.says) == (verdict, True)
 
 
-def test_doctor_does_not_expect_full_books_to_serve_confidential_banks(tmp_path: Path) -> None:
+def test_doctor_does_not_expect_unsharded_service_to_serve_confidential_banks(
+    tmp_path: Path,
+) -> None:
     path = _write_network_file(tmp_path, books=[UNREACHABLE_ENDPOINT], confidential=True)
     assert diagnose_shards(path).says == "feed books listed: none"
 

@@ -169,7 +169,7 @@ async def test_rebuild_matches_fresh_database(
 
 
 @pytest.mark.slow
-async def test_receipts_and_proven_statements_equal_those_of_full_books(
+async def test_receipts_and_statement_proofs_match_unsharded_service(
     database: Database, other_database: Database
 ) -> None:
     scenario, shard, full = (
@@ -194,7 +194,7 @@ async def test_receipts_and_proven_statements_equal_those_of_full_books(
     )
 
 
-async def test_background_work_respects_shard(other_database: Database) -> None:
+async def test_background_jobs_process_only_banks_of_shard(other_database: Database) -> None:
     scenario, books = shared_mixed_scenario(), await _fill_books(other_database, "Alder Bank")
     selected_accounts = await books.ask(BalanceReconciler(books, None)._choose_accounts)
     assert {

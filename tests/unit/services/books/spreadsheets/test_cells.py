@@ -42,7 +42,7 @@ ROW = (TimestampCell(NOON_MS), "Müller; Söhne", Amount(-1_250_75, 2), Amount(7
         ' "=1',
     ],
 )
-def test_no_part_of_escaped_text_starts_formula(text: str) -> None:
+def test_escaped_text_cannot_start_a_formula(text: str) -> None:
     for separator in ";,|\t":
         for cell in escape_formulas(text).split(separator):
             assert not cell.lstrip(' "').startswith(("=", "+", "-", "@", "\t", "＝")), cell

@@ -98,7 +98,7 @@ def test_height_gap_is_refused() -> None:
         )
 
 
-def test_blocks_of_other_network_raise_wrong_network() -> None:
+def test_blocks_of_other_network_raise_wrong_network_error() -> None:
     other = FakeLedger(replace(make_test_genesis(), name="another town"))
     other.seal()
     with pytest.raises(WrongNetwork, match="another network"):

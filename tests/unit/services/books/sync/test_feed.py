@@ -41,7 +41,7 @@ from tests.unit.services.books.sync.test_block_follower import (
     wait_for_alert,
     wait_for_height,
 )
-from tests.unit.services.books.sync.test_changes_of_members import replica_with_two_changes
+from tests.unit.services.books.sync.test_validator_changes import replica_with_two_changes
 from tests.unit.services.books.test_incoming_findings import AT_BIRCH, ledger_with_reports
 
 
@@ -89,7 +89,7 @@ async def follow_to_end(database, network):
         (shared_bank_scenario, BIRCH),
     ],
 )
-async def test_feed_gives_certified_balances_and_receipts_also_after_rebuild(
+async def test_feed_gives_certified_balances_and_receipts_before_and_after_rebuild(
     database, monkeypatch, build_scenario, bank
 ):
     monkeypatch.setattr(feed_builder, "PAGE_BLOCKS", 9)
@@ -117,7 +117,7 @@ async def test_stored_page_has_enough_signatures(database):
     check_cosignatures(page.cosignatures, statement, ledger.chain, 0, ledger.members, 2)
 
 
-async def test_other_banks_accounts_are_announced_in_steps(database):
+async def test_accounts_of_other_banks_are_announced_in_fixed_size_batches(database):
     town = FakeLedger()
     shop = town.open(BIRCH)
     town.seal(town.make_issue(shop, 50_00))
@@ -186,7 +186,7 @@ INVALID_PAGES = {
 
 
 @pytest.mark.parametrize("lie", [*SIGNED_LIES, *INVALID_PAGES])
-async def test_validator_that_falsifies_page_is_named(database, lie):
+async def test_validator_that_falsifies_feed_page_is_identified(database, lie):
     town = ledger_with_reports().town
     network = FeedNetwork(town.ledger, ALDER)
     network.validators[0].tamper = (SIGNED_LIES | INVALID_PAGES)[lie]
@@ -216,7 +216,7 @@ async def assert_findings_complete(database, ledger):
     assert await database.read(find_complete_height, frozenset({BIRCH})) == ledger.height
 
 
-async def test_validator_that_serves_true_pages_slowly_is_replaced(database, monkeypatch):
+async def test_validator_that_serves_valid_pages_slowly_is_replaced(database, monkeypatch):
     monkeypatch.setattr(feed_builder, "PAGE_BLOCKS", 1)
     network = FeedNetwork(ledger_with_reports().town.ledger, ALDER)
     served_heights = []
@@ -225,7 +225,7 @@ async def test_validator_that_serves_true_pages_slowly_is_replaced(database, mon
     assert served_heights == list(range(1, network.ledger.height + 1, len(network.validators)))
 
 
-async def test_lying_cosigner_is_named_and_down_validator_is_not(database):
+async def test_malicious_cosigner_is_reported_but_offline_validator_is_not(database):
     network = FeedNetwork(ledger_with_reports().town.ledger, ALDER)
     network.validators[1].cosigns_falsely = True
     network.validators[2].is_down = True
@@ -235,7 +235,7 @@ async def test_lying_cosigner_is_named_and_down_validator_is_not(database):
 
 
 @pytest.mark.parametrize("cause", ["down", "same signer", "retired key"])
-async def test_nothing_is_stored_without_second_current_signer(database, cause):
+async def test_nothing_is_stored_without_signature_of_second_current_validator(database, cause):
     network = FeedNetwork(ledger_with_reports().town.ledger, ALDER)
     first, *others = network.validators
     for validator in others:

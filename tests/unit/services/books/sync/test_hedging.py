@@ -31,7 +31,7 @@ class FakeNode:
         return BlockRangeResponse(Height(max(first, self.height)), Raw(b"\x90"))
 
 
-async def test_unresponsive_nodes_are_hedged_then_avoided() -> None:
+async def test_requests_to_unresponsive_nodes_are_hedged_and_nodes_are_then_avoided() -> None:
     a, b, c = FakeNode("a"), FakeNode("b"), FakeNode("c")
     selector = NodeSelector([a, b, c], hedge_s=0)
     assert (await selector.ask(1, 0)).by.name == "a"

@@ -72,7 +72,7 @@ async def test_balance_mismatch_raises_alert_until_fixed(database: Database) -> 
     assert [row.ended_ms for row in rows] == [5]
 
 
-async def test_all_accounts_are_checked_recently_paid_first(
+async def test_all_accounts_are_reconciled_starting_with_recently_paid(
     database: Database,
 ) -> None:
     town = FakeLedger()

@@ -49,7 +49,7 @@ def test_all_number_formats_give_same_amount(text: str) -> None:
         ("0", "USD", 2, ()),
     ],
 )
-def test_possible_amounts_lists_every_reading(
+def test_ambiguous_amount_yields_every_possible_interpretation(
     text: str, asset: str, decimals: int, minor: tuple[int, ...]
 ) -> None:
     assert parse_possible_amounts(text, asset, decimals) == minor

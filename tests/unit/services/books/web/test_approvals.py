@@ -176,7 +176,7 @@ def test_expired_approval_accepts_no_signature(bank: ApprovingBank) -> None:
     assert bank.pages.get("/v1/approvals", bank.token(BEN)).document["approvals"] == []
 
 
-def test_signature_on_other_terms_is_refused(bank: ApprovingBank) -> None:
+def test_signature_for_different_payment_details_is_refused(bank: ApprovingBank) -> None:
     id_ = prepare(bank).document["id"]
     other_terms = build_transfer(bank, 250_001)
     assert approve(bank, id_, BEN, digest=bank.ledger.purse.digest(other_terms)).status == 400

@@ -137,7 +137,7 @@ async def test_restrictions_match_ledger_across_upgrade(database, shard):
     assert blocked == [["", "EUR"], ["EUR", "USD"]]
 
 
-async def test_bank_clear_result_stops_counting_after_upgrade(database):
+async def test_clean_screening_result_from_bank_is_ignored_after_upgrade(database):
     bank = new_bank()
     scenario, ledger = bank.made, bank.town
     payer = open_customer(bank)
@@ -246,7 +246,7 @@ def open_case(bank, payer, name):
     return path, json.decode(stage.get(f"/v1{path}", token).body)["alerts"][0]["id"], digest
 
 
-def test_confirmed_hit_has_one_seizure_per_asset(bank):
+def test_confirmed_sanctions_hit_has_one_seizure_per_asset(bank):
     officer, payer, blocked = bank.officer(), open_customer(bank), bank.made.blocked
     case, alert, digest = open_case(bank, payer, "Oskel Varnik")
     officer.send(case, action="confirm_hit", alert=alert, text="Same birth date.")
@@ -273,7 +273,7 @@ def test_confirmed_hit_has_one_seizure_per_asset(bank):
     assert "block no amount" in officer.open(path).text
 
 
-def test_release_waits_for_later_hit_in_shared_asset(bank):
+def test_funds_stay_blocked_while_later_hit_on_same_asset_is_open(bank):
     officer, payer = bank.officer(), open_customer(bank)
     case, first_alert, digest = open_case(bank, payer, "Ilvane Korrusk")
     _, second_alert, _ = bank.hit(payer, "Dorian Velkasz", 8_00)
@@ -292,7 +292,7 @@ def test_release_waits_for_later_hit_in_shared_asset(bank):
     assert not ledger_restrictions(bank.town, payer)
 
 
-def test_lift_button_names_and_frees_every_asset(bank):
+def test_lift_button_lists_and_unblocks_every_asset(bank):
     officer, holder = bank.officer(), open_customer(bank)
     bank.town.seal(
         *(

@@ -215,7 +215,7 @@ def test_alerts_on_linked_accounts_share_case(bank):
     assert bank.hit(bank.made.second, "Dorian Velkasz", 6_00)[0] == first_case
 
 
-def test_amount_is_released_only_after_all_hits_clear(bank):
+def test_amount_is_released_only_after_all_screening_hits_are_cleared(bank):
     officer, payer = bank.officer(), bank.customer()
     path, first_alert, digest = bank.hit(payer, "Oskel Varnok", 100_00)
     _, second_alert, _ = bank.hit(payer, "Oskel Varnak", 300_00)

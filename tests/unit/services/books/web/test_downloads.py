@@ -45,7 +45,7 @@ def test_payments_download_uses_page_filters(treasurer: PageClient) -> None:
     assert len(sheet_rows) == len(rows)
 
 
-def test_accounts_and_rule_changes_download_as_of_day(
+def test_accounts_and_rule_changes_can_be_downloaded_for_given_day(
     treasurer: PageClient, stage: PagesHarness, day: EverydayScenario
 ) -> None:
     rows = parse_csv_rows(treasurer.download("/accounts/file?format=csv&day=2026-01-05"))

@@ -42,7 +42,7 @@ def test_elapsed_time_uses_at_most_two_units() -> None:
     assert {elapsed_ms: format_elapsed(elapsed_ms) for elapsed_ms in expected} == expected
 
 
-def test_times_use_network_zone_with_seasonal_name() -> None:
+def test_times_use_network_time_zone_with_dst_abbreviation() -> None:
     assert ZURICH.format_datetime(NOON_MS) == "6 Jan 2026, 12:00:00"
     assert ZURICH.format_time(NOON_MS + 1_999) == "12:00:01"
     assert ZURICH.name(NOON_MS) == "Europe/Zurich (CET)"
@@ -66,7 +66,7 @@ def test_day_parser_returns_none_only_for_invalid_dates() -> None:
         assert ZURICH.parse_day(text) is None, text
 
 
-def test_shares_period_names_and_short_ids_are_formatted() -> None:
+def test_percentages_and_period_names_and_short_ids_are_formatted() -> None:
     assert (format_percent(1, 8), format_percent(2, 3), format_percent(1, 0)) == (
         "12.5 %",
         "66.7 %",

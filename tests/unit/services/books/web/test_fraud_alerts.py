@@ -107,7 +107,7 @@ def test_alert_list_groups_by_payer_and_includes_yesterday(officer):
     assert "Fraud score 12 % : 1 in 3 legitimate payments scores this high" in page.text
 
 
-def test_verdict_moves_alert_after_open_ones_and_can_change(harness, officer):
+def test_reviewed_alert_sorts_after_open_ones_and_verdict_can_be_changed(harness, officer):
     response = submit_verdict(officer, "yesterday", "yes", back="/compliance")
     assert (response.status, response.headers["location"]) == (303, "/compliance#noticed")
     page = officer.open("/compliance")

@@ -122,7 +122,7 @@ def test_search_finds_every_attempt_and_links_the_later_one(harness, ledger, tre
     assert exact.place == second.place
 
 
-def test_only_gateway_bank_reads_messages(harness, ledger):
+def test_only_bank_that_owns_gateway_can_read_messages(harness, ledger):
     other_tokens = harness.supervisor, harness.bank(ledger.birch), harness.customer(ledger.alder)
     for token in other_tokens:
         assert search_api(harness, token, SETTLED.end_to_end_id) == []
@@ -144,7 +144,7 @@ def test_api_omits_the_names_in_a_message(harness, ledger):
     assert IBAN.encode() not in body
 
 
-def test_queue_pages_name_the_payment(ledger, treasurer):
+def test_queue_pages_show_payment_identifier(ledger, treasurer):
     assert f"SALE-3 UETR {QUEUED.uetr[:8]}" in treasurer.open("/queue?asset=USD").text
     digest = ledger.digest(ledger.payments["queued"]).hex()
     assert "Creditor Boulangerie Petit" in treasurer.open(f"/queue/{digest}").text
@@ -153,7 +153,7 @@ def test_queue_pages_name_the_payment(ledger, treasurer):
 @pytest.mark.parametrize(
     "steps", [index_scan.SCAN_STEP_ROWS, (16,)], ids=["one scan", "many scans"]
 )
-def test_markers_do_not_hide_rejections_on_the_home_page(treasurer, monkeypatch, steps):
+def test_marker_transactions_do_not_hide_rejections_on_home_page(treasurer, monkeypatch, steps):
     monkeypatch.setattr(index_scan, "SCAN_STEP_ROWS", steps)
     rejections_text = (
         treasurer.open("/").text.partition("Rejected payments")[2].partition("All rejected")[0]
@@ -194,7 +194,7 @@ def test_asset_filter_uses_rejected_message_currency(treasurer):
     assert "No payments match" in treasurer.open("/payments?state=rejected&asset=CHF").text
 
 
-def test_counts_and_fraud_inputs_omit_markers(harness, ledger):
+def test_counts_and_fraud_inputs_omit_marker_transactions(harness, ledger):
     supervisor, end_ms = Viewer("supervisor", everything=True), START_MS + 3_600_000
     counts = harness.run(harness.books.ask(queries.count_rejections, supervisor, START_MS, end_ms))
     assert {count.reason.code: count.payments for count in counts} == {
@@ -212,7 +212,7 @@ def test_counts_and_fraud_inputs_omit_markers(harness, ledger):
     assert min(payment.amount_minor for payment in batch.payments) == RECEIVED.amount_minor
 
 
-def test_every_interface_flags_the_same_markers(harness, ledger):
+def test_every_interface_flags_same_marker_transactions(harness, ledger):
     expected = {
         f"{block.header.height}-{index}"
         for block in ledger.town.blocks

@@ -85,7 +85,7 @@ def test_api_pages_through_every_case(harness, scenario, query, total):
         assert harness.get(f"/v1/waiting?{invalid_query}", token).status == 400
 
 
-def test_page_counts_all_holds_and_links_to_rest(harness, scenario, officer, monkeypatch):
+def test_page_counts_all_holds_and_links_to_remaining_ones(harness, scenario, officer, monkeypatch):
     monkeypatch.setattr(compliance, "CASES_PAGE_SIZE", 3)
     *_, last_digest = seal_held_payments(harness, scenario, 3)
     first_page = officer.open("/compliance")

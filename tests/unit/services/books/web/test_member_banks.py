@@ -66,7 +66,7 @@ def test_metric_names_only_banks_whose_recovery_is_unopposed(harness: PagesHarne
         ("to-leaving", "The payee's bank is leaving the network"),
     ],
 )
-def test_declined_payment_names_the_status_at_its_time(
+def test_declined_payment_shows_bank_status_at_time_of_payment(
     harness: PagesHarness, name: str, cause: str
 ) -> None:
     scenario = shared_bank_scenario()
@@ -76,7 +76,7 @@ def test_declined_payment_names_the_status_at_its_time(
     )
 
 
-def test_bank_can_open_the_change_of_its_own_status(harness: PagesHarness) -> None:
+def test_bank_can_view_its_own_status_change(harness: PagesHarness) -> None:
     text = open_as(harness, BIRCH, f"/payments/{shared_bank_scenario().places['suspend-birch']}")
     assert f"{BIRCH_NAME}: status active suspended" in text
     assert "Download receipt" in text

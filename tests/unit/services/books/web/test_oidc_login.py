@@ -80,7 +80,7 @@ def complete_sign_in(
     return visitor.open(f"/sign-in/back?{urlencode({'code': 'c0de', 'state': asked['state']})}")
 
 
-def test_sign_in_reaches_requested_page_and_sign_out_ends_both(
+def test_sign_in_opens_requested_page_and_sign_out_ends_both_sessions(
     harness: PagesHarness, issuer: FakeIssuer, scenario: EverydayScenario
 ) -> None:
     visitor = PageClient(harness)
@@ -177,7 +177,7 @@ def test_failing_issuer_shows_error_and_keeps_token_form(
     assert "Paste your token" in page.text
 
 
-def test_no_redirect_to_issuer_with_keys_pending(
+def test_sign_in_does_not_redirect_until_issuer_keys_are_loaded(
     scenario: EverydayScenario, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A busy server may have the discovery document seconds before the key request succeeds or
@@ -227,7 +227,7 @@ def test_unknown_issuer_is_refused(harness: PagesHarness) -> None:
     assert "Unknown identity provider" in PageClient(harness).open("/sign-in/with/evil").text
 
 
-def test_sign_in_state_cookie_is_not_session(harness: PagesHarness) -> None:
+def test_sign_in_state_cookie_is_not_accepted_as_session(harness: PagesHarness) -> None:
     visitor = PageClient(harness)
     begin_sign_in(visitor)
     visitor.cookies["__Host-books"] = visitor.cookies["__Host-books-way"]

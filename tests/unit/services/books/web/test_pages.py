@@ -186,7 +186,7 @@ def test_invalid_filters_are_reported_and_page_still_renders(alder: PageClient) 
     assert "Unknown filter 'status'" in misspelled.text
 
 
-def test_foreign_and_unknown_resources_have_error_pages(
+def test_forbidden_and_unknown_resources_show_error_pages(
     alder: PageClient, scenario: EverydayScenario
 ) -> None:
     foreign_page = alder.open(f"/accounts/{scenario.bob.account.hex()}")
@@ -222,7 +222,7 @@ def test_refreshing_page_gets_only_changes(alder: PageClient) -> None:
     )
 
 
-def test_lagging_books_show_delay(alder: PageClient, harness: PagesHarness) -> None:
+def test_page_shows_delay_when_indexing_lags(alder: PageClient, harness: PagesHarness) -> None:
     now_ms = harness.clock.ms
     try:
         assert re.search(r"certified block \d+ , 0\.0 s ago", alder.open("/payments").text)
@@ -262,7 +262,7 @@ def test_statement_download_has_all_lines(alder: PageClient, scenario: EverydayS
     assert download.html.count("\r\n") == 13
 
 
-def test_supervisor_home_opens_on_empty_books(tmp_path: Path) -> None:
+def test_supervisor_home_page_opens_with_empty_database(tmp_path: Path) -> None:
     with PagesHarness(tmp_path, FakeLedger()) as harness:
         page = PageClient(harness).sign_in(harness.supervisor).open("/")
         assert (page.status, "Supervision" in page.text) == (200, True)

@@ -113,7 +113,7 @@ def test_amount_filter_requires_asset(supervisor: PageClient) -> None:
     assert "Select an asset" in supervisor.open("/accounts?least=5").text
 
 
-def test_day_before_genesis_shows_no_money(
+def test_day_before_genesis_shows_no_balances(
     supervisor: PageClient, scenario: tuple[FakeLedger, AccountHolder]
 ) -> None:
     """Holdings are stored per quarter hour, and genesis and the first issue fall in the same

@@ -193,7 +193,7 @@ def test_directory_used_by_gateway_requires_gateway_scope(harness, clerk, scenar
     assert staff.send("/payees/remove", id=payee_id).status == 200
 
 
-def test_form_takes_details_and_additional_account(clerk, scenario):
+def test_payee_form_accepts_details_and_additional_account(clerk, scenario):
     form = make_bob_form(scenario, iban="", customer_type="person", country="de")
     assert "Date of birth: must be a date" in clerk.send("/payees", **form, birth_date="x").text
     assert "Person, born 1961, DE" in clerk.send("/payees", **form, birth_date="1961").text

@@ -165,7 +165,7 @@ def make_payment_request(
     )
 
 
-def test_refused_request_payment_is_retried_with_same_id(
+def test_refused_payment_of_request_is_retried_with_same_id(
     alice: PageClient, day: EverydayScenario, nodes: FakeNodes
 ) -> None:
     request, nodes.says = make_payment_request(day), [NotTaken(RejectReason.OVERLOADED)]
@@ -241,7 +241,7 @@ def test_request_form_refuses_ambiguous_or_invalid_amount(
     assert (page.status, re.search(r"TALLYSTICK:[A-Z2-7]", page.html)) == (400, None)
 
 
-def test_request_form_refuses_only_disproven_credential(
+def test_request_form_refuses_credential_only_if_proven_invalid(
     alice: PageClient, day: EverydayScenario, nodes: FakeNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(nodes, "of_badges", NotSent(RejectReason.BAD_SIGNATURE, "other keys"))

@@ -42,7 +42,7 @@ def test_statement_page_generates_proofs_for_past_day(
     assert verify_statement(statement, day.town.genesis).ok
 
 
-def test_proofs_need_ended_period_and_bank_token(
+def test_proofs_require_completed_period_and_bank_token(
     pages: PagesHarness, day: EverydayScenario
 ) -> None:
     path = f"/accounts/{day.alice.account.hex()}/statement"
@@ -53,7 +53,9 @@ def test_proofs_need_ended_period_and_bank_token(
     assert app.open(f"{path}/proofs?period=2026-01-05").status == 403
 
 
-def test_feed_books_do_not_offer_proofs_of_the_past(day: EverydayScenario, tmp_path) -> None:
+def test_feed_based_service_does_not_offer_historical_proofs(
+    day: EverydayScenario, tmp_path
+) -> None:
     path = f"/accounts/{day.alice.account.hex()}/statement"
     with PagesHarness(tmp_path, day.town, banks=(str(ALDER),), feed=True) as pages:
         token = pages.bank(day.alice)

@@ -164,7 +164,9 @@ async def test_failed_deliveries_are_stored_and_retried(database, vault, receive
     assert sorted(number for _, number in receiver.told) == [1, 2, 3]
 
 
-async def test_receiver_down_for_day_catches_up_in_half_hour(database, vault, receiver):
+async def test_receiver_catches_up_within_half_an_hour_after_day_long_outage(
+    database, vault, receiver
+):
     """This includes events from after the retry queue filled up and new deliveries stopped."""
     webhook = await add_webhook(database, vault, receiver)
     queue_max, recovered_ms = subscriptions.RETRY_QUEUE_MAX, 24 * 3_600_000
@@ -274,7 +276,7 @@ async def assert_delivers_all(database, vault, receiver, now_ms):
     assert sorted(number for _, number in receiver.told) == list(range(1, 41))
 
 
-async def test_410_disables_webhook_until_resumed(database, vault, receiver):
+async def test_http_410_disables_webhook_until_resumed(database, vault, receiver):
     webhook = await add_webhook(database, vault, receiver)
     receiver.status = 410
     subscription = await run_first_batch(database, vault, receiver, webhook)
@@ -286,7 +288,7 @@ async def test_410_disables_webhook_until_resumed(database, vault, receiver):
 
 
 @pytest.mark.parametrize("status", [429, 503])
-async def test_retry_after_delays_retries_and_new_events(database, vault, receiver, status):
+async def test_retry_after_header_delays_retries_and_new_events(database, vault, receiver, status):
     webhook = await add_webhook(database, vault, receiver)
     receiver.status, receiver.headers = status, {"Retry-After": "120"}
     subscription = await run_first_batch(database, vault, receiver, webhook)
@@ -309,5 +311,5 @@ async def test_retry_after_delays_retries_and_new_events(database, vault, receiv
         *((text, 0) for text in ("", "-5", "soon", "²")),
     ],
 )
-def test_retry_after_accepts_seconds_or_date(header, seconds):
+def test_retry_after_header_accepts_seconds_or_date(header, seconds):
     assert parse_retry_after(header, now_s=1_000) == seconds

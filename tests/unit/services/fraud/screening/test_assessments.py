@@ -115,7 +115,7 @@ async def env(tmp_path, monkeypatch):
     await database.close()
 
 
-async def test_hit_blocks_amount_until_cleared_and_released(env):
+async def test_screening_hit_blocks_amount_until_cleared_and_released(env):
     ledger, database = env.town, env.bank.database
     assessment, outcome = await env.submit(ledger.make_transfer(env.payer, env.listed, 60_00))
     assert (assessment[1:], outcome.reason) == ((True, None), RejectReason.DECLINED.number)
@@ -192,7 +192,7 @@ async def test_repeated_request_is_screened_against_current_list(env):
     assert (second, outcome.status) == (first._replace(screening_hit=True), Status.REJECTED)
 
 
-async def test_payer_cannot_wait_for_hit_to_expire(env):
+async def test_payer_cannot_bypass_screening_hit_by_waiting_for_expiry(env):
     ledger = env.town
     transactions = [
         ledger.make_transfer(env.payer, payee, 1_00) for payee in (env.listed, env.other)
@@ -248,7 +248,7 @@ async def test_unordered_assessment_is_not_reused_after_expiry(env):
     )
 
 
-async def test_basis_identifies_sources_but_is_unpredictable(env):
+async def test_assessment_basis_hash_identifies_sources_but_is_unpredictable(env):
     transactions = [env.town.make_transfer(env.payer, env.listed, 1_00) for _ in range(2)]
     attestations = await env.handler.scores(transactions, env.town.now_ms, assess=True)
     first_basis, second_basis = (

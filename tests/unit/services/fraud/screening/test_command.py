@@ -88,7 +88,7 @@ def test_old_list_warns_on_import_and_in_status(screening):
     assert "days old" not in screening(*import_args, file=LIST.replace("2026", "2999"))[1]
 
 
-def test_check_takes_details_and_document_numbers(screening):
+def test_check_command_accepts_details_and_document_numbers(screening):
     file = "id,schema,name,aliases,birth_date,identifiers\n1,Person,Oskel Varnik,,1961,A717288\n"
     screening("import", "opensanctions", "eu.csv", "--name", "eu", file=file)
     assert screening("check", "Oskel Varnik", "--birth-date", "1961-03-02")[0] == 3
@@ -98,7 +98,7 @@ def test_check_takes_details_and_document_numbers(screening):
     assert (code, "must be a country code" in output) == (1, True)
 
 
-def test_evaluate_lists_missed_matches(screening):
+def test_evaluate_command_lists_missed_matches(screening):
     pairs = [f"Oskel {surname},OSKEL {surname},true\n" for surname in ("Aa", "Bb", "Cc", "Dd")]
     file = "".join(["name1,name2,is_match\n", *pairs, "Ted Quill,Edward Quill,true\n"])
     code, output = screening("evaluate", "eu.csv", file=file, bank=None)
@@ -106,7 +106,7 @@ def test_evaluate_lists_missed_matches(screening):
 
 
 @pytest.mark.parametrize(("hit", "has_case"), [("ab", True), (None, False)])
-def test_blocked_amount_without_hit_lists_both_commands(screening, monkeypatch, hit, has_case):
+def test_blocked_amount_without_hit_suggests_both_commands(screening, monkeypatch, hit, has_case):
     asset = SimpleNamespace(code="USD", exponent=2)
     restriction = SimpleNamespace(
         accounts=(bytes(20),), asset=asset, amount_minor=500, reference=bytes(32)

@@ -53,7 +53,7 @@ def write_list_file(folder: Path, text: str) -> Path:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
-def test_ofac_files_are_joined_with_continued_remarks(tmp_path, encoding):
+def test_ofac_files_are_merged_including_continued_remarks(tmp_path, encoding):
     sanctions_list = READERS["ofac-sdn"](write_ofac_files(tmp_path, encoding) / "SDN.CSV")
     person, bank = sanctions_list.entries
     assert (person.kind, person.aliases) == ("person", ("VÄRNICK, Oscar",))
@@ -121,7 +121,7 @@ def test_ofac_remarks_yield_identifiers_and_nationalities(tmp_path):
     assert entry.aliases == entry.former_names == ("HERON",)
 
 
-def test_ofac_list_is_dated_by_its_files(tmp_path):
+def test_ofac_list_date_is_taken_from_its_files(tmp_path):
     os.utime(write_ofac_files(tmp_path) / "ALT.CSV", (86_400, 86_400))
     assert READERS["ofac-sdn"](tmp_path).file_date == "1970-01-02"
 

@@ -82,7 +82,7 @@ def test_shared_name_matches_all_entries():
     assert len(NameIndex({"": entries}).search("Oskel Varnik", 80)) == len(entries)
 
 
-def test_letter_filter_misses_no_similar_string():
+def test_letter_prefilter_never_drops_similar_string():
     rng = random.Random(1)
     strings = ["".join(rng.choices("abcd!é語", k=rng.randint(1, 9))) for _ in range(300)]
     search = StringSearch(strings)
@@ -141,7 +141,7 @@ def test_similar_names_of_other_parties_do_not_match(screened, listed):
     assert score_pair(screened, listed) < DEFAULT_THRESHOLD
 
 
-def test_written_out_umlauts_cost_one_point_each():
+def test_transliterated_umlauts_lower_score_by_one_point_each():
     assert score_pair("Juergen Mueller-Koehler", "Jürgen Müller-Köhler") == 97
 
 
@@ -240,7 +240,7 @@ def test_document_number_matches_in_any_format():
     assert not index.lookup_document("A0139244")
 
 
-def test_pairs_connected_by_name_share_fold():
+def test_pairs_that_share_a_name_are_in_same_evaluation_fold():
     names = [("a", "b"), ("c", "d"), ("B", "c"), ("e", "f")]
     assert assign_folds([Pair(*name_pair, True) for name_pair in names]) == [0, 0, 0, 1]
 

@@ -56,7 +56,7 @@ async def screen_message(bank, parties, old: str = "", new: str = "") -> bool | 
     return await bank.is_hit(parties.gateway, parties.birch)
 
 
-async def test_name_in_remittance_text_is_one_hit_until_cleared(bank, parties):
+async def test_sanctioned_name_in_remittance_text_creates_one_hit_until_cleared(bank, parties):
     await bank.publish_list(VARNIK)
     assert await screen_message(bank, parties) is False
     for number in (1, 2):
@@ -92,14 +92,14 @@ async def test_party_in_embargoed_country_is_a_hit(bank, parties, old, new):
     ("line", "locations"),
     [("Nampo, North Korea", ("DE", "KP")), ("IRAN", ("DE", "IR")), ("Pierre, SD", ("DE",))],
 )
-def test_country_name_ends_unstructured_address(line, locations):
+def test_country_is_detected_at_end_of_unstructured_address(line, locations):
     address = "<TwnNm>Bonn</TwnNm><Ctry>DE</Ctry>", f"<AdrLine>{line}</AdrLine>"
     order = next(iter_messages([sample_document("pain.001.001.03").replace(*address).encode()]))
     roles = {party.role: party for party in extract_parties(order.canonical)}
     assert roles["creditor"].locations == locations
 
 
-async def test_embargoes_without_sanctions_list_clear_no_payment(bank, parties):
+async def test_payments_are_not_cleared_by_embargo_list_without_sanctions_list(bank, parties):
     await bank.database.write_durably(replace_embargoes, ALDER, ["KP"], 1)
     await bank.screener.reload_lists()
     assert await screen_message(bank, parties) is None

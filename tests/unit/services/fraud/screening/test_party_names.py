@@ -37,12 +37,12 @@ async def screen(env, payee: bytes, certified: CertifiedName | None = None, scre
     return results[payment.digest].is_hit if results else None
 
 
-async def test_unnamed_payee_has_no_result(env):
+async def test_payee_without_name_gets_no_screening_result(env):
     assert await screen(env, env.stranger.account) is None
     assert env.bank.screener.status.unnamed_payments == 1
 
 
-async def test_unnamed_payer_has_no_result_if_bank_requires_name(env):
+async def test_payer_without_name_gets_no_screening_result_if_name_is_required(env):
     screener = Screener(env.bank.books, env.bank.vault, 80, require_payer_name=True)
     await screener.reload_lists()
     assert await screen(env, env.other.account, screener=screener) is None
@@ -80,7 +80,7 @@ async def test_credential_of_holdable_payment_is_kept_for_rescreening(env):
     assert await screen(env, env.stranger.account) is True
 
 
-async def test_hit_is_possible_match_until_confirmed(env):
+async def test_hit_is_reported_as_possible_match_until_confirmed(env):
     async def assess() -> int:
         raw = env.town.make_holdable_payment(env.payer, env.listed, 1_00)
         (attestation,) = await env.handler.scores([raw], env.town.now_ms, assess=True)
@@ -104,7 +104,7 @@ async def assess_batch(env, payments, later_ms: int = 0):
     return reply, [Assessment.of(value).screening_hit for value in values]
 
 
-async def test_batch_returns_unprocessed_rest(env, monkeypatch):
+async def test_batch_screening_returns_unprocessed_payments(env, monkeypatch):
     monkeypatch.setattr(validator_polling, "BATCH_BUDGET_S_MAX", -1)
     payments = [env.town.make_transfer(env.payer, env.other, 1) for _ in range(21)]
     reply, hits = await assess_batch(env, payments)
@@ -129,7 +129,7 @@ async def test_payment_without_payee_name_is_not_deferred(env):
     assert (reply.deferred, hits) == ((), [None])
 
 
-async def test_new_payer_is_deferred_until_indexed_and_delays_no_other(env):
+async def test_new_payer_is_deferred_until_indexed_without_delaying_others(env):
     await env.bank.index_new_blocks()
     payers = env.town.open(ALDER), env.payer
     payments = [env.town.make_transfer(payer, env.other, 1) for payer in payers]
@@ -140,7 +140,7 @@ async def test_new_payer_is_deferred_until_indexed_and_delays_no_other(env):
     assert (reply.deferred, hits) == ((), [False])
 
 
-async def test_new_payer_is_not_deferred_if_books_are_down(env):
+async def test_new_payer_is_not_deferred_if_books_service_is_down(env):
     payment = env.town.make_transfer(env.town.open(ALDER), env.other, 1)
     reply, hits = await assess_batch(env, [payment], score_requests.BOOKS_LAG_MS_MAX)
     assert (reply.deferred, hits) == ((), [])
@@ -154,7 +154,7 @@ async def read_payment_alerts(env) -> list[int]:
     return [alert.position for alert in alerts]
 
 
-async def test_only_payment_without_result_is_screened_afterwards(env):
+async def test_only_unscreened_payments_are_screened_retroactively(env):
     await env.submit(env.town.make_transfer(env.payer, env.other, 1_00))
     env.town.seal(env.town.make_transfer(env.payer, env.listed, 2_00))
     await env.bank.index_new_blocks()

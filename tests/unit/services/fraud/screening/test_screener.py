@@ -127,7 +127,7 @@ async def test_list_change_and_new_entry_are_screened_once(bank, parties, monkey
     ]
 
 
-async def test_clear_entry_is_reused_until_entry_or_list_changes(bank, parties, monkeypatch):
+async def test_clean_result_is_cached_until_entry_or_list_changes(bank, parties, monkeypatch):
     await bank.name(parties.payee, "Corner Bakery", CREDITOR_IBAN)
     await bank.name(parties.twin, "Brineholm Bank")
     await bank.publish_list(VARNIK)
@@ -142,7 +142,7 @@ async def test_clear_entry_is_reused_until_entry_or_list_changes(bank, parties, 
     assert await bank.is_hit(parties.own, parties.twin) is True
 
 
-async def test_removed_clear_entry_no_longer_names_payee(bank, parties):
+async def test_removed_directory_entry_no_longer_supplies_payee_name(bank, parties):
     await bank.name(parties.payee, "Corner Bakery")
     await bank.publish_list(VARNIK)
     assert await bank.is_hit(parties.own, parties.payee) is False
@@ -166,7 +166,7 @@ async def test_hit_survives_payee_removal_but_not_delisting(bank, parties):
     assert await bank.is_hit(parties.own, parties.payee) is False
 
 
-async def test_listed_payee_at_root_account_blocks_only_own_payments(bank, parties):
+async def test_sanctioned_payee_at_root_account_blocks_only_payments_to_that_payee(bank, parties):
     await bank.name(parties.birch, "Oskel Varnik", CREDITOR_IBAN)
     await bank.publish_list(VARNIK)
     await bank.run_until_idle()
@@ -228,7 +228,7 @@ async def test_corrupt_list_does_not_replace_loaded_list(bank, parties):
 
 
 @pytest.mark.parametrize("cause", ["not loaded yet", "restored"])
-async def test_outdated_list_finds_hits_but_clears_nothing(bank, parties, cause):
+async def test_outdated_list_reports_hits_but_never_clears_payment(bank, parties, cause):
     await bank.name(parties.payee, "Oskel Varnik")
     await bank.name(parties.twin, "Brineholm Bank")
     await bank.publish_list(VARNIK)

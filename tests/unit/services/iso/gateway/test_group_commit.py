@@ -69,7 +69,7 @@ async def test_invalid_request_does_not_affect_its_group(gateway):
     assert sorted(gateway.read_statuses()) == make_uetrs(3)[::2]
 
 
-async def test_duplicate_and_recall_follow_their_original(gateway):
+async def test_duplicate_and_recall_are_processed_after_original(gateway):
     original, recall = payment_xml(UETR), sample_document("camt.056.001.08")
     first, _, repeat, conflict = await post_together(
         gateway, original, recall, original, payment_xml(UETR, "1.00")
@@ -92,7 +92,9 @@ async def test_store_failure_reaches_every_request_of_the_batch(gateway, monkeyp
     assert [result.new for result in await post_together(gateway, *texts)] == [1, 1]
 
 
-async def test_closed_file_is_paid_at_once_but_not_rejected_at_once(gateway, monkeypatch):
+async def test_complete_file_is_processed_at_once_but_partial_file_is_not_rejected(
+    gateway, monkeypatch
+):
     monkeypatch.setattr(inbox, "detect_writer", lambda _: WriterState.NONE)
     first, second = map(payment_xml, make_uetrs(2))
     (gateway.folder / "in" / "whole.xml").write_text(first)
@@ -106,7 +108,7 @@ async def test_closed_file_is_paid_at_once_but_not_rejected_at_once(gateway, mon
     assert gateway.commits == [1, 1]
 
 
-async def test_later_file_waits_for_one_whose_writer_is_unknown(gateway, monkeypatch):
+async def test_later_file_waits_for_earlier_file_that_may_still_be_open(gateway, monkeypatch):
     writers = {"1": WriterState.UNKNOWN, "2": WriterState.NONE}
     monkeypatch.setattr(inbox, "detect_writer", lambda file: writers[file.name[-1]])
     for name, uetr in zip(writers, make_uetrs(2), strict=True):

@@ -85,7 +85,9 @@ async def test_file_left_open_is_paid_but_not_deleted(gateway):
     assert (gateway.read_statuses(), remaining_files(gateway)) == (BOTH_PAID, [])
 
 
-async def test_undetected_writer_data_is_paid_after_restart(gateway, undetectable_writer):
+async def test_data_appended_by_undetected_writer_is_processed_after_restart(
+    gateway, undetectable_writer
+):
     with gateway.file.open("w") as upload:
         print(payment_xml(FIRST), file=upload, flush=True)
         await process_after(gateway, inbox.RETAIN_S - 1)
@@ -129,7 +131,7 @@ async def test_replacement_file_is_not_deleted_unread(gateway, monkeypatch):
     assert gateway.read_statuses() == BOTH_PAID
 
 
-async def test_file_growing_during_read_is_validated_whole(gateway, monkeypatch):
+async def test_file_that_grows_during_read_is_validated_in_full(gateway, monkeypatch):
     gateway.file.write_text(payment_xml(FIRST))
 
     def read_then_append(file):
@@ -179,7 +181,7 @@ async def test_removed_folder_is_recreated(gateway, removed):
 
 
 @linux_only
-def test_leases_are_not_trusted_on_network_file_system(tmp_path, monkeypatch):
+def test_file_leases_are_not_trusted_on_network_file_system(tmp_path, monkeypatch):
     (file := tmp_path / "day.xml").touch()
     assert detect_writer(file) is WriterState.NONE
     device = f"{os.major(file.stat().st_dev)}:{os.minor(file.stat().st_dev)}"

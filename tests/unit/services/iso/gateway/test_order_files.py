@@ -104,7 +104,7 @@ async def test_resent_file_with_new_header_repeats_responses(pay_file, resent):
     assert len(gateway.payments.paid) == 2
 
 
-async def test_same_message_id_from_two_customers_pays_both_once(pay_file):
+async def test_orders_from_two_customers_with_same_message_id_are_each_paid_once(pay_file):
     gateway = await pay_file(FILE)
     for text in (OTHER_CUSTOMER, OTHER_CUSTOMER, FILE):
         assert (await gateway.take(text)).bad is None

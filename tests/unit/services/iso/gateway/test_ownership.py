@@ -39,7 +39,7 @@ async def store_legacy_payment(gateway, identity: Identity, uetr: str) -> None:
     await gateway.database.write_durably(store.store_signed, {row.number: encode(transfer)})
 
 
-async def test_only_same_gateway_can_start_before_lease_expires(gateway):
+async def test_second_gateway_cannot_acquire_store_until_lease_expires(gateway):
     await acquire_store(gateway, A)
     await acquire_store(gateway, A)
     with pytest.raises(OperationalError, match="another gateway is using"):
@@ -48,7 +48,7 @@ async def test_only_same_gateway_can_start_before_lease_expires(gateway):
     assert not await gateway.database.write(store_ownership.renew, b"here", NOW_MS)
 
 
-async def test_account_can_change_only_without_open_messages(gateway):
+async def test_gateway_account_can_change_only_without_pending_messages(gateway):
     await acquire_store(gateway, A)
     await gateway.take(payment_xml(*make_uetrs(1)))
     with pytest.raises(OperationalError, match="unfinished messages"):
@@ -58,7 +58,7 @@ async def test_account_can_change_only_without_open_messages(gateway):
     assert await gateway.database.read(store_ownership.owner) == A_SECOND
 
 
-async def test_legacy_store_belongs_to_signing_bank(gateway):
+async def test_legacy_store_is_assigned_to_bank_that_signed_its_payments(gateway):
     await store_legacy_payment(gateway, A, *make_uetrs(1))
     with pytest.raises(OperationalError, match="another bank's gateway"):
         await acquire_store(gateway, B)

@@ -91,7 +91,7 @@ def time_request_xml(start: str = "", end: str = "") -> str:
         (29, time_request_xml(end="24:00:00"), 21, (0, time_ms(30, 0))),
     ],
 )
-def test_queue_terms_follow_requested_date_and_times(day, more, hour, expected):
+def test_queue_parameters_follow_requested_date_and_times(day, more, hour, expected):
     terms = compute_queue_terms(build_message(day, more), local_time(28, hour), CALENDAR, HOUR_MS)
     if isinstance(terms, QueueTerms):
         assert (terms.earliest_ms, terms.settle_by_ms) == expected
@@ -108,7 +108,7 @@ def test_queue_terms_follow_requested_date_and_times(day, more, hour, expected):
         ("America/New_York", "15:00:00Z", "01:00:00Z", (10, 20)),
     ],
 )
-def test_utc_times_map_into_day_spanning_utc_midnight(zone, start, end, hours):
+def test_utc_times_map_to_business_day_that_spans_utc_midnight(zone, start, end, hours):
     midnight = datetime(2027, 1, 28, tzinfo=ZoneInfo(zone))
 
     def local_ms(hour: float) -> int:
@@ -128,7 +128,7 @@ def test_daylight_saving_day_ends_at_midnight(day, hours):
 
 
 @pytest.mark.parametrize(("more", "hour"), [("", 7), (time_request_xml("15:00:00"), 15)])
-def test_just_passed_earliest_time_is_still_sent_to_ledger(more, hour):
+def test_earliest_settlement_time_that_just_passed_is_still_sent_to_ledger(more, hour):
     now = local_time(28, hour) + timedelta(seconds=2)
     assert compute_queue_terms(
         build_message(28, more), now, CALENDAR, HOUR_MS
@@ -182,7 +182,7 @@ def test_day_report_shows_current_day_and_status(hour, day, status):
     assert report.events[-1] == ("CLOSE", local_time(day, 18))
 
 
-def test_day_report_for_unknown_date_or_no_calendar():
+def test_day_report_handles_unknown_date_and_missing_calendar():
     assert isinstance(
         build_day_report("EUR", CALENDAR, date(2027, 1, 30), time_ms(28, 9), ZURICH), DayError
     )
@@ -199,7 +199,7 @@ def order(requested: str):
     return next(iter_messages([text.encode()]))
 
 
-def test_past_date_is_paid_without_a_calendar_or_if_the_bank_allows_it():
+def test_backdated_payment_is_paid_without_calendar_or_if_bank_allows_it():
     for calendar, is_allowed in ((NO_CALENDAR, False), (CALENDAR, True)):
         terms = compute_queue_terms(
             build_message(27), local_time(28, 10), calendar, HOUR_MS, is_allowed
@@ -213,7 +213,7 @@ def test_payment_must_be_ordered_before_the_next_business_day_opens():
     ).next_opening_ms == time_ms(28, 20)
 
 
-def test_todays_date_waits_while_yesterdays_business_day_is_open():
+def test_payment_dated_today_waits_while_previous_business_day_is_open():
     late_day = BusinessDay(20270128, time_ms(28, 7), *[time_ms(29, 2)] * 3)
     days = late_day, BusinessDay(20270129, time_ms(29, 3), *[time_ms(29, 18)] * 3)
     terms = compute_queue_terms(
@@ -259,7 +259,7 @@ def test_order_for_a_closed_business_day_is_rejected(requested, is_closed):
         (CALENDAR.days[:1], time_ms(28, 10), False),
     ],
 )
-def test_date_is_withdrawn_only_if_the_calendar_skips_it(days, now_ms, is_withdrawn):
+def test_value_date_is_withdrawn_only_if_calendar_skips_it(days, now_ms, is_withdrawn):
     calendar = replace(CALENDAR, days=days)
     assert is_date_withdrawn(build_message(29), time_ms(28, 20), calendar, now_ms) is is_withdrawn
 

@@ -33,7 +33,7 @@ def test_missing_config_file_error_names_it(tmp_path: Path, command, words) -> N
 
 
 @pytest.mark.parametrize("name", ["trust", "know"])
-def test_trust_runs_under_old_name_without_warning(tmp_path: Path, name: str) -> None:
+def test_trust_command_runs_under_old_name_without_warning(tmp_path: Path, name: str) -> None:
     mount_all_commands()
     file = tmp_path / "iso.toml"
     result = CliRunner().invoke(app, ["iso", name, "bank-a.json", "--config", str(file)])
@@ -43,7 +43,7 @@ def test_trust_runs_under_old_name_without_warning(tmp_path: Path, name: str) ->
     )
 
 
-def test_help_lists_only_new_name_of_trust() -> None:
+def test_help_lists_only_new_name_of_trust_command() -> None:
     mount_all_commands()
     commands = re.findall(
         r"(?m)^(?:│ |  )(\w+) ", CliRunner().invoke(app, ["iso", "--help"]).stdout

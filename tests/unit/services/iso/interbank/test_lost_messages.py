@@ -71,7 +71,7 @@ async def test_erased_message_is_not_requested_again(town, tmp_path):
         assert await birch.index_and_deliver() == 0
 
 
-async def test_request_for_a_message_that_the_payer_lacks_is_refused_finally(town, tmp_path):
+async def test_request_for_message_that_payer_lacks_is_refused_permanently(town, tmp_path):
     async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         await announce_and_settle(town, alder)
         await lose_messages(alder)

@@ -23,7 +23,7 @@ BIRTH = (
         ("BANKCHZZ", "BANKCHZZ", BIRTH, []),
     ],
 )
-def test_address_or_birth_is_required_only_outside_eea(
+def test_address_or_birth_date_is_required_only_outside_eea(
     instructed: str, creditor_agent: str, payer: str, missing: list[str]
 ) -> None:
     text = sample_document().replace(ADDRESS, payer).replace(">BANKFRPP<", f">{creditor_agent}<")

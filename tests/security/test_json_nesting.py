@@ -1,0 +1,114 @@
+"""Deeply nested JSON from a malicious node or key file is refused before it can overflow the
+decoder's C stack.
+"""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from tallystick.wallet.errors import BadKeystore, Untrusted
+from tallystick.wallet.keys import keystore
+from tallystick.wallet.transport import responses
+from tallystick.wallet.transport.endpoints import HttpAnswer
+from tallystick.wallet.transport.responses import (
+    BRACKETS_MAX,
+    StatusAnswer,
+    SubmitAnswer,
+    read_bulk,
+    read_json,
+)
+
+_RAISED_LIMIT_SCRIPT = """
+import sys
+from pathlib import Path
+from tallystick.wallet.transport.responses import SubmitAnswer, error_from_http_response, read_bulk, read_json
+from tallystick.wallet.transport.endpoints import HttpAnswer
+from tallystick.wallet.errors import BadKeystore, Untrusted
+from tallystick.wallet.keys.keystore import load
+sys.setrecursionlimit(1_000_000)  # what an app's libraries may do
+deep = 400_000
+receipt = HttpAnswer("n", 200, "application/json", b'{"results":[{"state":"final","receipt":{"a":' + b"[" * deep)
+for read in (lambda: read_json(receipt, SubmitAnswer), lambda: read_json(receipt, dict),
+             lambda: read_bulk(HttpAnswer("n", 200, "application/msgpack", b"\\x93\\x90\\x90" + b"\\x91" * deep))):
+    try:
+        read()
+    except Untrusted:
+        continue
+    raise SystemExit("believed")
+error_from_http_response(HttpAnswer("n", 500, "application/json", b'{"x":' + b"[" * deep))
+try:
+    load(Path(sys.argv[1]))
+except BadKeystore:
+    print("refused")
+"""
+
+
+def _json_response(body: bytes) -> HttpAnswer:
+    return HttpAnswer("n", 200, "application/json", body)
+
+
+def test_deep_nesting_is_refused_with_raised_recursion_limit(
+    tmp_path: Path,
+) -> None:
+    file = tmp_path / "key.json"
+    file.write_bytes(b'{"a":' + b"[" * (keystore.FILE_BYTES_MAX - 5))
+    completed = subprocess.run(
+        [sys.executable, "-c", _RAISED_LIMIT_SCRIPT, str(file)],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert (completed.returncode, completed.stdout.strip()) == (0, "refused"), completed.stderr
+
+
+def test_opening_keystore_keeps_recursion_limit() -> None:
+    script = (
+        "import sys; from tallystick.wallet.keys import keystore; before = sys.getrecursionlimit();"
+        "keystore.decrypt(keystore.encrypt(bytes(31) + b'\\1', 'pw', fast=True), 'pw');"
+        "assert 'py_ecc' in sys.modules; print(before == sys.getrecursionlimit())"
+    )
+    completed = subprocess.run(
+        [sys.executable, "-c", script], capture_output=True, text=True, check=True
+    )
+    assert completed.stdout.strip() == "True"
+
+
+@pytest.mark.parametrize(("openings", "taken"), [(BRACKETS_MAX, True), (BRACKETS_MAX + 1, False)])
+def test_response_with_too_many_brackets_is_refused(openings: int, taken: bool) -> None:
+    # One opening for the object, one for `results`, and the rest in an unknown field.
+    padding = msgspec.json.encode([[] for _ in range(openings - 3)])
+    response = _json_response(b'{"results":[],"news":' + padding + b"}")
+    if taken:
+        assert read_json(response, SubmitAnswer).results == ()
+    else:
+        with pytest.raises(Untrusted, match="brackets"):
+            read_json(response, SubmitAnswer)
+
+
+def test_keystore_with_too_many_brackets_is_refused(tmp_path: Path) -> None:
+    file = tmp_path / "key.json"
+    file.write_bytes(msgspec.json.encode({"a": [[] for _ in range(keystore.BRACKETS_MAX - 2)]}))
+    assert keystore.load(file)
+    file.write_bytes(msgspec.json.encode({"a": [[] for _ in range(keystore.BRACKETS_MAX - 1)]}))
+    with pytest.raises(BadKeystore):
+        keystore.load(file)
+
+
+def test_bulk_response_rejects_extra_fields() -> None:
+    extra_element = msgspec.msgpack.encode(([], [], []))
+    with pytest.raises(Untrusted):
+        read_bulk(HttpAnswer("n", 200, "application/msgpack", extra_element))
+    extra_column = msgspec.msgpack.encode(([[1, b"", 0, 0, 0, 0]], []))
+    with pytest.raises(Untrusted):
+        read_bulk(HttpAnswer("n", 200, "application/msgpack", extra_column))
+
+
+def test_json_response_ignores_unknown_fields() -> None:
+    with pytest.raises(Untrusted, match="missing required"):
+        read_json(_json_response(b'{"news":[1]}'), StatusAnswer)
+    assert (
+        responses.read_json(_json_response(b'{"results":[],"news":1}'), SubmitAnswer).results == ()
+    )

@@ -1,0 +1,45 @@
+"""Regression test that withholding transactions from an honest leader cannot force a view
+change.
+"""
+
+from msgspec.structs import replace
+
+from tallystick.network.wire.ids import NodeId
+from tallystick.node.core.events import Wait
+from tallystick.node.core.mempool.batch_forwarder import RESEND_COUNT
+from tallystick.node.core.messages import Forward
+from tests.unit.node.core.lab import STEADY, ReplicaNetwork
+
+BUSY = replace(STEADY, view_timeout_ms=600, idle_block_ms=200, block_transactions_max=20)
+
+
+def produce_blocks(cluster: ReplicaNetwork, count: int) -> None:
+    for _ in range(count):
+        cluster.submit(1, cluster.pay(payer=0, creditor=1), wait=Wait.RECEIVED)
+        cluster.advance_time(100)
+
+
+def test_withholding_transactions_from_leader_does_not_force_view_change() -> None:
+    """Malicious validator 3 floods two followers with transactions that cannot be ordered yet, so
+    that later ones are never forwarded. It then sends them one payment that the leader never
+    receives.
+    """
+    cluster = ReplicaNetwork(parameters=BUSY, running=(0, 1, 2))
+    cluster.submit(1, cluster.issue(0), cluster.issue(1), cluster.issue(2))
+    produce_blocks(cluster, 5)
+    late_ms = cluster.now_ms + BUSY.max_validity_ms + BUSY.late_ms - 10
+    raws = [
+        cluster.pay(payer=2, creditor=0, amount_minor=1, valid_until_ms=late_ms)
+        for _ in range(RESEND_COUNT)
+    ]
+    withheld = cluster.pay(payer=2, creditor=0)
+    for follower in (1, 2):
+        for start in range(0, len(raws), 64):
+            cluster.deliver_bodies(3, follower, Forward(tuple(raws[start : start + 64])))
+        cluster.deliver_bodies(3, follower, Forward((withheld,)))
+        assert len(cluster.get_replica(follower).pool) >= RESEND_COUNT
+    produce_blocks(cluster, 45)
+    assert not [note for node in (1, 2) for note in cluster.get_node(node).find_traces("unfair")]
+    assert [cluster.get_replica(node).status().view for node in (0, 1, 2)] == [0, 0, 0]
+    assert cluster.get_replica(0).ledger.members.quorum == 3
+    assert NodeId(3) not in cluster.get_replica(0).peers.up

@@ -1,0 +1,78 @@
+"""Regression tests that all data that a vote depends on is durable before the vote is sent."""
+
+from msgspec.structs import replace
+
+from tallystick.consensus.pbft.messages import MESSAGE, Vote
+from tallystick.network.wire.errors import require_present
+from tallystick.network.wire.frames import Channel
+from tallystick.network.wire.transactions.codec import body_id
+from tallystick.node.core.effects import Outgoing
+from tallystick.node.core.events import Submit, Wait
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.block_data import BLOCK_DATA, BlockData, encode_block
+from tests.unit.node.core.lab import FakeNode, ReplicaNetwork
+
+
+class VoteWatchingNetwork(ReplicaNetwork):
+    """A test network that records, at each vote of validator 1, whether `raw` is on its disk.
+    Validator 0 never forwards `raw` to it.
+    """
+
+    raw = b""
+
+    def __init__(self) -> None:
+        self.on_disk: list[bool] = []
+        super().__init__()
+
+    def _dispatch(self, box: FakeNode, outgoing: Outgoing) -> None:
+        frame = getattr(outgoing, "frame", b"")
+        is_consensus, is_bodies = (
+            frame[:1] == bytes([channel]) for channel in (Channel.CONSENSUS, Channel.BODIES)
+        )
+        if box.node == 1 and is_consensus and isinstance(MESSAGE.decode(frame[1:]), Vote):
+            self.on_disk.append(any(self.raw in row for row in box.store.snapshot().values()))
+        self.cut = {(0, 1)} if self.raw and box.node == 0 and is_bodies else set()
+        super()._dispatch(box, outgoing)
+
+
+def test_vote_waits_until_payment_is_written_to_disk() -> None:
+    """The same payment is submitted to the leader and to validator 1, whose batch is still
+    unwritten when the block arrives.
+    """
+    lab = VoteWatchingNetwork()
+    lab.submit_one(0, lab.issue())
+    lab.raw, other_payment = lab.pay(), lab.pay()
+    box = lab.get_node(1)
+    box.delayed_checks = []
+    for token, raw in ((901, lab.raw), (902, other_payment)):
+        lab.post(box, Submit(token, (raw,), Wait.FINAL, None))
+    lab.run_until_idle()
+    first_check, box.delayed_checks = box.delayed_checks[0], None
+    lab._check_bodies(box, first_check)
+    lab.run_until_idle()
+    assert body_id(lab.raw) in lab.get_replica(1).pool
+    lab.on_disk.clear()
+    lab.submit(0, lab.raw)
+    assert lab.on_disk == [True, True]
+
+
+def test_pending_block_above_final_height_is_not_deleted() -> None:
+    """Uncommitted blocks may not all fit in memory. The cleanup after each final block must keep
+    their rows, or a prepared block could be lost on all nodes after a restart.
+    """
+    lab = ReplicaNetwork()
+    lab.submit_one(0, lab.issue())
+    core = lab.get_replica(1)
+    record = require_present(core.ledger.block(core.ledger.height), "the issue's block")
+    prepared = BlockData(replace(record.header, height=1_000), record.result, b"")
+    stale = BlockData(replace(record.header, height=1), record.result, b"")
+    rows = {
+        schema.PENDING + encode_block(data).link: BLOCK_DATA.encode(data)
+        for data in (prepared, stale)
+    }
+    lab.crash(1)
+    lab.get_node(1).store.write([rows])
+    lab.start(1)
+    lab.submit_one(0, lab.pay())
+    assert lab.get_node(1).store.get(schema.PENDING + encode_block(prepared).link) is not None
+    assert lab.get_node(1).store.get(schema.PENDING + encode_block(stale).link) is None

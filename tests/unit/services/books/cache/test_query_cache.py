@@ -1,0 +1,192 @@
+"""The books service returns the same results with and without its cache, at every height."""
+
+from collections.abc import Callable, Iterator
+from random import Random
+from typing import Any
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import account_id
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.cache.local_cache import QueryCache
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store import payment_references
+from tallystick.services.books.database.store.migration_runner import migrate
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.table_generations import initialize_books
+from tallystick.services.books.queries import (
+    PaymentQuery,
+    fetch_statement_totals,
+    history,
+    list_entries,
+    list_payments,
+    read_balances,
+)
+from tallystick.services.personal_data.vault import Vault
+from tests.books.ledgers import ALDER, BIRCH, CEDAR, AccountHolder, FakeLedger, build_random_ledger
+
+VIEWERS = (
+    Viewer("supervisor", everything=True),
+    Viewer("Alder", participant=ALDER),
+    Viewer("Birch", participant=BIRCH),
+)
+
+
+def generate_queries(height: int) -> Iterator[PaymentQuery]:
+    """Yield queries in both sort orders, for closed and open ranges, with filters that match many,
+    few or no rows.
+    """
+    for newest_first in (True, False):
+        page = {"limit": 3 if newest_first else 20, "newest_first": newest_first}
+        yield PaymentQuery(**page)
+        yield PaymentQuery(**page, before=Place(10, 2))
+        yield PaymentQuery(**page, after=Place(10, 2), before=Place(height + 1, 0))
+        yield PaymentQuery(**page, amount_min=250_00)
+    yield PaymentQuery(limit=20, status=Status.REJECTED)
+    yield PaymentQuery(asset="EUR", limit=5)
+    yield PaymentQuery(reason=RejectReason.UNKNOWN_CREDITOR)
+    yield PaymentQuery(other=CEDAR, limit=5)
+
+
+async def query_or_reason(books: Books, query: Callable[..., Any], *args: Any) -> Any:
+    try:
+        return await books.ask(query, *args)
+    except Refused as error:
+        return error.reason
+
+
+async def run_all_queries(books: Books, accounts: list[bytes], height: int) -> list[Any]:
+    """Run every query at one height and return the results."""
+    results = []
+    for viewer in (*VIEWERS, Viewer("app", accounts=frozenset(accounts[:2]))):
+        for query in generate_queries(height):
+            results.append(await query_or_reason(books, list_payments, viewer, query))
+            results.append(await query_or_reason(books, history, viewer, accounts[0], query))
+        results.append(await query_or_reason(books, list_entries, viewer, PaymentQuery(limit=7)))
+        for account in accounts:
+            results.append(await query_or_reason(books, read_balances, viewer, account))
+            results.append(await query_or_reason(books, read_balances, viewer, account, 9))
+            results.append(
+                await query_or_reason(books, fetch_statement_totals, viewer, account, 5, 12)
+            )
+            results.append(
+                await query_or_reason(
+                    books, fetch_statement_totals, viewer, account, 5, height, "USD"
+                )
+            )
+    return results
+
+
+async def index_in_steps(database: Database, town: FakeLedger, steps: int) -> Any:
+    """Index the ledger in steps, and yield the height after each step."""
+    await database.write(migrate)
+    await database.write(initialize_books, town.genesis)
+    writer, rng, height = BlockWriter(), Random(steps), 0
+    while height < len(town.blocks):
+        blocks = town.blocks[height : height + rng.randint(1, 2 * len(town.blocks) // steps)]
+        await database.write(writer.write, blocks)
+        height += len(blocks)
+        yield height
+
+
+async def test_cached_results_match_uncached_at_every_height(database: Database) -> None:
+    town = build_random_ledger(1, blocks=24, payments=8, customer_count=6)
+    accounts = list(town.changed[-1])[:1]
+    accounts += [account_id(town.ledger.chain, bank, 1) for bank in (ALDER, BIRCH, CEDAR)]
+    cache = QueryCache()
+    uncached, cached = Books(database, town.genesis), Books(database, town.genesis, cache)
+    async for height in index_in_steps(database, town, 5):
+        if height > 12:
+            for _ in range(2):
+                assert await run_all_queries(cached, accounts, height) == await run_all_queries(
+                    uncached, accounts, height
+                )
+
+
+async def test_cache_reflects_late_account_opening_and_new_reference(
+    database: Database,
+    vault: Vault,
+) -> None:
+    town = FakeLedger()
+    alice = town.open(ALDER)
+    future_holder = AccountHolder(account_id(town.ledger.chain, BIRCH, 1), BIRCH, 200)
+    town.seal(town.make_issue(alice, 100_00))
+    town.seal(
+        town.make_transfer(alice, future_holder, 1_00),
+        town.make_transfer(future_holder, alice, 2_00),
+    )
+    known_height = len(town.blocks)
+    assert town.open(BIRCH).account == future_holder.account
+    await database.write(migrate)
+    await database.write(initialize_books, town.genesis)
+    writer = BlockWriter()
+    uncached = Books(database, town.genesis, vault=vault)
+    cached = Books(database, town.genesis, QueryCache(), vault)
+
+    async def query_and_compare() -> list[Any]:
+        closed_queries = (
+            PaymentQuery(before=Place(known_height, 9)),
+            PaymentQuery(to_ms=town.blocks[known_height - 1].header.time_ms),
+        )
+        queries = [
+            (list_payments, viewer, query)
+            for viewer in VIEWERS
+            for query in (PaymentQuery(), *closed_queries)
+        ]
+        queries.append((history, VIEWERS[1], alice.account, PaymentQuery()))
+        results = [await query_or_reason(cached, *args) for args in queries]
+        assert results == [await query_or_reason(uncached, *args) for args in queries]
+        return results
+
+    await database.write(writer.write, town.blocks[:known_height])
+    before = await query_and_compare()
+    await database.write(writer.write, town.blocks[known_height:])
+    after = await query_and_compare()
+    # Birch sees its customer's earlier payments
+    assert len(after[6].lines) > len(before[6].lines) + 1
+    line = after[-1].lines[0]
+    await database.write_durably(
+        payment_references.store_references, vault, [((alice.account, line.id), "INV-7")], 0
+    )
+    assert (await query_and_compare())[-1].lines[0].reference == "INV-7"
+
+
+async def test_newly_added_asset_appears_in_cached_earlier_periods(
+    database: Database,
+) -> None:
+    town = FakeLedger()
+    alice = town.open(ALDER)
+    town.seal(town.make_issue(alice, 100_00))
+    early_height = len(town.blocks)
+    town.seal(town.make_issue(alice, 1_00))
+    known_height = len(town.blocks)
+    town.seal(town.make_issue(alice, 5_00, "EUR"))
+    await database.write(initialize_books, town.genesis)
+    writer = BlockWriter()
+    cached = Books(database, town.genesis, QueryCache())
+    for blocks, codes in (
+        (town.blocks[:known_height], ["USD"]),
+        (town.blocks[known_height:], ["EUR", "USD"]),
+    ):
+        await database.write(writer.write, blocks)
+        balance_rows = await cached.ask(read_balances, VIEWERS[0], alice.account, early_height)
+        totals = await cached.ask(
+            fetch_statement_totals, VIEWERS[0], alice.account, 1, early_height
+        )
+        assert (
+            [row.asset.code for row in balance_rows] == [row.asset.code for row in totals] == codes
+        )
+
+
+def test_cache_is_bounded_and_evicts_least_recently_used() -> None:
+    cache = QueryCache(bytes_max=100)
+    for key in (b"1", b"2", b"3"):
+        cache.store(key, bytes(39))
+        cache.lookup(b"1", bytes)
+    assert cache.lookup(b"1", bytes)
+    assert cache.lookup(b"2", bytes) is None
+    cache.store(b"4", bytes(200))
+    assert cache.lookup(b"4", bytes) is None

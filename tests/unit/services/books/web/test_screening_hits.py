@@ -1,0 +1,375 @@
+"""What a sanctions hit does to pending payments, accounts and blocked amounts."""
+
+import io
+import zipfile
+from base64 import b64encode
+
+import pytest
+from msgspec import msgpack
+from sqlalchemy import update
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.transactions import Attest, LinkCustomer, Subject
+from tallystick.network.wire.transactions.codec import decode_canonical
+from tallystick.network.wire.transactions.controls import (
+    POSSIBLE_MATCH,
+    Assessment,
+    LimitSet,
+    RestrictionFlag,
+)
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.services.books.backup.screening_state import merge_screening_state, read_screening
+from tallystick.services.books.compliance.cases.blocked_amount_queries import list_blocked_amounts
+from tallystick.services.books.compliance.cases.seizures import _decode_plan
+from tallystick.services.books.compliance.screening.hits import (
+    BlockedPayment,
+    ListMatch,
+    ScreenedParty,
+    load_hits,
+    requires_dual_clearing,
+    set_dual_clearing,
+)
+from tallystick.services.books.compliance.screening.requests import (
+    ScreeningRequest,
+    add_requests,
+    load_requests,
+    outgoing_key,
+)
+from tallystick.services.books.compliance.screening.tables import HITS
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.fraud.screening import enforcement
+from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tests.books.hit_bank import open_hit_bank
+from tests.books.ledgers import ALDER, BIRCH
+from tests.books.settlement import SCREENING_ROW
+from tests.books.visitor import PageClient
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+def bank(request, tmp_path_factory):
+    url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
+    with open_hit_bank(tmp_path_factory.mktemp("hits"), url) as hit_bank:
+        yield hit_bank
+
+
+def can_capture(bank, payee, authorization):
+    capture = bank.made.make_resolve(payee, authorization, ResolveAction.CAPTURE, 1_00)
+    return bank.town.seal(capture)[0].status == Status.SETTLED
+
+
+def can_pay(bank, payer):
+    (outcome,) = bank.town.seal(bank.town.make_transfer(payer, bank.made.carol, 1))
+    return outcome.status == Status.SETTLED
+
+
+def list_steps(bank, holder):
+    viewer = Viewer("bank", participant=ALDER)
+    amounts = bank.stage.run(bank.stage.books.ask(list_blocked_amounts, viewer, holder.account))
+    return sorted((amount.step, amount.amount_minor) for amount in amounts)
+
+
+def list_customer(bank, name):
+    customer = bank.customer()
+    bank.name(customer, name)
+    bank.publish(name)
+    return customer
+
+
+def close_case(bank, path, outcome="sanctions_match"):
+    return bank.sign_in().send(path, action="decide", outcome=outcome, text="Reported.")
+
+
+def test_screening_hit_on_payee_pauses_authorization_until_cleared(bank):
+    payer, payee = bank.customer(), bank.town.open(BIRCH)
+    own = bank.authorize(payer, payee, 5_00)
+    bank.town.seal(bank.town.make_issue(bank.made.carol, 5_00))
+    foreign = bank.authorize(bank.made.carol, payee, 5_00)
+    bank.name(payee, "Quorin Valtesk")
+    bank.publish("VALTESK, Quorin")
+    assert (can_capture(bank, payee, own), can_capture(bank, payee, foreign)) == (False, True)
+    bank.stage.index_new_blocks()
+    path = f"/pending/{bank.made.digest(own).hex()}"
+    assert "Undecided sanctions hit: Quorin Valtesk" in bank.sign_in().open(path).text
+    assert "sanctions" not in PageClient(bank.stage).sign_in(bank.stage.bank(payee)).open(path).text
+    assert bank.decide("Quorin Valtesk", "clear_hit").status == 303
+    bank.restart_service()
+    bank.enforce()
+    assert can_capture(bank, payee, own)
+
+
+def test_pause_is_repeated_after_unknown_outcome(bank):
+    payer, payee = bank.customer(), bank.made.shop
+    authorization = bank.authorize(payer, payee, 5_00)
+    bank.name(payer, "Brannoc Ystrevel")
+    bank.is_cut_off = True
+    with pytest.raises(OperationalError):
+        bank.publish("YSTREVEL, Brannoc")
+    bank.is_cut_off = False
+    bank.enforce()
+    assert not can_capture(bank, payee, authorization)
+
+
+def test_confirming_hit_cancels_payments_and_freezes_linked_accounts(bank):
+    named, linked = bank.customer(), bank.customer()
+    holders = tuple(sorted((named.account, linked.account)))
+    link = bank.made.make_transaction(LinkCustomer, bank.root, customer=b"h" * 32, holders=holders)
+    bank.made.seal("linked", link)
+    authorization = bank.authorize(linked, bank.made.shop, 5_00)
+    bank.name(named, "Hedrik Bolzamir")
+    bank.publish("BOLZAMIR, Hedrik")
+    assert not can_capture(bank, bank.made.shop, authorization)
+    bank.decide("Hedrik Bolzamir", "confirm_hit")
+    path, _ = bank.find_hit("Hedrik Bolzamir")
+    assert "is not frozen yet" in close_case(bank, path).text
+    bank.enforce()
+    assert bank.town.balance(linked) == 500_00
+    assert (can_pay(bank, named), can_pay(bank, linked)) == (False, False)
+    assert "has a confirmed hit" in close_case(bank, path, "false_positive").text
+    bank.decide("Hedrik Bolzamir", "clear_hit")
+    bank.enforce()
+    assert can_pay(bank, linked)
+    events = bank.read_json(f"/v1{path}")["ledger_events"]
+    assert [event["kind"] for event in events] == ["frozen", "unfrozen"]
+    assert close_case(bank, path, "false_positive").status == 303
+
+
+def test_declined_freeze_records_officer_and_reason(bank):
+    customer = list_customer(bank, "Ilsabet Kronvade")
+    response = bank.decide("Ilsabet Kronvade", "confirm_hit", freeze="no", no_freeze_reason=" ")
+    assert "Enter a reason for not freezing" in response.text
+    bank.decide("Ilsabet Kronvade", "confirm_hit", freeze="no", no_freeze_reason="Licence 12.")
+    bank.enforce()
+    path, _ = bank.find_hit("Ilsabet Kronvade")
+    event = bank.read_json(f"/v1{path}")["history"][-1]
+    assert (event["kind"], event["author"], event["text"]) == (
+        "freeze_declined",
+        "anna.keller",
+        "Licence 12.",
+    )
+    assert can_pay(bank, customer)
+    assert close_case(bank, path).status == 303
+
+
+def test_held_payment_shows_hit_and_is_blocked_when_confirmed(bank):
+    payer, payee = bank.customer(), bank.town.open(BIRCH)
+    held = bank.town.make_holdable_payment(payer, payee, 7_00)
+    review = bank.made.make_restriction(bank.root, payer, RestrictionFlag.REVIEW)
+    bank.made.seal("review held", review, held)
+    bank.name(payee, "Tavrik Olmusen")
+    bank.publish("OLMUSEN, Tavrik")
+    path = f"/waiting/{bank.made.digest(held).hex()}"
+    assert "Undecided sanctions hit: Tavrik Olmusen" in bank.sign_in().open(path).text
+    staff = bank.sign_in(scopes="")
+    assert "Undecided sanctions hit." in staff.open(path).text
+    assert staff.send(path, verdict="let-go", account=bank.root.account.hex()).status == 409
+    customer = PageClient(bank.stage).sign_in(bank.stage.customer(payer))
+    assert "sanctions" not in customer.open(path).text
+    bank.decide("Tavrik Olmusen", "confirm_hit")
+    bank.enforce()
+    assert (bank.town.balance(payee), list_steps(bank, payer)) == (0, [("seize", 7_00)])
+
+
+def test_queued_gateway_payment_is_screened_again_and_cancelled(bank):
+    queued, stage = bank.queue(bank.town.get_root_holder(BIRCH), 3_00), bank.stage
+    payment = decode_canonical(queued)
+    key, party = (
+        outgoing_key(payment.account, payment.id),
+        ScreenedParty("Zoran Mekvist", "creditor"),
+    )
+    people = (stage.vault.get_or_create_person(*party.marks),)
+    request = ScreeningRequest(
+        key, ALDER, payment.account, None, bank.town.now_ms, people, (party,)
+    )
+    stage.run(stage.database.write_durably(add_requests, stage.vault, [request]))
+    bank.enforce()
+    (stored,) = stage.run(stage.database.read(load_requests, stage.vault, [key]))
+    assert stored.until_ms == payment.settle_by_ms
+    bank.publish("MEKVIST, Zoran")
+    page = bank.sign_in().open(f"/queue/{bank.made.digest(queued).hex()}")
+    assert "Undecided sanctions hit: Zoran Mekvist" in page.text
+    bank.decide("Zoran Mekvist", "confirm_hit")
+    bank.enforce()
+    path, _ = bank.find_hit("Zoran Mekvist")
+    endings = [alert["ended"] for alert in bank.read_json(f"/v1{path}")["alerts"]]
+    assert [ending["reason"] for ending in endings if ending] == ["REVOKED"]
+
+
+def test_application_token_cannot_clear_hit(bank):
+    list_customer(bank, "Perrin Dastrovic")
+    bank_name = next(entry.name for entry in bank.town.genesis.participants if entry.id == ALDER)
+    response = bank.decide("Perrin Dastrovic", "clear_hit", user=bank_name)
+    assert "application token cannot clear" in response.text
+    assert bank.find_hit("Perrin Dastrovic")[1]["state"] == "open"
+
+
+def test_clearing_hit_with_dual_approval_requires_two_officers(bank):
+    name, write = "Ulmira Fenzakov", bank.stage.database.write_durably
+    list_customer(bank, name)
+    bank.stage.run(write(set_dual_clearing, ALDER, True, 1))
+    try:
+        bank.decide(name, "clear_hit")
+        assert "A second officer must clear it" in bank.decide(name, "clear_hit").text
+        _, hit = bank.find_hit(name)
+        assert (hit["state"], hit["first_approver"]) == ("open", "anna.keller")
+        bank.decide(name, "confirm_hit", user="ben.okafor")
+        bank.decide(name, "clear_hit", user="ben.okafor")
+        assert bank.find_hit(name)[1]["state"] == "confirmed"
+        bank.decide(name, "clear_hit")
+        assert bank.find_hit(name)[1]["state"] == "cleared"
+    finally:
+        bank.stage.run(write(set_dual_clearing, ALDER, False, 2))
+
+
+def decline_gateway_payment(bank, name, amount_minor):
+    """Have a payment of the root account declined because of a hit on a creditor's name."""
+    scenario, stage, now_ms = bank.made, bank.stage, bank.town.now_ms
+    raw = bank.town.make_transfer(bank.root, bank.town.get_root_holder(BIRCH), amount_minor)
+    fields = {"subject": int(Subject.ASSESSMENT), "value": Assessment(None, True).value}
+    digest = scenario.digest(raw)
+    attest = scenario.make_transaction(Attest, scenario.attester, id=digest, basis=ZERO, **fields)
+    scenario.seal("assessed !hit", attest, raw)
+    blocked = BlockedPayment(digest, bank.root.account, ZERO, "USD", amount_minor, now_ms)
+    matches = (ListMatch("test", "9", b"9", name.upper(), 100, (), ()),)
+    finding = Finding(ALDER, ScreenedParty(name, "creditor"), matches, bank.root.account, blocked)
+    stage.run(stage.database.write_durably(record_findings, stage.vault, [finding], now_ms))
+
+
+def screen_root_account(bank):
+    rows = LimitSet("USD", 0, bank.root.account, (SCREENING_ROW,), ZERO)
+    funding = bank.town.make_issue(bank.root, 900_00)
+    bank.made.seal("rule funded", bank.made.make_policy_change(ALDER, rows), funding)
+
+
+def test_gateway_hits_have_separate_cases_and_amounts(bank):
+    screen_root_account(bank)
+    for amount_minor in range(1_01, 1_17):
+        decline_gateway_payment(bank, "Drovenhall Shipping", amount_minor)
+    decline_gateway_payment(bank, "Molvik Tessarin", 1_17)
+    bank.enforce()
+    bank.decide("Drovenhall Shipping", "clear_hit")
+    bank.decide("Molvik Tessarin", "confirm_hit")
+    assert list_steps(bank, bank.root) == [("release", minor) for minor in range(1_01, 1_17)]
+    path, _ = bank.find_hit("Drovenhall Shipping")
+    assert path != bank.find_hit("Molvik Tessarin")[0]
+    officer = bank.sign_in()
+    assert officer.open(path).text.count("DROVENHALL SHIPPING") == 1
+    assert f"{path.rpartition('/')[2]}: Drovenhall Shipping" in officer.open("/cases").text
+
+
+def test_seizure_of_shared_blocked_funds_is_limited_to_confirmed_payment(bank):
+    payer, officer = bank.customer(), bank.sign_in()
+    path, _, digest = bank.hit(payer, "Aldous Verenko", 9_00)
+    bank.hit(payer, "Casimir Ondrell", 4_00)
+    bank.decide("Aldous Verenko", "clear_hit")
+    bank.decide("Casimir Ondrell", "confirm_hit")
+    assert list_steps(bank, payer) == [("seize", 4_00)]
+    form = {"reference": digest.hex(), "creditor": bank.made.blocked.account.hex()}
+    form |= {"signer": bank.root.account.hex(), "cosigner": bank.reviewer.account.hex()}
+    assert officer.send(f"{path}/blocked", action="plan", **form).status == 303
+    for signer in (bank.reviewer, bank.root):
+        bank.sign(officer, officer.send(f"{path}/blocked", action="sign", **form), signer)
+    assert list_steps(bank, payer) == [("release", 5_00)]
+    bank.sign(officer, officer.send(f"{path}/blocked", action="release", **form), bank.root)
+    history = officer.open(path).text
+    assert "Amount seized : 4.00 USD" in history
+    assert "Amount released : 5.00 USD" in history
+
+
+def test_seizure_plan_in_legacy_format_is_readable():
+    fields = b"r" * 16, b"s" * 20, b"c" * 20, b"b" * 20, 4_00, 1_000
+    for asset in ((), ("USD",)):
+        plan = _decode_plan(b64encode(msgpack.encode((*fields, *asset))).decode())
+        assert (plan.reference, plan.creditor, plan.amount_minor, plan.asset) == (
+            "72" * 16,
+            "62" * 20,
+            4_00,
+            "".join(asset),
+        )
+
+
+def test_export_includes_sanctions_list_version(bank):
+    list_customer(bank, "Evander Thulmark")
+    version = len(bank.entries)
+    bank.publish("Unrelated Entry")
+    path, hit = bank.find_hit("Evander Thulmark")
+    archive = zipfile.ZipFile(io.BytesIO(bank.sign_in().download(f"{path}/export")))
+    summary = archive.read(f"case-{path.rpartition('/')[2]}/summary.txt").decode()
+    assert [entry["version"] for entry in hit["lists"]] == [version]
+    assert f"List: test, version {version}" in summary
+
+
+def test_case_cannot_be_reopened_while_another_is_open(bank):
+    officer, form = bank.sign_in(), {"account": bank.customer().account.hex(), "text": "A call."}
+    bank.stage.index_new_blocks()
+    first = officer.send("/cases", **form).headers["location"]
+    assert close_case(bank, first, "not_suspicious").status == 303
+    second = officer.send("/cases", **form).headers["location"]
+    assert (
+        "is open for the same customer" in officer.send(first, action="reopen", text="News.").text
+    )
+    close_case(bank, second, "not_suspicious")
+    assert officer.send(first, action="reopen", text="News.").status == 303
+
+
+def test_restore_keeps_freezes_and_dual_approval_setting(bank):
+    list_customer(bank, "Sorrel Vantongir")
+    bank.decide("Sorrel Vantongir", "confirm_hit")
+    bank.enforce()
+    hit_id, vault = bytes.fromhex(bank.find_hit("Sorrel Vantongir")[1]["id"]), bank.stage.vault
+
+    def restore_older_state(connection):
+        with connection.begin_nested() as savepoint:
+            set_dual_clearing(connection, ALDER, True, 1)
+            replaced = read_screening(connection)
+            set_dual_clearing(connection, ALDER, False, 2)
+            connection.execute(update(HITS).values(state="open", freeze_state=None))
+            merge_screening_state(connection, vault, replaced)
+            (hit,) = load_hits(connection, vault, ALDER, [hit_id])
+            result = hit.state, hit.freeze_state, requires_dual_clearing(connection, ALDER)
+            savepoint.rollback()
+        return result
+
+    assert bank.stage.run(bank.stage.database.write(restore_older_state)) == ("open", "done", True)
+
+
+def test_clearing_hit_releases_payment_held_for_possible_match(bank):
+    payer, payee = bank.customer(), bank.town.open(BIRCH)
+    bank.name(payee, "Norric Aldervane")
+    bank.publish("ALDERVANE, Norric")
+    held = bank.town.make_holdable_payment(payer, payee, 7_00)
+    value = Assessment(screening_hit=True).value | POSSIBLE_MATCH
+    fields = {"subject": int(Subject.ASSESSMENT), "value": value, "basis": ZERO}
+    digest = bank.made.digest(held)
+    bank.made.seal(
+        "assessed held",
+        bank.made.make_transaction(Attest, bank.made.attester, id=digest, **fields),
+        held,
+    )
+    bank.enforce()
+    assert (bank.town.balance(payer), bank.town.balance(payee)) == (493_00, 0)
+    bank.decide("Norric Aldervane", "clear_hit")
+    bank.enforce()
+    assert bank.town.balance(payee) == 7_00
+
+
+def test_payment_is_not_resumed_before_it_is_screened_against_a_new_list(bank, monkeypatch):
+    payer, payee = bank.customer(), bank.town.open(BIRCH)
+    bank.authorize(bank.customer(), bank.made.shop, 1_00)
+    authorization = bank.authorize(payer, payee, 5_00)
+    bank.name(payer, "Ostrin Velmarck")
+    bank.name(payee, "Jorunn Kesteval")
+    bank.publish("VELMARCK, Ostrin")
+    bank.decide("Ostrin Velmarck", "clear_hit")
+    monkeypatch.setattr(enforcement, "BATCH_SIZE", 1)
+    bank.import_name("KESTEVAL, Jorunn")
+    bank.stage.run(bank.enforcement.run_round())
+    assert not can_capture(bank, payee, authorization)
+    bank.enforce()
+    assert not can_capture(bank, payee, authorization)
+    bank.decide("Jorunn Kesteval", "clear_hit")
+    bank.enforce()
+    assert can_capture(bank, payee, authorization)

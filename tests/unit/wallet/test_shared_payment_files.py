@@ -1,0 +1,318 @@
+"""Resuming a payment file on another computer, without its journal: the network reports what was
+paid or rejected.
+"""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tallystick.cli.pay.payment_file import command, network_lookup
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.core.payment_table import read_tables
+from tallystick.wallet.core.retry_ids import retry_id_text
+from tallystick.wallet.core.tx_builder import parse_id
+from tests.unit.wallet.desk import CliHarness
+from tests.unit.wallet.fake_node import FakeNode, reject_with
+from tests.unit.wallet.test_client import reject_reused_ids
+from tests.unit.wallet.test_pay_file_cli import advance_three_days, pay_file, read_results, save_as
+
+
+def delete_local_state(desk: CliHarness) -> None:
+    """Simulate another computer by deleting the files that were written while paying."""
+    for pattern in ("*.journal", "*.results.csv", "payment-journals.txt"):
+        for path in desk.folder.glob(pattern):
+            path.unlink()
+
+
+def total_paid_minor(desk: CliHarness) -> int:
+    """Return the total amount of all settled payments, in minor units."""
+    receipts = desk.ledger.receipts.values()
+    return sum(
+        decode(receipt.transaction).amount_minor
+        for receipt in receipts
+        if not receipt.outcome.reason
+    )  # type: ignore[union-attr]
+
+
+def test_file_resumed_elsewhere_pays_only_new_lines(desk: CliHarness) -> None:
+    """The fake node would settle every new transaction, even under a used id."""
+    path = desk.file(f"0001,{desk.creditor},4.00,USD", f"0002,{desk.creditor},5.00,USD")
+    pay_file(desk, path)
+    delete_local_state(desk)
+    save_as(path, "5.00,USD\n", f"5.00,USD\n0003,{desk.creditor},6.00,USD\n")
+    preview = pay_file(desk, path, "--dry-run")[1]
+    assert [row["state"] for row in preview["lines"]] == ["already paid", "already paid", "new"]
+    code, report = pay_file(desk, path)
+    assert (code, [row["settled_before"] for row in report["results"]]) == (0, [True, True, False])
+    assert read_results(path)[0]["detail"] == "already paid, in block 1"
+    assert total_paid_minor(desk) == 1_500
+
+
+def test_concurrently_paid_copy_is_not_paid_again(
+    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both runs start together, so the second does not see the first's journal and learns from the
+    network what was paid.
+    """
+    path = desk.file(f"0001,{desk.creditor},4.00,USD")
+    pay_file(desk, path)
+    journal, hidden = path.with_name(f"{path.name}.journal"), desk.folder / "written later"
+    journal.rename(hidden)
+    copy = save_as(path, "", "", "copy.csv")
+    assert pay_file(desk, copy)[1]["results"][0]["settled_before"]
+    hidden.rename(journal)
+    advance_three_days(monkeypatch)
+    code, report = pay_file(desk, copy)
+    assert (code, report["results"][0]["settled_before"], total_paid_minor(desk)) == (0, True, 400)
+
+
+def test_reformatted_id_is_detected_without_journal(desk: CliHarness) -> None:
+    desk.node.manner = reject_reused_ids
+    path = desk.file(f"0001,{desk.creditor},4.00,USD", f"Sal-7,{desk.creditor},5.00,USD")
+    pay_file(desk, path)
+    delete_local_state(desk)
+    save_as(path, "0001", "1")
+    code, report = pay_file(desk, path)
+    assert (code, len(report["faults"]), total_paid_minor(desk)) == (2, 1, 900)
+    assert (
+        "the id is '1', and was '0001' when this payment was made on "
+        in report["faults"][0]["sentence"]
+    )
+    assert "restore the original id, or pass --new-payments" in report["faults"][0]["sentence"]
+    assert pay_file(desk, path, "--new-payments")[0] == 0
+    assert total_paid_minor(desk) == 1_300
+
+
+def test_sampling_detects_reformatted_ids_in_long_file(
+    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(network_lookup, "RESPELLED_MAX", 4)
+    path = desk.file(*(f"{n:04},{desk.creditor},{n}.00,USD" for n in range(1, 10)))
+    pay_file(desk, path)
+    delete_local_state(desk)
+    path = desk.file(*(f"{n},{desk.creditor},{n}.00,USD" for n in range(1, 10)))
+    assert len(pay_file(desk, path, "--dry-run")[1]["faults"]) == 9
+
+
+def test_previously_paid_line_requires_explicit_option_to_continue(
+    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """By then the ledger accepts the id again, and the file may be next month's."""
+    path = desk.file(f"1,{desk.creditor},4.00,USD")
+    pay_file(desk, path)
+    delete_local_state(desk)
+    advance_three_days(monkeypatch)
+    save_as(path, "4.00,USD\n", f"4.00,USD\n2,{desk.creditor},5.00,USD\n")
+    code, report = pay_file(desk, path)
+    assert (code, total_paid_minor(desk)) == (2, 400)
+    assert "in block 1: remove the line" in report["faults"][0]["sentence"]
+    assert pay_file(desk, path, "--skip-bad")[0] == 0
+    assert total_paid_minor(desk) == 900
+    assert pay_file(desk, path, "--new-payments")[0] == 0
+    assert total_paid_minor(desk) == 1_300
+
+
+def test_dry_run_without_node_warns_about_unchecked_ids(desk: CliHarness) -> None:
+    path = desk.file(f"1,{desk.creditor},4.00,USD")
+    desk.stop_node()
+    code, report = pay_file(desk, path, "--dry-run")
+    desk._run_on_loop(desk.node.start(desk.folder))
+    assert (code, report["payments"]) == (0, 1)
+    assert (
+        "could not check whether any of these payments were made from another computer"
+        in report["warnings"][0]
+    )
+
+
+def reject_large_payments(node: FakeNode, transactions: list[bytes]) -> Any:
+    """Reject amounts of 100.00 or more for insufficient funds, and accept each id only once."""
+    for raw in transactions:
+        is_known = any(raw == receipt.transaction for receipt in node.ledger.receipts.values())
+        if not is_known and decode(raw).amount_minor >= 10_000:  # type: ignore[union-attr]
+            node.ledger.add_block([raw], RejectReason.INSUFFICIENT_FUNDS)
+    return reject_reused_ids(node, transactions)
+
+
+def pay_rejected(desk: CliHarness, path: Path) -> list[tuple[str, str, bool]]:
+    report = pay_file(desk, path, "--pay-rejected")[1]
+    return [
+        (row["id"], row["outcome"], row.get("settled_before", False)) for row in report["results"]
+    ]
+
+
+def test_pay_rejected_option_retries_only_rejected_lines_once(desk: CliHarness) -> None:
+    desk.node.manner = reject_large_payments
+    lines = [f"0001,{desk.creditor},4.00,USD", f"0002,{desk.creditor},700.00,USD"]
+    path = desk.file(*lines)
+    assert pay_file(desk, path)[0] == 1
+    assert read_results(path)[1]["reason"] == "INSUFFICIENT_FUNDS"
+    assert (
+        "--pay-rejected to retry them under new ids" in desk.run("pay", "--file", str(path)).stdout
+    )
+    first = ("0001", "settled", True)
+    assert pay_rejected(desk, path) == [first, ("0002/again-1", "rejected", False)]
+    desk.node.manner = reject_reused_ids  # the account has been funded
+    assert pay_rejected(desk, path) == [first, ("0002/again-2", "settled", False)]
+    for _ in range(2):
+        assert pay_rejected(desk, path) == [first, ("0002/again-2", "settled", True)]
+        assert pay_file(desk, path)[1]["results"][1]["detail"].startswith(
+            "already paid as 0002/again-2, in block"
+        )
+        delete_local_state(desk)
+    assert total_paid_minor(desk) == 70_400
+
+
+def test_corrected_rejected_line_is_paid_once(desk: CliHarness) -> None:
+    desk.node.manner = reject_with(RejectReason.INSUFFICIENT_FUNDS)
+    path = desk.file(f"0002,{desk.creditor},700.00,USD", f"0003,{desk.creditor},5.00,USD")
+    pay_file(desk, path)
+    desk.node.manner = reject_reused_ids
+    corrected = save_as(path, "700.00", "7.00")
+    assert [row[:2] for row in pay_rejected(desk, corrected)] == [
+        ("0002/again-1", "settled"),
+        ("0003/again-1", "settled"),
+    ]
+    delete_local_state(desk)
+    code, report = pay_file(desk, save_as(path, "7.00", "700.00"), "--pay-rejected")
+    assert (code, total_paid_minor(desk)) == (2, 1_200)
+    assert "0002/again-1 already paid 7.00 USD" in report["faults"][0]["sentence"]
+
+
+def test_results_csv_has_bom_only_for_non_ascii_text(desk: CliHarness) -> None:
+    path = desk.file(f"Miete März,{desk.creditor},7.00,USD")
+    assert pay_file(desk, path)[0] == 0
+    content = path.with_name("payments.csv.results.csv").read_bytes()
+    assert content.startswith(b"\xef\xbb\xbfline,id")
+    assert "Miete März" in content.decode()
+    assert pay_file(desk, desk.file(f"a,{desk.creditor},7.00,USD", name="plain.csv"))[0] == 0
+    assert path.with_name("plain.csv.results.csv").read_bytes().startswith(b"line,id")
+
+
+def test_pay_rejected_option_skips_unsent_lines(desk: CliHarness) -> None:
+    path = desk.file(f"0002,{desk.creditor},7.00,USD")
+    code, report = pay_file(desk, path, "--pay-rejected")
+    assert (code, report["results"], desk.node.asked) == (0, [], [])
+    assert (
+        "0002 has not been paid or rejected yet; run the command without"
+        in report["skipped"][0]["sentence"]
+    )
+
+
+def test_retry_id_is_independent_of_id_spelling() -> None:
+    def retry_id(id_text: str) -> str:
+        return retry_id_text(id_text, parse_id(id_text), 1)
+
+    assert retry_id("Miete März") == retry_id("Miete  Ma\u0308rz") == "Miete März/again-1"
+    assert retry_id("AB" * 32) == retry_id("0x" + "ab" * 32) == "ab" * 32 + "/again-1"
+    uetr = "eb6305c9-1f7f-49de-aed0-16487c27b42d"
+    assert retry_id(uetr) == retry_id(uetr.upper())
+    assert parse_id(retry_id("x" * 140)) == parse_id(parse_id("x" * 140).hex() + "/again-1")
+
+
+def test_references_are_uploaded_for_payments_made_elsewhere(
+    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """References are uploaded after a file is paid, so the colleague's computer never sent them to
+    the books service.
+    """
+    uploaded: set[str] = set()
+
+    async def record_references(wallet: object, references: list[tuple[bytes, bytes, str]]) -> None:
+        assert all(parse_id(text) == id_ for _, id_, text in references)
+        uploaded.update(text for _, _, text in references)
+
+    desk.node.manner = reject_large_payments
+    path = desk.file(f"0001,{desk.creditor},4.00,USD", f"0002,{desk.creditor},700.00,USD")
+    pay_file(desk, path)
+    save_as(path, "700.00", "7.00")
+    pay_file(desk, path, "--pay-rejected")
+    delete_local_state(desk)
+    monkeypatch.setattr(command, "upload_references", record_references)
+    pay_file(desk, path, "--pay-rejected")
+    assert uploaded == {"0001", "0002/again-1"}
+
+
+@pytest.mark.parametrize(
+    ("his", "mine"),
+    [("1", "0001"), ("1.10", "1.1"), ("2026-12-07", "07.12.2026"), ("Dec-26", "2026-12")],
+)
+def test_id_reformatting_is_detected_in_both_directions(
+    desk: CliHarness, his: str, mine: str
+) -> None:
+    pay_file(desk, desk.file(f"{his},{desk.creditor},4.00,USD"))
+    delete_local_state(desk)
+    code, report = pay_file(desk, desk.file(f"{mine},{desk.creditor},4.00,USD"))
+    assert (code, total_paid_minor(desk)) == (2, 400)
+    assert f"the id is '{mine}', and was '{his}'" in report["faults"][0]["sentence"]
+
+
+def test_reformatted_id_of_rejected_line_is_detected(desk: CliHarness) -> None:
+    desk.node.manner = reject_large_payments
+    pay_file(desk, desk.file(f"0002,{desk.creditor},700.00,USD"))
+    delete_local_state(desk)
+    desk.node.manner = reject_reused_ids
+    code, report = pay_file(desk, desk.file(f"2,{desk.creditor},700.00,USD"))
+    assert (code, total_paid_minor(desk)) == (2, 0), "the colleague may pay it as 0002/again-1"
+    assert "was '0002' when this payment was rejected" in report["faults"][0]["sentence"]
+    pay_file(desk, desk.file(f"0002,{desk.creditor},7.00,USD"), "--pay-rejected")
+    delete_local_state(desk)
+    code, report = pay_file(desk, desk.file(f"2,{desk.creditor},7.00,USD"))
+    assert (code, total_paid_minor(desk)) == (2, 700)
+    assert "was '0002' when this payment was made" in report["faults"][0]["sentence"]
+
+
+def test_corrected_line_stays_paid_without_pay_rejected_option(
+    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    desk.node.manner = reject_large_payments
+    path = desk.file(f"0002,{desk.creditor},700.00,USD")
+    pay_file(desk, path)
+    pay_file(desk, save_as(path, "700.00", "7.00"), "--pay-rejected")
+    for _ in ("on his computer", "on another one"):
+        code, report = pay_file(desk, path)
+        assert (code, report["settled_before"], total_paid_minor(desk)) == (0, 1, 700)
+        delete_local_state(desk)
+    advance_three_days(monkeypatch)
+    code, report = pay_file(desk, path)
+    assert (code, total_paid_minor(desk)) == (2, 700)
+    assert "0002/again-1 was already paid" in report["faults"][0]["sentence"]
+
+
+def test_results_escape_formulas_after_semicolons(desk: CliHarness) -> None:
+    desk.node.manner = reject_large_payments
+    path = desk.file(f"a;=1+1,{desk.creditor},700.00,USD")
+    pay_file(desk, path)
+    assert read_results(path)[0]["id"] == "a;'=1+1"
+    report = pay_file(desk, save_as(path, "700.00", "7.00"))[1]
+    assert "was rejected before (INSUFFICIENT_FUNDS)" in report["faults"][0]["sentence"]
+
+
+def test_xlsx_results_keep_ids_as_text_and_amounts_numeric(desk: CliHarness) -> None:
+    desk.node.manner = reject_large_payments
+    path = desk.file(f"0001,{desk.creditor},4.1,USD", f"=<März>_x0041_,{desk.creditor},700.00,USD")
+    workbook = desk.folder / "results.xlsx"
+    pay_file(desk, path, "--results", str(workbook))
+    _, first, second = read_tables(workbook.read_bytes())[0].rows()
+    assert (first.cells[1], second.cells[1], second.cells[4]) == (
+        "0001",
+        "=<März>_x0041_",
+        "rejected",
+    )
+    assert (first.numbers[2].displayed.text, 1 in first.numbers) == ("4.10", False)
+    report = pay_file(desk, save_as(path, "700.00", "7.00"), "--results", str(workbook))[1]
+    assert "was rejected before (INSUFFICIENT_FUNDS)" in report["faults"][0]["sentence"]
+
+
+def test_uncorrected_file_does_not_pay_corrected_line_again(
+    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    desk.node.manner = reject_large_payments
+    line = f"0002,{desk.creditor},700.00,USD"
+    pay_file(desk, desk.file(line))
+    pay_file(desk, desk.file(line.replace("700.00", "7.00")), "--pay-rejected")
+    delete_local_state(desk)
+    advance_three_days(monkeypatch)
+    report = pay_file(desk, desk.file(line), "--dry-run")[1]
+    assert (report["payments"], report["rejected_before"]) == (0, 1)

@@ -1,0 +1,59 @@
+"""A payment that may still settle is never reported as failed, and retrying as advised pays only
+once.
+"""
+
+import re
+
+import pytest
+
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.payment_request import PaymentRequest
+from tallystick.wallet.errors import OutcomeUnknown
+from tests.unit.wallet.fake_node import reply_received, settle_all
+from tests.unit.wallet.test_client import FakeCluster, world
+from tests.unit.wallet.test_used_ids import LONG_TIMEOUTS
+
+__all__ = ["world"]  # pytest fixture
+
+
+def make_payment_request(
+    world: FakeCluster, payer: Wallet, amount: str | None, **options
+) -> PaymentRequest:
+    shop = Wallet(payer.network, world.network.signers[2], now_ms=lambda: world.now_ms)
+    return shop.request(amount, "USD", "order-1001", **options)
+
+
+def stop_after_first_response(wallet: Wallet, behaviour):
+    """Wrap a node behaviour so that the wallet stops waiting after its first response, regardless
+    of timing.
+    """
+
+    def respond(node, transactions):
+        wallet.endpoints.closed = True
+        return behaviour(node, transactions)
+
+    return respond
+
+
+async def test_unanswered_payment_that_may_be_held_raises_outcome_unknown(
+    world: FakeCluster,
+) -> None:
+    wallet = await world.start(reply_received, patience=LONG_TIMEOUTS)
+    world.nodes[0].manner = stop_after_first_response(wallet, reply_received)
+    with pytest.raises(OutcomeUnknown):
+        await wallet.pay(world.creditor, "4.00", "USD", may_wait=True)
+
+
+async def test_donation_with_unknown_outcome_reports_id_for_retry(
+    world: FakeCluster,
+) -> None:
+    wallet = await world.start(reply_received, patience=LONG_TIMEOUTS)
+    request = make_payment_request(world, wallet, None, several=True)
+    world.nodes[0].manner = stop_after_first_response(wallet, reply_received)
+    with pytest.raises(OutcomeUnknown) as exc_info:
+        await wallet.pay_request(request, "2.00")
+    (id_,) = re.findall(r"id='(\w{64})'", exc_info.value.hint)
+    wallet.endpoints.closed, world.nodes[0].manner = False, settle_all
+    assert await wallet.pay_request(request, "2.00", id=id_)
+    assert len({decode(raw).id for raw in world.submitted}) == 1
