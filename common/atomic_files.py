@@ -202,8 +202,10 @@ def _check_stream_writable(path: Path) -> None:
     if fd is not None:
         os.fstat(fd)
         with suppress(FileNotFoundError):  # /proc is not available
-            flags = Path(f"/proc/self/fdinfo/{fd}").read_text().split("flags:")[1].split()[0]
-            if int(flags, 8) & os.O_ACCMODE == os.O_RDONLY:
+            fd_info = Path(f"/proc/self/fdinfo/{fd}").read_text()
+            octal_flags = fd_info.split("flags:")[1].split()[0]
+            access_mode = int(octal_flags, 8) & os.O_ACCMODE
+            if access_mode == os.O_RDONLY:
                 raise OSError(errno.EBADF, os.strerror(errno.EBADF))
     elif not os.access(path, os.W_OK, effective_ids=os.access in os.supports_effective_ids):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
@@ -257,7 +259,8 @@ def _write_atomically(
 
     `existing_stat` is the `stat` result of the file being replaced, if there is one.
     """
-    fd, temp_path = _create_temp_file(target.parent, 0o600 if private or existing_stat else 0o666)
+    mode = 0o600 if private or existing_stat else 0o666
+    fd, temp_path = _create_temp_file(target.parent, mode)
     try:
         with os.fdopen(fd, "wb") as file:
             if existing_stat is not None:

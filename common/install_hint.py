@@ -17,6 +17,7 @@ def pip_install_command(*extras: str) -> str:
 
 
 def _find_install_source() -> str:
+    """Return the URL that this package was installed from, or a placeholder if it is unknown."""
     import json  # imported lazily to keep startup fast
     from importlib import metadata
 
@@ -35,4 +36,5 @@ def _find_install_source() -> str:
     # pip 23.2 refuses `NAME @ git+file:///PATH`, which has no host.
     url = url.replace("file:///", "file://localhost/", 1)
     revision = vcs_info.get("requested_revision")
-    return f"{vcs_info.get('vcs', 'git')}+{url}{f'@{revision}' if revision else ''}"
+    revision_suffix = f"@{revision}" if revision else ""
+    return f"{vcs_info.get('vcs', 'git')}+{url}{revision_suffix}"

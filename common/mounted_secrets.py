@@ -17,7 +17,8 @@ def is_mounted_secret(path: Path) -> bool:
     """
     try:
         target = path.resolve(strict=True)
-        file_stat, mount_flags = target.stat(), os.statvfs(target).f_flag
+        file_stat = target.stat()
+        mount_flags = os.statvfs(target).f_flag
     except (OSError, RuntimeError):  # RuntimeError is a loop of symbolic links
         return False
     if file_stat.st_uid != 0 or not mount_flags & os.ST_RDONLY:
@@ -26,4 +27,5 @@ def is_mounted_secret(path: Path) -> bool:
         folder.name.startswith("..") and folder.with_name("..data").is_symlink()
         for folder in target.parents
     )
-    return not file_stat.st_mode & (0o022 if in_kubernetes_volume else 0o027)
+    forbidden_permissions = 0o022 if in_kubernetes_volume else 0o027
+    return not file_stat.st_mode & forbidden_permissions

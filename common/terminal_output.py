@@ -85,14 +85,14 @@ def safe_output() -> Iterator[SafeStream]:
     """Temporarily wrap stdout and stderr in `SafeStream` streams, and yield the stdout wrapper."""
     _reserve_standard_fds()
     original_streams = sys.stdout, sys.stderr
-    output = SafeStream(original_streams[0])
-    errors = SafeStream(original_streams[1])
-    sys.stdout, sys.stderr = cast("tuple[TextIO, TextIO]", (output, errors))
+    safe_stdout = SafeStream(sys.stdout)
+    safe_stderr = SafeStream(sys.stderr)
+    sys.stdout, sys.stderr = cast("tuple[TextIO, TextIO]", (safe_stdout, safe_stderr))
     try:
-        yield output
+        yield safe_stdout
     finally:
         sys.stdout, sys.stderr = original_streams
-        for stream in (output, errors):
+        for stream in (safe_stdout, safe_stderr):
             stream.flush()
             stream.redirect_to_null_if_failed()
 

@@ -81,11 +81,13 @@ def export(
         data = await load_subject_data(books, KINDS, await _find_person(books, person))
         await _log_access(books, "export", data.subject.ids[0])
         # A legal hold would tell the person that they, or a counterparty, are under investigation.
-        disclosed = replace(data, hold=None, protected=0)
-        document = subject_data_to_json(disclosed, settings.keep_years, datetime.now(UTC).date())
+        disclosed_data = replace(data, hold=None, protected=0)
+        document = subject_data_to_json(
+            disclosed_data, settings.keep_years, datetime.now(UTC).date()
+        )
         for account in document["accounts"]:
-            lines = await fetch_all_payments(books, bytes.fromhex(account["account"]))
-            account["payments"] = [payment_to_json(line) for line in lines]
+            payments = await fetch_all_payments(books, bytes.fromhex(account["account"]))
+            account["payments"] = [payment_to_json(payment) for payment in payments]
         content = json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"
         write_output(output, content, private=True)
         hold_reason = None if data.hold is None else data.hold[0]
@@ -94,17 +96,14 @@ def export(
             "bytes": len(content),
             "legal_hold": hold_reason,
         }
-        print_result(
-            as_json,
-            result,
+        summary = (
             f"{output}: {len(content):,} bytes, readable only by you. Delete it once the "
-            "person has received it",
-            *(
-                []
-                if hold_reason is None
-                else [f"The file does not mention the legal hold: {hold_reason}"]
-            ),
+            "person has received it"
         )
+        messages = [summary]
+        if hold_reason is not None:
+            messages.append(f"The file does not mention the legal hold: {hold_reason}")
+        print_result(as_json, result, *messages)
 
     run_with_books(config, as_json, export_person)
 
@@ -147,7 +146,8 @@ def erase(
     Retention obligations are checked first. The command writes a signed erasure certificate;
     `tallystick personal-data certify` records its hash on the ledger.
     """
-    if bool(hold) + free_hold + (certificate is not None) != 1:
+    chosen_actions = [bool(hold), free_hold, certificate is not None]
+    if chosen_actions.count(True) != 1:
         raise typer.BadParameter(
             "specify exactly one of --certificate FILE, --hold REASON and --free-hold"
         )
@@ -190,28 +190,33 @@ def separate(
 
     async def separate_person(books: "Books", _: "BooksConfig") -> None:
         person_ids = {await _find_person(books, identifier) for identifier in identifiers}
-        ids, marks = books.keys.same(min(person_ids))
-        unique_marks = {mark for mark in marks if not mark.startswith(NAME)}
-        detached_marks = [
-            unique_marks.intersection(identifiers_for_query(identifier))
+        linked_person_ids, all_identifiers = books.keys.same(min(person_ids))
+        unique_identifiers = {text for text in all_identifiers if not text.startswith(NAME)}
+        matches_per_argument = [
+            unique_identifiers.intersection(identifiers_for_query(identifier))
             for identifier in identifiers
         ]
-        if not all(detached_marks):
+        if not all(matches_per_argument):
             raise CommandError(
                 "BAD_FIELD",
                 "specify IBANs, ledger accounts or BIC/numbers of one person; names cannot be used",
             )
-        await person_separation.separate_person(books, KINDS, ids[0], set().union(*detached_marks))
-        sides = min(unique_marks.difference(*detached_marks)), min(detached_marks[0])
-        remaining_marks, separated_marks = (
-            list(books.keys.same(books.keys.get_or_create_person(side_mark))[1])
-            for side_mark in sides
+        await person_separation.separate_person(
+            books, KINDS, linked_person_ids[0], set().union(*matches_per_argument)
         )
+        remaining_identifier = min(unique_identifiers.difference(*matches_per_argument))
+        separated_identifier = min(matches_per_argument[0])
+        remaining_identifiers = _list_linked_identifiers(books, remaining_identifier)
+        separated_identifiers = _list_linked_identifiers(books, separated_identifier)
         lines = (
-            f"one person: {', '.join(remaining_marks)}",
-            f"the other: {', '.join(separated_marks)}",
+            f"one person: {', '.join(remaining_identifiers)}",
+            f"the other: {', '.join(separated_identifiers)}",
         )
-        print_result(as_json, {"remaining": remaining_marks, "separated": separated_marks}, *lines)
+        print_result(
+            as_json,
+            {"remaining": remaining_identifiers, "separated": separated_identifiers},
+            *lines,
+        )
 
     run_with_books(config, as_json, separate_person)
 
@@ -254,15 +259,22 @@ def repair(
     run_with_books(config, as_json, reconcile_keys)
 
 
+def _list_linked_identifiers(books: "Books", identifier: str) -> list[str]:
+    """Return all identifiers of the person who has `identifier`."""
+    _, identifiers = books.keys.same(books.keys.get_or_create_person(identifier))
+    return list(identifiers)
+
+
 async def _erase_person(
     books: "Books",
     settings: "BooksConfig",
     person: "PersonId",
     file: Path,
-    request: str,
+    request_reference: str,
     skip_confirmation: bool,
     as_json: bool,
 ) -> None:
+    """Erase a person if nothing forbids it, and write the signed certificate to `file`."""
     from tallystick.cli.operator_support.record_kinds import KINDS
     from tallystick.cli.personal_data.report import format_subject_data
     from tallystick.network.wire.genesis import genesis_hash
@@ -276,17 +288,20 @@ async def _erase_person(
     data = await erasure.load_subject_data(books, KINDS, person)
     now = datetime.now(UTC)
     retention = settings.keep_years, now.date()
-    if obstacles := data.find_erasure_obstacles(*retention) or await books.database.read(
+    obstacles = data.find_erasure_obstacles(*retention) or await books.database.read(
         erasure.find_confidential_obstacles, books.keys, KINDS, data.subject, *retention
-    ):
+    )
+    if obstacles:
         raise CommandError(
             "MAY_NOT_ERASE",
             *(f"this person may not be erased: {obstacle}" for obstacle in obstacles),
         )
-    _check_request_reference(request, data.subject.identifiers)
+    _check_request_reference(request_reference, data.subject.identifiers)
     signing_credentials = settings.tls_key.read_bytes(), settings.tls_certificate.read_bytes()
     network = genesis_hash(books.genesis).hex()
-    certificate = ErasureStatement(settings.name, network, request, "", settings.keep_years, 0, {})
+    certificate = ErasureStatement(
+        settings.name, network, request_reference, "", settings.keep_years, 0, {}
+    )
     # Check the signing key before erasing anything.
     sign_erasure_certificate(certificate, *signing_credentials)
     if not skip_confirmation:
@@ -295,13 +310,13 @@ async def _erase_person(
     await _log_access(books, "erasure", person)
     scrub_error = None
     try:
-        keys, deleted_records = await erasure.erase_subject(books, KINDS, data.subject)
+        key_count, deleted_records = await erasure.erase_subject(books, KINDS, data.subject)
     except erasure.ScrubFailed as error:  # the person is gone, so only this run can certify it
-        keys, deleted_records, scrub_error = error.keys, error.records, error
+        key_count, deleted_records, scrub_error = error.keys, error.records, error
     erased_at = datetime.now(UTC).isoformat(timespec="seconds")
     key_ids = [key_id.hex() for key_id in data.subject.ids]
     certificate = replace(
-        certificate, erased_at=erased_at, keys=keys, records=deleted_records, key_ids=key_ids
+        certificate, erased_at=erased_at, keys=key_count, records=deleted_records, key_ids=key_ids
     )
     content = sign_erasure_certificate(certificate, *signing_credentials)
     namesakes = _find_namesakes(books, data.subject.identifiers)
@@ -310,11 +325,11 @@ async def _erase_person(
         raise CommandError(
             "ERASURE_INCOMPLETE", str(scrub_error), f"the erasure certificate was written to {file}"
         )
-    _print_erasure_result(file, keys, deleted_records, namesakes, as_json)
+    _print_erasure_result(file, key_count, deleted_records, namesakes, as_json)
 
 
 def _print_erasure_result(
-    file: Path, keys: int, deleted_records: dict[str, int], namesakes: list[str], as_json: bool
+    file: Path, key_count: int, deleted_records: dict[str, int], namesakes: list[str], as_json: bool
 ) -> None:
     from tallystick.cli.personal_data.report import NOT_ERASABLE
 
@@ -324,11 +339,13 @@ def _print_erasure_result(
         "namesakes": namesakes,
         "not_reached": list(NOT_ERASABLE),
     }
+    key_noun = "key" if key_count == 1 else "keys"
     print_result(
         as_json,
         document,
-        f"erased: {sum(deleted_records.values()):,} records, {keys} {'key' if keys == 1 else 'keys'}",
-        f"the certificate is {file}; put its hash on the ledger: tallystick personal-data certify {file}",
+        f"erased: {sum(deleted_records.values()):,} records, {key_count} {key_noun}",
+        f"the certificate is {file}; put its hash on the ledger: "
+        f"tallystick personal-data certify {file}",
         *(
             "some records have this name but no account, and may belong to this person: "
             f"tallystick personal-data show {shlex.quote(name)}"
@@ -352,32 +369,37 @@ async def _log_access(books: "Books", action: str, person: "PersonId") -> None:
     await books.database.write_durably(append_access, access)
 
 
-def _check_request_reference(request: str, marks: Sequence[str]) -> None:
+def _check_request_reference(request: str, identifiers: Sequence[str]) -> None:
     """Raise `OperationalError` if the reference of an erasure request contains the person's name or
     IBAN. The reference goes into the erasure certificate, which is kept permanently.
     """
     from tallystick.services.personal_data.identifiers import NAME, fold_text
 
-    normalized = fold_text(request)
-    names = [mark.removeprefix(NAME).split() for mark in marks if mark.startswith(NAME)]
-    ibans = [mark.removeprefix("iban:").lower() for mark in marks if mark.startswith("iban:")]
+    normalized_request = fold_text(request)
+    names = [text.removeprefix(NAME).split() for text in identifiers if text.startswith(NAME)]
+    ibans = [text.removeprefix("iban:").lower() for text in identifiers if text.startswith("iban:")]
     name_words = {word for name in names for word in name if len(word) > 2 and word.isalpha()}
-    if name_words & set(re.findall(r"[^\W\d_]+", normalized)) or any(
-        iban in normalized.replace(" ", "") for iban in ibans
-    ):
+    request_words = set(re.findall(r"[^\W\d_]+", normalized_request))
+    contains_name = bool(name_words & request_words)
+    contains_iban = any(iban in normalized_request.replace(" ", "") for iban in ibans)
+    if contains_name or contains_iban:
         raise OperationalError(
             "--request contains the person's name or IBAN, and the certificate is kept "
             "permanently; use only your reference number"
         )
 
 
-def _find_namesakes(books: "Books", marks: Sequence[str]) -> list[str]:
+def _find_namesakes(books: "Books", identifiers: Sequence[str]) -> list[str]:
     """Return each of a person's names that also belongs to a namesake who is recorded by name only,
     without an account.
     """
     from tallystick.services.personal_data.identifiers import NAME
 
-    return [mark for mark in marks if mark.startswith(NAME) and books.keys.search_persons(mark)]
+    return [
+        identifier
+        for identifier in identifiers
+        if identifier.startswith(NAME) and books.keys.search_persons(identifier)
+    ]
 
 
 async def _find_person(books: "Books", text: str) -> "PersonId":
@@ -400,6 +422,6 @@ async def _find_person(books: "Books", text: str) -> "PersonId":
             "BIC/number",
         )
     if len(matches) > 1:
-        marks = [books.keys.same(person_id)[1] for person_id in matches]
-        raise CommandError("AMBIGUOUS", ambiguous_person_message(marks, text))
+        identifiers_per_person = [books.keys.same(person_id)[1] for person_id in matches]
+        raise CommandError("AMBIGUOUS", ambiguous_person_message(identifiers_per_person, text))
     return matches[0]

@@ -38,9 +38,14 @@ def certify(
         digest = sha256(certificate.read_bytes()).digest()
 
     async def record_digest(wallet: "Wallet") -> "Outcome":
-        current = await wallet.balance()
+        # Replacing the keys with themselves only serves to carry the digest.
+        account_state = await wallet.balance()
         return await wallet.replace_keys(
-            current.keys, current.threshold, payload_root=digest, id=digest.hex(), timeout_s=timeout
+            account_state.keys,
+            account_state.threshold,
+            payload_root=digest,
+            id=digest.hex(),
+            timeout_s=timeout,
         )
 
     send_and_report(who, record_digest, json, digest.hex())

@@ -28,7 +28,7 @@ def subject_data_to_json(data: SubjectData, keep_years: int, today: date) -> dic
     """Return all data about a person as a JSON document, for programs and for export to the
     person.
     """
-    last_ms = data.last_activity_ms()
+    last_activity_ms = data.last_activity_ms()
     return {
         "marks": list(data.subject.identifiers),
         "accounts": [
@@ -38,9 +38,9 @@ def subject_data_to_json(data: SubjectData, keep_years: int, today: date) -> dic
                     balance.asset.code: format_money(balance.balance_minor, balance.asset.exponent)
                     for balance in account.balances
                 },
-                "last_payment": None
-                if account.last is None
-                else format_timestamp(account.last.time_ms),
+                "last_payment": (
+                    None if account.last is None else format_timestamp(account.last.time_ms)
+                ),
             }
             for account in data.accounts
         ],
@@ -49,7 +49,9 @@ def subject_data_to_json(data: SubjectData, keep_years: int, today: date) -> dic
             for kind, records in data.records.items()
         },
         "legal_hold": None if data.hold is None else data.hold[0],
-        "kept_until": None if last_ms is None else str(retention_end_date(last_ms, keep_years)),
+        "kept_until": None
+        if last_activity_ms is None
+        else str(retention_end_date(last_activity_ms, keep_years)),
         "may_be_erased": not data.find_erasure_obstacles(keep_years, today),
         "why_not": data.find_erasure_obstacles(keep_years, today),
         "not_reached": list(NOT_ERASABLE),
@@ -58,7 +60,8 @@ def subject_data_to_json(data: SubjectData, keep_years: int, today: date) -> dic
 
 def format_subject_data(data: SubjectData, keep_years: int, today: date) -> list[str]:
     """Return the data about a person as lines of text, showing the newest records of each kind."""
-    lines = ["found by:", *(f"  {mark.replace(':', ' ', 1)}" for mark in data.subject.identifiers)]
+    lines = ["found by:"]
+    lines += [f"  {identifier.replace(':', ' ', 1)}" for identifier in data.subject.identifiers]
     for account in data.accounts:
         balances = ", ".join(
             f"{format_money(balance.balance_minor, balance.asset.exponent)} {balance.asset.code}"
@@ -75,7 +78,8 @@ def format_subject_data(data: SubjectData, keep_years: int, today: date) -> list
             lines.append(f"{kind}: {len(records):,}")
         for record in records[-RECORDS_SHOWN_MAX:]:
             fields = ", ".join(f"{name} {text}" for name, text in record.says.items())
-            lines.append(f"  {format_timestamp(record.when_ms)[:10]}  {fields}")
+            record_date = format_timestamp(record.when_ms)[:10]
+            lines.append(f"  {record_date}  {fields}")
     obstacles = data.find_erasure_obstacles(keep_years, today)
     lines += [f"may not be erased: {obstacle}" for obstacle in obstacles] or ["may be erased"]
     return lines

@@ -80,10 +80,8 @@ def pay(
     """
     from tallystick.wallet.core.queue_builder import parse_priority
 
-    times = (
-        _parse_time_option(earliest, "--earliest", time()),
-        _parse_time_option(latest, "--latest", time.max),
-    )
+    earliest_time = _parse_time_option(earliest, "--earliest", time())
+    latest_time = _parse_time_option(latest, "--latest", time.max)
 
     async def queue_payment(wallet: "Wallet") -> "Outcome":
         outcome = await wallet.queue_payment(
@@ -91,8 +89,8 @@ def pay(
             amount,
             asset,
             priority=parse_priority(priority),
-            earliest=times[0],
-            latest=times[1],
+            earliest=earliest_time,
+            latest=latest_time,
             for_customer=for_customer,
             allow_hold=allow_hold,
             id=sender.id,
@@ -128,7 +126,8 @@ def show(
         return await wallet.queue(asset, bank=named_bank.id)
 
     with report_errors(json):
-        document = _build_queue_document(holder.run(fetch_queue, key=not (holder.account or bank)))
+        needs_key = not (holder.account or bank)
+        document = _build_queue_document(holder.run(fetch_queue, key=needs_key))
         if json:
             show_json(document)
             return
@@ -164,11 +163,14 @@ def wait_(
     """Wait until a queued payment ends. Exits with 3 if it is still queued after --timeout."""
 
     async def wait_for_payment(wallet: "Wallet") -> "tuple[Outcome, Terms]":
-        current = await wallet.fetch_outcome(_build_reference(wallet, payment, payer))
-        return await _wait_or_resolve(wallet, current.reference, timeout), wallet.terms
+        current_outcome = await wallet.fetch_outcome(_build_reference(wallet, payment, payer))
+        outcome = await _wait_or_resolve(wallet, current_outcome.reference, timeout)
+        return outcome, wallet.terms
 
     with report_errors(json):
-        show_outcome(*holder.run(wait_for_payment, key=not (holder.account or payer)), json)
+        needs_key = not (holder.account or payer)
+        outcome, terms = holder.run(wait_for_payment, key=needs_key)
+        show_outcome(outcome, terms, json)
 
 
 @app.command()
@@ -256,17 +258,21 @@ async def _wait_or_resolve(
 
 def _parse_time_option(text: str, option: str, default_time: time) -> datetime | timedelta | None:
     """Parse --earliest or --latest. A date without a time means `default_time` on that date."""
-    if not text or (duration := parse_duration(text)) is not None:
-        return duration if text else None
+    if not text:
+        return None
+    if (duration := parse_duration(text)) is not None:
+        return duration
     try:
-        if (typed_date := DATE.search(text)) is None:
-            return datetime.combine(datetime.now().astimezone(), time()) + parse_time_of_day(text)
+        date_match = DATE.search(text)
+        if date_match is None:
+            midnight = datetime.combine(datetime.now().astimezone(), time())
+            return midnight + parse_time_of_day(text)
         day = parse_date(text)
-        clock = text[typed_date.end() :].strip(" ,Tt")
-        if not clock:
+        time_text = text[date_match.end() :].strip(" ,Tt")
+        if not time_text:
             return datetime.combine(day, default_time)
-        elapsed, zone = parse_zoned_time(clock)
-        return datetime.combine(day, time(), zone) + elapsed
+        time_of_day, zone = parse_zoned_time(time_text)
+        return datetime.combine(day, time(), zone) + time_of_day
     except Refused as error:
         raise typer.BadParameter(f"{option}: {error.detail}") from None
 
@@ -286,5 +292,11 @@ def _build_queue_document(queue: "PaymentQueue") -> dict[str, Any]:
         }
         for payment in queue.payments
     ]
-    header = {"bank": queue.bank, "asset": queue.asset, "height": queue.height}
-    return header | {"time_ms": queue.time_ms, "total": f"{queue.total:f}", "payments": payments}
+    return {
+        "bank": queue.bank,
+        "asset": queue.asset,
+        "height": queue.height,
+        "time_ms": queue.time_ms,
+        "total": f"{queue.total:f}",
+        "payments": payments,
+    }

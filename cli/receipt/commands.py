@@ -133,24 +133,27 @@ def absent(
     digest_bytes = _parse_digest(digest) if digest else None
 
     async def prove_absence(wallet: "Wallet") -> "tuple[Outcome, Terms]":
-        signed = find_transaction_in_file(transaction, account, id_, digest_bytes, wallet.digester)
+        signed_tx = find_transaction_in_file(
+            transaction, account, id_, digest_bytes, wallet.digester
+        )
         timeout_s = TIMEOUT_S if timeout is None else timeout
-        return await wallet.fetch_outcome(
-            account, id_, transaction=signed, timeout_s=timeout_s
-        ), wallet.terms
+        outcome = await wallet.fetch_outcome(
+            account, id_, transaction=signed_tx, timeout_s=timeout_s
+        )
+        return outcome, wallet.terms
 
     with report_errors(json):
         if out is not None:
             check_writable(out, replace=force)
         outcome, terms = reader.run(prove_absence, key=False)
-        absence = getattr(outcome, "absence", None)
-        if absence is None:
+        proof = getattr(outcome, "absence", None)
+        if proof is None:
             show_outcome(outcome, terms, json)
             raise typer.Exit(EXIT_REJECTED)
         if out is not None:
             from tallystick.network.proofs.json_format import absence_to_bytes
 
-            write_output(out, absence_to_bytes(absence), replace=force)
+            write_output(out, absence_to_bytes(proof), replace=force)
         if json:
             show_json(build_outcome_document(outcome, terms))
         else:
@@ -210,8 +213,8 @@ def verify(
     from tallystick.wallet.verification.proof_files import add_request_check
 
     with report_errors(json):
-        document = load_genesis_file(genesis)
-        verifier = Verifier(document)
+        trusted_genesis = load_genesis_file(genesis)
+        verifier = Verifier(trusted_genesis)
         expected = ExpectedPayment(payee, payer, amount, asset, reference)
         try:
             content = read_proof(file, STATEMENT_BYTES_MAX)
@@ -225,14 +228,16 @@ def verify(
                     f"--request requires a receipt, but {file} contains a different kind of proof"
                 )
             if is_statement(content):
-                raise typer.Exit(verify_saved_statement(content, document, json))
+                raise typer.Exit(verify_saved_statement(content, trusted_genesis, json))
             if is_message_proof(content):
                 raise typer.Exit(verify_saved_message(content, verifier, expected, json))
             if is_absence(content):
                 absence = absence_from_bytes(content)
-                verdict = verifier.verify_expected(verify_absence(absence, document), expected)
-                show_verification_result(verdict, absence, Terms.of(document), json)
-                raise typer.Exit(verdict.exit_code)
+                result = verifier.verify_expected(
+                    verify_absence(absence, trusted_genesis), expected
+                )
+                show_verification_result(result, absence, Terms.of(trusted_genesis), json)
+                raise typer.Exit(result.exit_code)
             receipt = receipt_from_bytes(content)
         except Refused as refusal:
             hint = (
@@ -241,11 +246,11 @@ def verify(
             )
             error = Untrusted(f"{file} cannot be read as a receipt: {refusal.detail}", hint=hint)
             exit_with_error(error, json, EXIT_NOT_VERIFIED)
-        verdict = verifier.verify_expected(verifier.receipt(receipt), expected)
+        result = verifier.verify_expected(verifier.receipt(receipt), expected)
         if request is not None:
-            verdict = add_request_check(verdict, receipt, read_text_or_file(request))
-        show_verification_result(verdict, receipt, Terms.of(document), json)
-    raise typer.Exit(verdict.exit_code)
+            result = add_request_check(result, receipt, read_text_or_file(request))
+        show_verification_result(result, receipt, Terms.of(trusted_genesis), json)
+    raise typer.Exit(result.exit_code)
 
 
 def _parse_digest(text: str) -> bytes:

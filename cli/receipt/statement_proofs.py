@@ -38,24 +38,24 @@ def verify_saved_statement(content: bytes, genesis: "Genesis", json: bool) -> in
     if the statement is malformed.
     """
     statement = statement_from_bytes(content)
-    verdict = verify_statement(statement, genesis)
+    result = verify_statement(statement, genesis)
     terms = Terms.of(genesis)
-    assets = compute_asset_totals(statement) if verdict.ok else ()
+    assets = compute_asset_totals(statement) if result.ok else ()
     has_reservations = any(asset.reserved_change_minor or asset.returned_minor for asset in assets)
     columns = (*COLUMNS, *TURNOVER_COLUMNS) if has_reservations else COLUMNS
     rows = [_format_totals(asset, terms)[: len(columns)] for asset in assets]
     if json:
         totals = [dict(zip(columns, row, strict=True)) for row in rows]
-        checks = build_check_documents(verdict.checks)
-        show_json({"verified": verdict.ok, "checks": checks, "totals": totals})
-        return verdict.exit_code
-    show_checks(verdict.checks)
-    if verdict.ok:
+        checks = build_check_documents(result.checks)
+        show_json({"verified": result.ok, "checks": checks, "totals": totals})
+        return result.exit_code
+    show_checks(result.checks)
+    if result.ok:
         typer.secho(f"VERIFIED: account {statement.account.hex()}", fg="green", bold=True)
         show_table(columns, rows)
     else:
         typer.secho("NOT VERIFIED: this file proves nothing.", fg="red", bold=True)
-    return verdict.exit_code
+    return result.exit_code
 
 
 def _format_totals(totals: AssetTotals, terms: Terms) -> tuple[str, ...]:

@@ -94,15 +94,15 @@ def show(
     with report_errors(json):
         if out is not None:
             check_writable(out, replace=force)
-        proven, genesis = reader.run(fetch_record, key=False)
+        proven_record, genesis = reader.run(fetch_record, key=False)
         if out is not None:
             from tallystick.network.proofs.state_records import record_to_bytes
 
-            write_output(out, record_to_bytes(proven), replace=force)
+            write_output(out, record_to_bytes(proven_record), replace=force)
         if json:
-            show_json(_build_record_document(proven))
+            show_json(_build_record_document(proven_record))
         else:
-            _print_record(proven, genesis)
+            _print_record(proven_record, genesis)
 
 
 @app.command()
@@ -134,17 +134,17 @@ def verify(
             )
             error = Untrusted(f"{file} cannot be read as a record: {refusal.detail}", hint=hint)
             exit_with_error(error, json, EXIT_NOT_VERIFIED)
-        verdict = verify_record(record, trusted_genesis)
+        result = verify_record(record, trusted_genesis)
         if json:
-            checks = build_check_documents(verdict.checks)
-            document = _build_record_document(record) if verdict.ok else {}
-            show_json({"verified": verdict.ok, "checks": checks} | document)
+            checks = build_check_documents(result.checks)
+            document = _build_record_document(record) if result.ok else {}
+            show_json({"verified": result.ok, "checks": checks} | document)
         else:
-            show_checks(verdict.checks)
-            typer.echo("VERIFIED" if verdict.ok else "NOT VERIFIED: this file proves nothing.")
-            if verdict.ok:
+            show_checks(result.checks)
+            typer.echo("VERIFIED" if result.ok else "NOT VERIFIED: this file proves nothing.")
+            if result.ok:
                 _print_record(record, trusted_genesis)
-    raise typer.Exit(verdict.exit_code)
+    raise typer.Exit(result.exit_code)
 
 
 def _build_record_document(record: "ProvenRecord") -> dict[str, Any]:
@@ -182,22 +182,22 @@ def _print_record(record: "ProvenRecord", genesis: "Genesis") -> None:
         show_limits(record, genesis)
         return
     typer.echo(f"{heading}:")
-    format_, *fields = document["fields"]
-    names = FIELDS.get(bytes.fromhex(document["key"]).split(b"/")[0]) if format_ in (1, 2) else None
-    if names is None:
+    format_version, *fields = document["fields"]
+    record_type = bytes.fromhex(document["key"]).split(b"/")[0]
+    field_names = FIELDS.get(record_type) if format_version in (1, 2) else None
+    if field_names is None:
         # a record type that this release does not know
         typer.echo(f"  {escape_controls(document['fields'])}")
         return
-    for name, field in _label_fields(names, fields):
+    for name, field in _label_fields(field_names, fields):
         if name not in ENTRIES:
             typer.echo(f"  {name}: {escape_controls(field)}")
             continue
         typer.echo(f"  {name}:{'' if field else ' none'}")
         for entry in field:
             pairs = _label_fields(ENTRIES[name], entry)
-            typer.echo(
-                "    " + ", ".join(f"{part} {escape_controls(value)}" for part, value in pairs)
-            )
+            line = ", ".join(f"{label} {escape_controls(value)}" for label, value in pairs)
+            typer.echo("    " + line)
 
 
 def _label_fields(names: Sequence[str], values: Sequence[Any]) -> list[tuple[str, Any]]:

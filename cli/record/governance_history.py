@@ -57,40 +57,48 @@ def changes(
     async def fetch_changes(
         wallet: "Wallet",
     ) -> "tuple[list[ChangeAnswer], list[RuleChange], Terms]":
-        filters = {k: v for k, v in {"asset": asset, "account": account}.items() if v}
+        filters = {
+            name: value for name, value in {"asset": asset, "account": account}.items() if value
+        }
         change_list = await wallet.books.changes({**filters}, limit)
-        rules = []
+        rule_changes = []
         with suppress(Denied, NotFound):  # a customer's token, or an older books service
-            rules = await wallet.books.control_history.fetch_rule_changes(filters, limit)
-        return change_list, rules, wallet.terms
+            rule_changes = await wallet.books.control_history.fetch_rule_changes(filters, limit)
+        return change_list, rule_changes, wallet.terms
 
     with report_errors(json):
-        change_list, rules, terms = reader.run(fetch_changes, key=False)
+        change_list, rule_changes, terms = reader.run(fetch_changes, key=False)
         if json:
             import msgspec
 
-            show_json(msgspec.to_builtins({"changes": change_list, "rule_changes": rules}))
+            show_json(msgspec.to_builtins({"changes": change_list, "rule_changes": rule_changes}))
             return
         if change_list:
             show_table(
                 COLUMNS, [row for change in change_list for row in _build_change_rows(change)]
             )
             typer.echo("To verify a change, run `tallystick receipt show ACCOUNT ID`", err=True)
-        if rules:
+        if rule_changes:
             show_table(
                 RULE_COLUMNS,
-                [row for rule_change in rules for row in _build_rule_rows(rule_change, terms)],
+                [
+                    row
+                    for rule_change in rule_changes
+                    for row in _build_rule_rows(rule_change, terms)
+                ],
             )
-        if not (change_list or rules):
+        if not (change_list or rule_changes):
             typer.echo("no changes since genesis", err=True)
 
 
 def _build_rule_rows(rule_change: "RuleChange", terms: "Terms") -> list[tuple[object, ...]]:
     """Return one table row for each rule that a change added or removed."""
-    change, before = rule_change.change, rule_change.change.rows_before
-    scope = f"{rule_change.source}: {rule_change.asset}, {rule_change.account or f'tier {rule_change.tier}'}"
-    edits = [("new", rule) for rule in rule_change.rows if rule not in before]
-    edits += [("removed", rule) for rule in before if rule not in rule_change.rows]
+    change = rule_change.change
+    old_rules = change.rows_before
+    subject = rule_change.account or f"tier {rule_change.tier}"
+    scope = f"{rule_change.source}: {rule_change.asset}, {subject}"
+    edits = [("new", rule) for rule in rule_change.rows if rule not in old_rules]
+    edits += [("removed", rule) for rule in old_rules if rule not in rule_change.rows]
     signed_at = format_timestamp(change.time_ms)[:16]
     signer = change.signed_by
     signed_by = f"{escape_controls(signer.bank)} ({signer.account[:12]}…)"
@@ -112,22 +120,25 @@ def _format_rule(row: "RowAnswer", asset: str, terms: "Terms") -> str:
     from tallystick.network.proofs.aml_findings import DECISIONS
     from tallystick.network.wire.transactions.controls import LimitRow, Period
 
+    measure_numbers = {definition.name: definition.number for definition in MEASURES.values()}
     try:
-        measure = {definition.name: definition.number for definition in MEASURES.values()}[
-            row.measure
-        ]
-        counted = Period[row.period.upper()], row.per_customer, int(row.threshold)
-        actions = DECISIONS.index(row.action), DECISIONS.index(row.if_missing)
+        measure = measure_numbers[row.measure]
+        period = Period[row.period.upper()]
+        threshold = int(row.threshold)
+        action = DECISIONS.index(row.action)
+        if_missing = DECISIONS.index(row.if_missing)
     except (KeyError, ValueError):
         return f"a rule on {escape_controls(row.measure)}, which this release cannot read"
-    return format_limit_row(
-        LimitRow(measure, *counted, *actions, row.wait_ms, row.visible), asset, terms
+    rule = LimitRow(
+        measure, period, row.per_customer, threshold, action, if_missing, row.wait_ms, row.visible
     )
+    return format_limit_row(rule, asset, terms)
 
 
 def _build_change_rows(change: "ChangeAnswer") -> list[tuple[object, ...]]:
     """Return one table row for each item in a change."""
-    signed_by = f"{escape_controls(change.account.bank)} ({len(change.keys)} {'key' if len(change.keys) == 1 else 'keys'})"
+    key_noun = "key" if len(change.keys) == 1 else "keys"
+    signed_by = f"{escape_controls(change.account.bank)} ({len(change.keys)} {key_noun})"
     receipt_args = f"{change.account.account} {change.id}"
     return [
         (
@@ -144,12 +155,15 @@ def _build_change_rows(change: "ChangeAnswer") -> list[tuple[object, ...]]:
 
 
 def _describe_decision(decision: "DecisionAnswer") -> str:
+    """Return the label of the value that a governance decision changed."""
     if decision.setting is not None:
         return escape_controls(decision.setting)
     match decision.kind:
         case "limit":
-            rule = int((decision.rule or "R0")[1:])
-            return f"{decision.asset}, tier {decision.tier}, {RULE_SCOPES.get(rule, escape_controls(decision.rule))}"
+            rule_code = decision.rule or "R0"
+            rule_number = int(rule_code[1:])
+            scope = RULE_SCOPES.get(rule_number, escape_controls(decision.rule))
+            return f"{decision.asset}, tier {decision.tier}, {scope}"
         case "tier":
             return f"tier of {'' if decision.account is None else decision.account}"
         case "asset" if decision.before is not None:

@@ -70,7 +70,7 @@ def _write_reports(path: Path, kind: str, reports: Sequence[SignedReport]) -> No
 def _read_reports(path: Path, kind: str) -> list[SignedReport]:
     with path.open("rb") as file:
         content = file.read(FILE_BYTES_MAX)
-    writer = "freeze" if kind == "report" else "plan"
+    command = "freeze" if kind == "report" else "plan"
     try:
         document = json.loads(content)  # accepts a byte order mark and UTF-16
     except (ValueError, RecursionError):
@@ -78,7 +78,7 @@ def _read_reports(path: Path, kind: str) -> list[SignedReport]:
     if not isinstance(document, dict) or document.get("format") != f"tallystick/recovery-{kind}":
         raise OperationalError(
             f"{path} is not a complete recovery {kind}. Use the file that `tallystick recover "
-            f"{writer}` wrote"
+            f"{command}` wrote"
         )
     if document.get("version") != _VERSION:
         raise OperationalError(f"{path} was written by another release. Install that release")

@@ -30,10 +30,11 @@ def freeze_node(
     """Freeze a validator and write its report to `out`. Raises `OperationalError` or `OSError`."""
     configure_logging(settings.name, "error")
     guard_path = _get_guard_path(settings)
-    if not guard_path.exists() or not (settings.data / "ledger").is_dir():
-        missing = settings.data / "ledger" if guard_path.exists() else guard_path
+    ledger_path = settings.data / "ledger"
+    if not guard_path.exists() or not ledger_path.is_dir():
+        missing_path = ledger_path if guard_path.exists() else guard_path
         raise OperationalError(
-            f"{missing} is missing, so this validator is not a survivor and cannot report. Wait "
+            f"{missing_path} is missing, so this validator is not a survivor and cannot report. Wait "
             "for the survivors' plan, and run `tallystick recover apply`"
         )
     check_writable(out)
@@ -42,7 +43,7 @@ def freeze_node(
     _check_node_is_stopped(settings)
     with open_node_ledger(settings) as store, closing(GuardFile(guard_path)) as guard:
         try:
-            signed = freeze_validator(
+            signed_report = freeze_validator(
                 genesis,
                 store,
                 guard,
@@ -53,8 +54,8 @@ def freeze_node(
             )
         except Refused as error:
             raise _build_damage_error(error) from None
-    write_report(out, signed)
-    return signed.report
+    write_report(out, signed_report)
+    return signed_report.report
 
 
 def apply_to_node(settings: NodeConfig, plan: Plan, as_json: bool) -> ApplyResult:

@@ -45,7 +45,7 @@ def _require_dependencies() -> None:
 @relay_app.command("run")
 def run(
     config: Config,
-    begin: Annotated[
+    start_height: Annotated[
         int | None,
         typer.Option(
             "--from",
@@ -80,10 +80,10 @@ def run(
 
     try:
         settings = load_config(config)
-        code = run_relay(settings, begin, once, on_ready)
+        exit_code = run_relay(settings, start_height, once, on_ready)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
-    raise typer.Exit(code)
+    raise typer.Exit(exit_code)
 
 
 @relay_app.command("topics")

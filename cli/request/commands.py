@@ -68,7 +68,7 @@ def request(
             "not need one.",
         ),
     ] = None,
-    books: Annotated[
+    books_url: Annotated[
         str,
         typer.Option(
             "--link",
@@ -133,10 +133,9 @@ def request(
     with report_errors(json):
         if out is not None:
             check_writable(out, replace=force)
-        payment_request = holder.run(
-            create_request, key=badge is None or not holder.account or bool(split)
-        )
-        text = payment_request.link(books) if books else str(payment_request)
+        needs_key = badge is None or not holder.account or bool(split)
+        payment_request = holder.run(create_request, key=needs_key)
+        text = payment_request.link(books_url) if books_url else str(payment_request)
         _save_request(text, out, force)
         if json:
             show_json(
@@ -166,7 +165,7 @@ def refund(
     amount: Annotated[
         str, typer.Argument(help="Amount to refund. Defaults to the remaining amount.")
     ] = "",
-    part: Annotated[
+    idempotency_key: Annotated[
         str,
         typer.Option(
             "--idempotency-key",
@@ -174,7 +173,7 @@ def refund(
             help="Your key for this partial refund. The same key is never refunded twice.",
         ),
     ] = "",
-    paid: Annotated[
+    paid_request: Annotated[
         str | None,
         typer.Option(
             "--request",
@@ -213,12 +212,12 @@ def refund(
         )
 
     async def send_refund(wallet: "Wallet") -> "Outcome":
-        text = None if paid is None else read_text_or_file(paid)
+        request_text = None if paid_request is None else read_text_or_file(paid_request)
         return await wallet.refund(
             place,
             amount or None,
-            idempotency_key=part,
-            request=text,
+            idempotency_key=idempotency_key,
+            request=request_text,
             timeout_s=timeout,
             allow_hold=allow_hold,
             leg=leg,
@@ -229,10 +228,10 @@ def refund(
 
 @expand_option_groups
 def badge(
-    which: Annotated[
+    account_id: Annotated[
         str, typer.Argument(metavar="ACCOUNT", help="Customer's account (40 hex digits).")
     ],
-    shown: Annotated[
+    display_name: Annotated[
         str, typer.Argument(metavar="NAME", help="Account holder's name, as shown to payers.")
     ],
     days: Annotated[int, typer.Option(min=1, help="Days until the credential expires.")] = 365,
@@ -259,10 +258,14 @@ def badge(
     """
 
     async def sign_credential(wallet: "Wallet") -> "PayeeCredential":
-        existing = None if add_to is None else read_text_or_file(add_to)
+        existing_credential = None if add_to is None else read_text_or_file(add_to)
         bank = await _find_delegating_bank(wallet)
         return wallet.sign_payee_credential(
-            which, shown, until=timedelta(days=days), add_to=existing, bank=bank
+            account_id,
+            display_name,
+            until=timedelta(days=days),
+            add_to=existing_credential,
+            bank=bank,
         )
 
     with report_errors(json):
@@ -322,7 +325,8 @@ async def _find_delegating_bank(wallet: "Wallet") -> int | None:
 
     Raises `NotSent` if payers would refuse its signature. A root account needs no connection.
     """
-    banks, account = wallet.banks, wallet.own_account
+    banks = wallet.banks
+    account = wallet.own_account
     key = b"" if wallet.signer is None else wallet.signer.key
     if account is None or any(account == wallet.terms.root_account(bank.id) for bank in banks):
         return None

@@ -65,15 +65,14 @@ def request_status(
     from tallystick.wallet.core.payment_request import PaymentRequest
 
     with report_errors(json):
-        parsed = PaymentRequest.read(read_text_or_file(request))
+        payment_request = PaymentRequest.read(read_text_or_file(request))
 
         async def fetch_status(wallet: "Wallet") -> "RequestStatus":
-            return await wallet.request_status(parsed, timeout_s=timeout)
+            return await wallet.request_status(payment_request, timeout_s=timeout)
 
-        status = replace(holder, account=holder.account or parsed.payee.hex()).run(
-            fetch_status, key=False
-        )
-        _show_status(parsed, status, json)
+        payee = replace(holder, account=holder.account or payment_request.payee.hex())
+        status = payee.run(fetch_status, key=False)
+        _show_status(payment_request, status, json)
     raise typer.Exit(EXIT_CODES.get(status.state, EXIT_NOT_FINAL))
 
 
@@ -95,15 +94,14 @@ def request_cancel(
     from tallystick.wallet.core.payment_request import PaymentRequest
 
     with report_errors(json):
-        parsed = PaymentRequest.read(read_text_or_file(request))
+        payment_request = PaymentRequest.read(read_text_or_file(request))
 
         async def cancel_request(wallet: "Wallet") -> "RequestStatus":
-            return await wallet.cancel_request(parsed, timeout_s=timeout)
+            return await wallet.cancel_request(payment_request, timeout_s=timeout)
 
-        status = replace(holder, account=holder.account or parsed.payee.hex()).run(
-            cancel_request, key=True
-        )
-        _show_status(parsed, status, json)
+        payee = replace(holder, account=holder.account or payment_request.payee.hex())
+        status = payee.run(cancel_request, key=True)
+        _show_status(payment_request, status, json)
     raise typer.Exit(CANCEL_EXIT_CODES.get(status.state, EXIT_REJECTED))
 
 

@@ -62,10 +62,11 @@ def draw_chart(
         canvas.text((legend_x + 22, 55), label, TEXT_COLOUR, small_font)
         legend_x += 22 + int(canvas.textlength(label, small_font)) + 30
     _draw_bars(canvas, replay_result)
-    for time_ms, anchor, x in (
+    axis_labels = (
         (replay_result.began_ms, "la", LEFT),
         (replay_result.ended_ms, "ra", WIDTH - RIGHT),
-    ):
+    )
+    for time_ms, anchor, x in axis_labels:
         label = datetime.fromtimestamp(time_ms // 1_000, UTC).strftime("%Y-%m-%d %H:%M UTC")
         canvas.text((x, HEIGHT - BOTTOM + 14), label, MUTED_COLOUR, small_font, anchor=anchor)
     max_height = max(_compute_bar_heights(replay_result).values(), default=0)
@@ -81,17 +82,16 @@ def _draw_bars(canvas: "ImageDraw", replay_result: LimitsReplayResult) -> None:
     canvas.line((LEFT, baseline, WIDTH - RIGHT, baseline), GRID_COLOUR, 2)
     canvas.line((LEFT, TOP, WIDTH - RIGHT, TOP), GRID_COLOUR, 1)
     bar_width = (WIDTH - LEFT - RIGHT) / BAR_COUNT
-    tops: Counter[int] = Counter()
+    stacked_counts: Counter[int] = Counter()
     for verdict, colour in COLOURS.items():
         for bar, count in _count_by_bar(replay_result, verdict).items():
-            below, tops[bar] = tops[bar], tops[bar] + count
-            edges = [
-                baseline - (baseline - TOP) * height / max_height for height in (tops[bar], below)
-            ]
+            count_below = stacked_counts[bar]
+            stacked_counts[bar] += count
+            top = baseline - (baseline - TOP) * stacked_counts[bar] / max_height
+            bottom = baseline - (baseline - TOP) * count_below / max_height
+            top = min(top, bottom - 1)  # keep small counts visible
             left = LEFT + bar * bar_width
-            canvas.rectangle(
-                (left + 2, min(edges[0], edges[1] - 1), left + bar_width - 2, edges[1]), colour
-            )
+            canvas.rectangle((left + 2, top, left + bar_width - 2, bottom), colour)
 
 
 def _compute_bar_heights(replay_result: LimitsReplayResult) -> Counter[int]:

@@ -132,8 +132,11 @@ def _replay_changes(
         document["rules"], rule_lines, timeline = replay_rows(
             snapshot, history, rules, bank, first_height
         )
-        lines += ["", *rule_lines] if lines else rule_lines
-        replay_result = replay_result if limits else timeline
+        if lines:
+            lines.append("")
+        lines += rule_lines
+        if not limits:
+            replay_result = timeline
     if chart is not None:
         draw_chart(replay_result, chart, "refused" if limits else "held or rejected")
     return document, lines
@@ -142,7 +145,7 @@ def _replay_changes(
 def _replay_limits(
     entries: "list[Entry]", history: "ReplayHistory", first_height: int
 ) -> "tuple[dict[str, Any], list[str], LimitsReplayResult]":
-    from tallystick.cli.rules.limit_simulation import replay_limits as play
+    from tallystick.cli.rules.limit_simulation import replay_limits
     from tallystick.cli.rules.report import format_replay_result, replay_result_to_json
     from tallystick.network.proofs.admissions import list_known_banks
     from tallystick.wallet.core.change_description import GovernanceState
@@ -153,7 +156,7 @@ def _replay_limits(
     terms = Terms.of(history.genesis).with_assets([limit.asset for limit in current_limits])
     planner = ChangePlanner(list_known_banks(history.genesis), terms, entries)
     limits = planner.parts(GovernanceState(history.height, current_limits)).limits
-    replay_result = play(history, limits, first_height)
+    replay_result = replay_limits(history, limits, first_height)
     references = history.references(
         [(difference.account, difference.id) for difference in replay_result.differences]
     )
@@ -161,7 +164,8 @@ def _replay_limits(
     return document, format_replay_result(document, PAYMENTS_SHOWN_MAX), replay_result
 
 
-def _run_on_books(config: Path, work: Callable[[Any, Any], T], *, any_format: bool) -> T:
+def _run_on_books(config: Path, callback: Callable[[Any, Any], T], *, any_format: bool) -> T:
+    """Call `callback` with the history and a snapshot of the books database."""
     import asyncio
 
     try:
@@ -182,18 +186,18 @@ def _run_on_books(config: Path, work: Callable[[Any, Any], T], *, any_format: bo
             genesis = NetworkFile.load(settings.network).genesis
             books = Books(database, genesis, vault=open_vault(settings, config))
             read = books.run_query_any_format if any_format else books.ask
-            return await read(lambda snapshot: work(BooksHistory(snapshot), snapshot))
+            return await read(lambda snapshot: callback(BooksHistory(snapshot), snapshot))
         finally:
             await database.close()
 
     return asyncio.run(run_query())
 
 
-def _run_on_ledger(config: Path | None, work: Callable[[Any], T]) -> T:
+def _run_on_ledger(config: Path | None, callback: Callable[[Any], T]) -> T:
     from tallystick.cli.ledger.ledger_source import locate_ledger, open_ledger_location
     from tallystick.cli.rules.history_sources import LedgerHistory
     from tallystick.node.core.ledger.ledger import Ledger
 
     location = locate_ledger(None, config, None)
     with open_ledger_location(location) as (store, _):
-        return work(LedgerHistory(Ledger(location.genesis, store)))
+        return callback(LedgerHistory(Ledger(location.genesis, store)))

@@ -82,9 +82,9 @@ class LimitsReplayResult:
 
 
 def replay_limits(
-    history: ReplayHistory, limits: Sequence[NewLimit], first: int
+    history: ReplayHistory, limits: Sequence[NewLimit], first_height: int
 ) -> LimitsReplayResult:
-    """Replay the payments from block `first` onwards, with `limits` replacing the current ones.
+    """Replay the payments from `first_height` onwards, with `limits` replacing the current ones.
 
     Payments from the preceding 25 hours count towards the rolling totals, so they are replayed too
     but not reported.
@@ -98,17 +98,17 @@ def replay_limits(
     tested_tiers = {(limit.asset, limit.tier) for limit in limits}
     simulation = LimitSimulation(rules, tested_tiers, history.tier)
     result = LimitsReplayResult(
-        first, history.height, totals={key: Totals() for key in sorted(tested_tiers)}
+        first_height, history.height, totals={key: Totals() for key in sorted(tested_tiers)}
     )
-    result.began_ms = result.ended_ms = history.time_ms(first)
+    result.began_ms = result.ended_ms = history.time_ms(first_height)
     warmup_height = history.find_height_at(result.began_ms - BUCKETS * BUCKET_MS)
     for block in history.blocks(warmup_height):
-        height, time_ms = block.header.height, block.header.time_ms
+        height = block.header.height
+        time_ms = block.header.time_ms
         hour = time_ms // BUCKET_MS
-        is_reported = height >= first
-        for payer, payment_id, creditor, asset, amount_minor, original_reason in _iter_debits(
-            block
-        ):
+        is_reported = height >= first_height
+        for debit in _iter_debits(block):
+            payer, payment_id, creditor, asset, amount_minor, original_reason = debit
             tier = simulation.find_affected_tier(payer, asset)
             if tier is None:
                 continue
@@ -132,7 +132,8 @@ def _iter_debits(block: Block) -> Iterator[tuple[bytes, bytes, bytes, str, int, 
         if outcome.kind not in (TRANSFER, PAYMENT, INSTRUCTION):
             continue
         is_reviewed = outcome.reason == RejectReason.A_PERSON_DECIDES.number
-        reason = 0 if outcome.status in INTERIM_STATUSES and not is_reviewed else outcome.reason
+        is_pending_without_review = outcome.status in INTERIM_STATUSES and not is_reviewed
+        reason = 0 if is_pending_without_review else outcome.reason
         totals: dict[str, tuple[bytes, int]] = {}
         for leg in select_row_legs(transaction, outcome.status):
             first_creditor, total_minor = totals.get(leg.asset, (leg.payee or b"", 0))
@@ -160,10 +161,12 @@ def _record_verdict(
     reason: RejectReason | None,
     payment: tuple[int, int, bytes, bytes, bytes, str, int],
 ) -> None:
+    """Add a replayed payment to the totals, and list it if its outcome would differ."""
     _, time_ms, _, _, _, asset, amount_minor = payment
     totals = result.totals[asset, tier]
     totals.payments += 1
-    result.minutes[verdict][time_ms // 60_000] += 1
+    minute = time_ms // 60_000
+    result.minutes[verdict][minute] += 1
     if verdict is Verdict.SAME:
         return
     if verdict is Verdict.REFUSED:

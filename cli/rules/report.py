@@ -32,6 +32,10 @@ def replay_result_to_json(
     terms = Terms.of(genesis)
     names = NameFormatter(genesis)
 
+    def describe_limit(limit: NewLimit) -> str:
+        amount = format_grouped_amount(limit.limit_minor, limit.asset, terms)
+        return f"tier {limit.tier}: at most {amount} {RULE_SCOPES[limit.rule]}"
+
     def difference_to_json(difference: Difference) -> dict[str, Any]:
         return {
             "height": difference.height,
@@ -51,10 +55,7 @@ def replay_result_to_json(
         "to": result.last,
         "began": _format_timestamp(result.began_ms),
         "ended": _format_timestamp(result.ended_ms),
-        "limits": [
-            f"tier {limit.tier}: at most {format_grouped_amount(limit.limit_minor, limit.asset, terms)} {RULE_SCOPES[limit.rule]}"
-            for limit in limits
-        ],
+        "limits": [describe_limit(limit) for limit in limits],
         "refused": result.count_payments(Verdict.REFUSED),
         "let_through": result.count_payments(Verdict.PASSES),
         "totals": [

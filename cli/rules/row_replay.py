@@ -68,34 +68,38 @@ def replay_rows(
     terms = Terms.of(genesis).with_assets([limit.asset for limit in history.limits()])
     planner = RulePlanner(snapshot.banks, terms, entries)
     bank = _resolve_bank(snapshot.banks, bank_name, planner.for_bank)
-    keys = planner.changed_set_keys()
-    for _, _, holder in keys:
+    changed_keys = planner.changed_set_keys()
+    for _, _, holder in changed_keys:
         if holder != NO_ACCOUNT and lookup_participant(snapshot, holder) != bank:
             raise OperationalError(f"account {holder.hex()} is not an account of {bank_name}")
-    stored_sets: dict[SetKey, StoredLimitSet] = {
-        (limit_set.asset, limit_set.tier, limit_set.holder): StoredLimitSet(
-            limit_set.rows, 0, 0, NO_ACCOUNT, ZERO
-        )
-        for owner, limit_set in iter_current_limit_sets(
-            snapshot, OPERATOR, sorted({key[0] for key in keys})
-        )
-        if owner == bank
-    }
-    state = GovernanceState(history.height, limit_sets={key: stored_sets.get(key) for key in keys})
-    change = _build_unsigned_change(
-        terms, planner, state, genesis.governor if bank is None else bank
+    assets = sorted({asset for asset, _, _ in changed_keys})
+    stored_sets: dict[SetKey, StoredLimitSet] = {}
+    for owner, limit_set in iter_current_limit_sets(snapshot, OPERATOR, assets):
+        if owner == bank:
+            set_key = (limit_set.asset, limit_set.tier, limit_set.holder)
+            stored_sets[set_key] = StoredLimitSet(limit_set.rows, 0, 0, NO_ACCOUNT, ZERO)
+    state = GovernanceState(
+        history.height, limit_sets={key: stored_sets.get(key) for key in changed_keys}
     )
+    sender = genesis.governor if bank is None else bank
+    change = _build_unsigned_change(terms, planner, state, sender)
     replay = replay_change(snapshot, OPERATOR, change, first_height=first_height)
-    descriptions = [*describe_change(change, terms, NameFormatter(genesis, snapshot.banks), state)]
+
+    names = NameFormatter(genesis, snapshot.banks)
+    descriptions = list(describe_change(change, terms, names, state))
     fields = build_replay_fields(_to_api_replay(replay), terms)
-    start = min(replay.first_height, replay.last_height)
-    end = replay.last_height
-    heading = f"Payments replayed from blocks {start:,} to {end:,}: {replay.payments:,}"
+    start_height = min(replay.first_height, replay.last_height)
+    end_height = replay.last_height
+    heading = (
+        f"Payments replayed from blocks {start_height:,} to {end_height:,}: {replay.payments:,}"
+    )
     if replay.is_partial:
         heading += " (the earlier blocks exceed the size of one replay)"
-    timeline = LimitsReplayResult(start, end, history.time_ms(start), history.time_ms(end))
+    timeline = LimitsReplayResult(
+        start_height, end_height, history.time_ms(start_height), history.time_ms(end_height)
+    )
     timeline.minutes |= {Verdict.REFUSED: replay.stopped, Verdict.PASSES: replay.passed}
-    document = {"from": start, "to": end, "sentences": descriptions} | fields
+    document = {"from": start_height, "to": end_height, "sentences": descriptions} | fields
     return RowReplay(document, [*descriptions, heading, *format_result_lines(fields)], timeline)
 
 
@@ -149,9 +153,9 @@ def _to_api_replay(replay: Replay) -> reported.LimitReplay:
             str(amount_minor),
             DECISIONS[before.action],
             DECISIONS[after.action],
-            may_wait,
+            allow_hold,
         )
-        for payment, amount_minor, before, after, may_wait in replay.differences
+        for payment, amount_minor, before, after, allow_hold in replay.differences
         if payment.asset is not None
     )
     omissions = tuple(reported.ReplayOmission(*omission) for omission in replay.not_replayed)

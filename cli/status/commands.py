@@ -35,12 +35,12 @@ def status(reader: Reader, json: Json = False) -> None:
     with report_errors(json):
         statuses = reader.run(fetch_statuses, key=False)
         nodes = [_build_node_document(node) for node in statuses]
-        unlisted = _find_unlisted_validators(statuses)
+        unlisted_validators = _find_unlisted_validators(statuses)
         is_settling = _can_settle(statuses)
         if json:
-            show_json({"nodes": nodes, "unlisted": unlisted, "settles": is_settling})
+            show_json({"nodes": nodes, "unlisted": unlisted_validators, "settles": is_settling})
         else:
-            _print_status_table(nodes, unlisted)
+            _print_status_table(nodes, unlisted_validators)
             if is_settling is False:
                 typer.echo(_STALLED_MESSAGE)
     if is_settling is None:
@@ -86,7 +86,7 @@ def _build_node_document(node: "NodeStatus") -> dict[str, Any]:
     if node.status is None:
         error = node.error
         return row | {
-            "error": None if error is None else {"code": error.code, "sentence": error.sentence}
+            "error": None if error is None else {"code": error.code, "sentence": error.message}
         }
     report = node.status
     return row | {
@@ -118,21 +118,27 @@ def _format_failure_label(code: str, message: str) -> str:
     return "down" if code == "UNREACHABLE" else "no access"
 
 
-def _print_status_table(nodes: list[dict[str, Any]], unlisted: list[dict[str, Any]]) -> None:
+def _print_status_table(
+    nodes: list[dict[str, Any]], unlisted_validators: list[dict[str, Any]]
+) -> None:
     """Print one table row per node. Longer notes follow the table, so that it fits in 80
     columns.
     """
+    columns = ("node", "state", "height", "view", "leader", "root", "lag ms", "peers", "pool")
+    empty_cells = ("",) * (len(columns) - 2)  # all but the node and its state
     rows, notes = [], []
     for node in nodes:
         if not node["up"]:
             error = node["error"] or {"code": "", "sentence": "no answer"}
             message = error["sentence"].removeprefix(node["name"] + ": ")
-            rows.append((node["name"], _format_failure_label(error["code"], message), *("",) * 7))
+            rows.append((node["name"], _format_failure_label(error["code"], message), *empty_cells))
             notes.append(f"{node['name']}: {message}")
             continue
-        state = "halted" if node["halted"] else "ready" if node["ready"] else "not ready"
         if node["halted"]:
+            state = "halted"
             notes.append(f"{node['name']}: {node['halted']}")
+        else:
+            state = "ready" if node["ready"] else "not ready"
         rows.append(
             (
                 node["name"],
@@ -146,22 +152,18 @@ def _print_status_table(nodes: list[dict[str, Any]], unlisted: list[dict[str, An
                 str(node["pool_size"]),
             )
         )
-    for member in unlisted:
-        rows.append((member["name"], "not asked", *("",) * 7))
-        reachability = "its peers can reach it" if member["up"] else "its peers cannot reach it"
+    for validator in unlisted_validators:
+        rows.append((validator["name"], "not asked", *empty_cells))
+        reachability = "its peers can reach it" if validator["up"] else "its peers cannot reach it"
         notes.append(
-            f"{member['name']}: validator {member['id']} is not in network.json, so its address "
+            f"{validator['name']}: validator {validator['id']} is not in network.json, so its address "
             f"is unknown; {reachability}"
         )
-    columns = ("node", "state", "height", "view", "leader", "root", "lag ms", "peers", "pool")
     show_table(columns, rows)
     for note in notes:
         typer.echo(escape_controls(note))
-    if any(
-        node["error"]["code"] in ("UNAUTHENTICATED", "FORBIDDEN")
-        for node in nodes
-        if node.get("error")
-    ):
+    error_codes = [node["error"]["code"] for node in nodes if node.get("error")]
+    if "UNAUTHENTICATED" in error_codes or "FORBIDDEN" in error_codes:
         typer.echo(
             "hint:  Authenticate with --as PARTICIPANT or --token-file FILE. Observers require "
             "the scope read:all."

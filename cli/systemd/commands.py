@@ -212,17 +212,17 @@ def _install_units(
 
     try:
         if only_print:
-            texts = [
-                service.text,
-                *(part for task in tasks for part in (task.text, task.timer_text)),
-            ]
+            texts = [service.text]
+            for task in tasks:
+                texts += [task.text, task.timer_text]
             print_text("\n\n".join(text.rstrip() for text in texts))
             return
         for unit in (service, *tasks):
             check_paths_visible(unit)
         account, changes = install_service(service, Path("/"))
         for task in tasks:
-            changes += install_service(task, Path("/"))[1]
+            _, task_changes = install_service(task, Path("/"))
+            changes += task_changes
         is_node = service.kind in ("node", "observer")
         errors = (
             run_check_as_user(account.uid, account.gid, service.config).stops if is_node else ()
@@ -231,7 +231,7 @@ def _install_units(
         fail(as_json, format_error(error))
     units = [service.unit, *(f"{task.unit}.timer" for task in tasks)]
     document = {"units": units, "done": list(changes), "faults": list(errors)}
-    lines = [*changes, *(f"fix before starting: {unit}" for unit in errors)]
+    lines = [*changes, *(f"fix before starting: {problem}" for problem in errors)]
     start_command = f"systemctl enable --now {' '.join(units)}"
     print_result(as_json, document, *lines, f"To start it now and at every boot: {start_command}")
     raise typer.Exit(1 if errors else 0)

@@ -67,8 +67,9 @@ def install_service(service: Service, root: Path) -> tuple[Account, tuple[str, .
     write_output(unit_path, service.text.encode())
     unit_path.chmod(0o644)
     if service.schedule:
-        write_output(unit_path.with_suffix(".timer"), service.timer_text.encode())
-        unit_path.with_suffix(".timer").chmod(0o644)
+        timer_path = unit_path.with_suffix(".timer")
+        write_output(timer_path, service.timer_text.encode())
+        timer_path.chmod(0o644)
     if root == Path("/") and Path("/run/systemd/system").is_dir():
         _run_command("systemctl", "daemon-reload")
     return account, (*ownership_changes, f"{unit_path}: written")
@@ -114,9 +115,10 @@ def _find_user(name: str, root: Path) -> Account | None:
         lines = (root / "etc/passwd").read_text("utf-8", "replace").splitlines()
     except FileNotFoundError:
         return None
-    for fields in (line.split(":") for line in lines):
+    for line in lines:
+        fields = line.split(":")  # name:password:uid:gid:...
         if fields[0] == name and len(fields) > 3:
-            return Account(name, int(fields[2]), int(fields[3]))
+            return Account(name, uid=int(fields[2]), gid=int(fields[3]))
     return None
 
 
@@ -137,8 +139,10 @@ def _transfer_ownership(service: Service, account: Account) -> Iterator[str]:
     for path in service.writable:
         if not path.exists():
             path.mkdir(mode=0o700, parents=True)
-        changed = [entry for entry in (path, *walk_user_entries(path)) if _chown(entry, account)]
-        if changed:
+        changed_paths = [
+            entry for entry in (path, *walk_user_entries(path)) if _chown(entry, account)
+        ]
+        if changed_paths:
             yield f"{path}: now owned by {account.name}"
     for path in service.private:
         if not path.exists():
@@ -167,11 +171,9 @@ def _check_no_foreign_files(service: Service, account: Account) -> None:
     for folder in _find_private_parents(service):
         for path in list_user_entries(folder):
             stats = path.lstat()
-            if (
-                path not in service_paths
-                and stats.st_uid != account.uid
-                and not stats.st_mode & 0o004
-            ):
+            is_foreign = path not in service_paths and stats.st_uid != account.uid
+            is_world_readable = bool(stats.st_mode & 0o004)
+            if is_foreign and not is_world_readable:
                 service_path = next(
                     candidate for candidate in service_paths if candidate.parent == folder
                 )

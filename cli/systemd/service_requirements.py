@@ -34,24 +34,26 @@ def resolve_safely(path: Path) -> Path:
     When run as root, raise `OperationalError` for a symlink that root does not own. Its owner could
     point it at any file in order to be given ownership of that file.
     """
-    remaining = [*reversed(path.absolute().parts)]
+    remaining_parts = list(reversed(path.absolute().parts))
     resolved = Path("/")
     link_count = 0
-    while remaining:
-        candidate = resolved / remaining.pop()
+    while remaining_parts:
+        candidate = resolved / remaining_parts.pop()
         if candidate.name == "..":
             resolved = resolved.parent
-        elif not candidate.is_symlink():
+            continue
+        if not candidate.is_symlink():
             resolved = candidate
-        elif (link_count := link_count + 1) > LINKS_MAX:
+            continue
+        link_count += 1
+        if link_count > LINKS_MAX:
             raise OperationalError(f"{path}: too many levels of symlinks (more than {LINKS_MAX})")
-        elif os.geteuid() == 0 and candidate.lstat().st_uid != 0:
+        if os.geteuid() == 0 and candidate.lstat().st_uid != 0:
             raise OperationalError(
                 f"{candidate} is a symlink that is not owned by root, so it could point to any file "
                 f"on this machine. If its target is correct, run: chown -h root {candidate}"
             )
-        else:
-            remaining += reversed(candidate.readlink().parts)
+        remaining_parts += reversed(candidate.readlink().parts)
     return resolved
 
 
@@ -89,7 +91,7 @@ def build_node_service(settings: NodeConfig, name: str, join: bool | None) -> Se
         genesis_ids = {int(member.id) for member in load_genesis(settings).members}
         join = kind == "node" and settings.id not in genesis_ids
     config = settings.source.resolve()
-    keys = [
+    key_files = [
         settings.tls_key,
         *_list_key_files(settings.vote_key),
         settings.checkpoint_key,
@@ -101,21 +103,25 @@ def build_node_service(settings: NodeConfig, name: str, join: bool | None) -> Se
         settings.storage.archive,
         settings.storage.snapshots,
     )
-    processes = settings.verifier_count if settings.verifiers == "processes" else 0
+    verifier_processes = settings.verifier_count if settings.verifiers == "processes" else 0
+    role = "observer" if kind == "observer" else "member"
+    join_args = ["--join"] if join else []
+    has_pkcs11_storage_key = any(
+        source.startswith("pkcs11:") for source in settings.storage.sources
+    )
     return Service(
         unit=unit_name(name or config.parent.name),
         kind=kind,
-        description=f"Tallystick {'observer' if kind == 'observer' else 'member'} {settings.name}",
+        description=f"Tallystick {role} {settings.name}",
         user=USER,
-        command=(*_build_run_command(kind, config), *(["--join"] if join else [])),
+        command=(*_build_run_command(kind, config), *join_args),
         config=config,
         code=installation_paths(),
         writable=tuple(resolve_safely(path) for path in writable_paths if path is not None),
-        private=tuple(resolve_safely(path) for path in keys if path is not None),
+        private=tuple(resolve_safely(path) for path in key_files if path is not None),
         ports=(settings.peer_port, settings.api_port),
-        memory_mb=NODE_MEMORY_MB + VERIFIER_MEMORY_MB * processes,
-        uses_pkcs11=isinstance(settings.vote_key, ExternalKey)
-        or any(source.startswith("pkcs11:") for source in settings.storage.sources),
+        memory_mb=NODE_MEMORY_MB + VERIFIER_MEMORY_MB * verifier_processes,
+        uses_pkcs11=isinstance(settings.vote_key, ExternalKey) or has_pkcs11_storage_key,
     )
 
 
@@ -233,8 +239,8 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
         books_settings.tls_key,
         books_settings.token,
     )
-    card_keys = (settings.card_keys,) if settings.hand_over else ()
-    folders = (
+    descriptor_key_files = (settings.card_keys,) if settings.hand_over else ()
+    writable_dirs = (
         resolve_safely(settings.folder),
         *_list_books_writable_dirs(books_settings, books_config),
     )
@@ -246,8 +252,8 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
         command=_build_run_command("iso", config),
         config=config,
         code=installation_paths(),
-        writable=tuple(dict.fromkeys(folders)),
-        private=tuple(resolve_safely(path) for path in (*secrets, *card_keys)),
+        writable=tuple(dict.fromkeys(writable_dirs)),
+        private=tuple(resolve_safely(path) for path in (*secrets, *descriptor_key_files)),
         uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=BOOKS_MEMORY_MB,
@@ -265,17 +271,17 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
     books_config = settings.books.resolve()
     books_settings = load_books(books_config)
     # Sanctions screening needs the key database.
-    databases = (
+    database_dirs = (
         *_get_sqlite_dirs(books_settings.database, books_config),
         *_get_sqlite_dirs(key_database_url(books_settings), books_config),
     )
-    folders = resolve_safely(settings.state).parent, *databases
+    writable_dirs = resolve_safely(settings.state).parent, *database_dirs
     approved_paths = (
         (settings.models, settings.rules) if settings.monitoring else (settings.models,)
     )
-    readable = tuple(map(resolve_safely, approved_paths))
-    for protected_path in (config, *readable):
-        for folder in folders:
+    readable_paths = tuple(map(resolve_safely, approved_paths))
+    for protected_path in (config, *readable_paths):
+        for folder in writable_dirs:
             if protected_path.is_relative_to(folder) or folder.is_relative_to(protected_path):
                 raise OperationalError(
                     f"the fraud service can write to {folder} and could therefore modify "
@@ -283,7 +289,7 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
                     "database in separate directories"
                 )
     if settings.customers is not None:
-        readable += (resolve_safely(settings.customers),)
+        readable_paths += (resolve_safely(settings.customers),)
     secrets = _list_key_files(settings.keystore, settings.password_file)
     return Service(
         unit=unit_name(name or config.parent.name),
@@ -293,9 +299,9 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
         command=_build_run_command("fraud", config),
         config=config,
         code=installation_paths(),
-        writable=tuple(dict.fromkeys(folders)),
+        writable=tuple(dict.fromkeys(writable_dirs)),
         private=tuple(map(resolve_safely, secrets)),
-        readable=readable,
+        readable=readable_paths,
         uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=FRAUD_MEMORY_MB,

@@ -58,9 +58,15 @@ class Service:
     def text(self) -> str:
         """The content of the service unit file."""
         binds_privileged_port = any(port in LOW_PORTS for port in self.ports)
+        if self.schedule:
+            service_type = "oneshot"
+        elif self.notifies_ready:
+            service_type = "notify"
+        else:
+            service_type = "exec"
         values = {
             "kind": self.kind,
-            "type": "oneshot" if self.schedule else "notify" if self.notifies_ready else "exec",
+            "type": service_type,
             "restart": "no" if self.schedule else "always",
             "unit": self.unit,
             "description": _escape_specifiers(self.description),

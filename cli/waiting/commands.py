@@ -69,20 +69,14 @@ def list_(*, holder: Holder, json: Json = False) -> None:
     Each payment is verified against its receipt.
     """
 
-    async def call(wallet: "Wallet") -> "tuple[list[WaitingPayment], Terms]":
+    async def fetch_held_payments(wallet: "Wallet") -> "tuple[list[WaitingPayment], Terms]":
         return await wallet.held_payments(), wallet.terms
 
     with report_errors(json):
-        held_payments, terms = holder.run(call, key=not holder.account)
+        held_payments, terms = holder.run(fetch_held_payments, key=not holder.account)
         if json:
-            show_json(
-                {
-                    "waiting": [
-                        _build_held_payment_document(held_payment, terms)
-                        for held_payment in held_payments
-                    ]
-                }
-            )
+            documents = [_build_held_payment_document(payment, terms) for payment in held_payments]
+            show_json({"waiting": documents})
             return
         if not held_payments:
             typer.echo("no held payments")
@@ -101,7 +95,7 @@ def release(payment: Digest, *, sender: Sending) -> None:
 
     release_message = ""
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def release_payment(wallet: "Wallet") -> "Outcome":
         nonlocal release_message
         reference = None if sender.json else await _find_held_reference(wallet, payment)
         outcome = await wallet.release(payment, id=sender.id, timeout_s=sender.timeout_s)
@@ -109,7 +103,7 @@ def release(payment: Digest, *, sender: Sending) -> None:
             release_message = await _describe_release(wallet, reference)
         return outcome
 
-    sender.send(call)
+    sender.send(release_payment)
     if release_message:
         typer.echo(release_message)
 
@@ -119,10 +113,10 @@ def release(payment: Digest, *, sender: Sending) -> None:
 def deny(payment: Digest, *, sender: Sending) -> None:
     """Deny a held payment. The reserved funds return to the payer immediately."""
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def deny_payment(wallet: "Wallet") -> "Outcome":
         return await wallet.deny(payment, id=sender.id, timeout_s=sender.timeout_s)
 
-    sender.send(call)
+    sender.send(deny_payment)
 
 
 @app.command()
@@ -130,10 +124,10 @@ def deny(payment: Digest, *, sender: Sending) -> None:
 def cancel(payment: Digest, *, sender: Sending) -> None:
     """Cancel one of your own held payments, or free the funds of one that is overdue."""
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def cancel_payment(wallet: "Wallet") -> "Outcome":
         return await wallet.cancel(payment, id=sender.id, timeout_s=sender.timeout_s)
 
-    sender.send(call)
+    sender.send(cancel_payment)
 
 
 @app.command("set-reviewers", cls=CommandWithEarlierFlags)
@@ -162,14 +156,14 @@ def set_reviewers(
     The bank's root account can always review.
     """
     with report_errors(sender.json):
-        amounts = _parse_asset_amounts(dual_approval_above or [])
+        thresholds = _parse_asset_amounts(dual_approval_above or [])
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def replace_reviewers(wallet: "Wallet") -> "Outcome":
         return await wallet.set_reviewers(
-            reviewer or [], amounts, id=sender.id, timeout_s=sender.timeout_s
+            reviewer or [], thresholds, id=sender.id, timeout_s=sender.timeout_s
         )
 
-    sender.send(call)
+    sender.send(replace_reviewers)
 
 
 @expand_option_groups
@@ -180,32 +174,31 @@ def limits(*, holder: Holder, json: Json = False) -> None:
     reports. A customer's token gets only the rules that are visible to customers.
     """
 
-    async def call(wallet: "Wallet") -> "Limits":
+    async def fetch_limits(wallet: "Wallet") -> "Limits":
         return await wallet.limits()
 
     with report_errors(json):
-        account_limits = holder.run(call, key=not holder.account)
+        account_limits = holder.run(fetch_limits, key=not holder.account)
         if json:
             show_json(_build_limits_document(account_limits))
             return
         for asset_limits in account_limits.assets.values():
             typer.secho(str(asset_limits), bold=True)
+            daily_limit = asset_limits.in_24_hours
+            next_increase_ms = asset_limits.more_at_ms
             show_pairs(
                 {
                     "balance": asset_limits.balance,
                     "one payment": asset_limits.one_payment,
-                    "within 24 hours": asset_limits.in_24_hours
-                    and f"{asset_limits.sent} of {asset_limits.in_24_hours}",
-                    "more from": asset_limits.more_at_ms
-                    and format_timestamp(asset_limits.more_at_ms),
+                    "within 24 hours": daily_limit and f"{asset_limits.sent} of {daily_limit}",
+                    "more from": next_increase_ms and format_timestamp(next_increase_ms),
                     "held for review up to": asset_limits.asks_up_to,
                 }
             )
         if account_limits.rules:
             show_table(RULE_COLUMNS, [_build_rule_cells(rule) for rule in account_limits.rules])
-        typer.echo(
-            f"as of block {account_limits.height}, {format_timestamp(account_limits.time_ms)}; tier {account_limits.tier}"
-        )
+        block_time = format_timestamp(account_limits.time_ms)
+        typer.echo(f"as of block {account_limits.height}, {block_time}; tier {account_limits.tier}")
 
 
 async def _find_held_reference(wallet: "Wallet", digest: str) -> "Reference | None":
@@ -265,45 +258,56 @@ def _parse_asset_amounts(args: list[str]) -> Mapping[str, str]:
 
 
 def _build_held_payment_document(held_payment: "WaitingPayment", terms: "Terms") -> dict[str, Any]:
-    payment, baseline = held_payment.payment, held_payment.usual
-    asset = next((leg.asset for leg in held_payment.outcome.legs), "")
+    payment = held_payment.payment
+    outcome = held_payment.outcome
+    leg_fields = {} if payment else {"legs": [build_leg_document(leg) for leg in outcome.legs]}
+    activities = held_payment.since_held
     return {
         "digest": held_payment.digest.hex(),
-        "payer": held_payment.outcome.reference.account.hex(),
+        "payer": outcome.reference.account.hex(),
         "payee": None if payment is None else payment.payee.hex(),
-        **(
-            {}
-            if payment
-            else {"legs": [build_leg_document(leg) for leg in held_payment.outcome.legs]}
-        ),
+        **leg_fields,
         "amount": None if payment is None else str(payment.amount),
         "asset": None if payment is None else payment.asset,
-        "id": held_payment.outcome.reference.id.hex(),
+        "id": outcome.reference.id.hex(),
         "reference": held_payment.reference,
         "since_ms": held_payment.since_ms,
         "until_ms": held_payment.until_ms,
         "let_go_by": [account.hex() for account in held_payment.let_go_by],
-        "findings": [
-            *(
-                {"rule": finding.rule, "decision": finding.decision}
-                for finding in held_payment.outcome.findings
-                if int(finding.rule[1:]) < FIRST_CONTROL_RULE
-            ),
-            *describe_control_findings(held_payment.outcome.receipt, terms, asset),
-            *filter(None, [build_score_document(held_payment.outcome.receipt)]),
-        ],
-        "usual": None
-        if baseline is None
-        else {
-            "payments": baseline.payments,
-            "days": baseline.days,
-            "largest": str(baseline.largest),
-            "typical": str(baseline.typical),
-            "to_this_payee": baseline.to_this_payee,
-        },
-        "since_held": None
-        if held_payment.since_held is None
-        else list(map(_to_json_fields, held_payment.since_held)),
+        "findings": _build_finding_documents(held_payment, terms),
+        "usual": _build_baseline_document(held_payment),
+        "since_held": None if activities is None else list(map(_to_json_fields, activities)),
+    }
+
+
+def _build_finding_documents(
+    held_payment: "WaitingPayment", terms: "Terms"
+) -> list[dict[str, Any]]:
+    """Return a held payment's AML findings and fraud score as JSON objects."""
+    outcome = held_payment.outcome
+    asset = next((leg.asset for leg in outcome.legs), "")
+    documents: list[dict[str, Any]] = [
+        {"rule": finding.rule, "decision": finding.decision}
+        for finding in outcome.findings
+        if int(finding.rule[1:]) < FIRST_CONTROL_RULE
+    ]
+    documents += describe_control_findings(outcome.receipt, terms, asset)
+    if fraud_score := build_score_document(outcome.receipt):
+        documents.append(fraud_score)
+    return documents
+
+
+def _build_baseline_document(held_payment: "WaitingPayment") -> dict[str, Any] | None:
+    """Return the payer's usual activity as a JSON object, or None if it is unknown."""
+    baseline = held_payment.usual
+    if baseline is None:
+        return None
+    return {
+        "payments": baseline.payments,
+        "days": baseline.days,
+        "largest": str(baseline.largest),
+        "typical": str(baseline.typical),
+        "to_this_payee": baseline.to_this_payee,
     }
 
 
@@ -326,12 +330,14 @@ def _format_activity(activity: "PayerActivity") -> str:
 
 
 def _show_held_payment(held_payment: "WaitingPayment", terms: "Terms") -> None:
-    payment, baseline = held_payment.payment, held_payment.usual
+    payment = held_payment.payment
+    baseline = held_payment.usual
     if payment is not None:
         typer.secho(f"{payment.amount} {payment.asset}", bold=True)
     else:
         for leg in held_payment.outcome.legs:
             typer.secho(f"{leg.amount} {leg.asset} to {leg.payee.hex()}", bold=True)
+    deadline = format_timestamp(held_payment.until_ms)
     show_pairs(
         {
             "digest": held_payment.digest.hex(),
@@ -339,7 +345,7 @@ def _show_held_payment(held_payment: "WaitingPayment", terms: "Terms") -> None:
             "payee": None if payment is None else payment.payee.hex(),
             "reference": held_payment.reference or None,
             "since": format_timestamp(held_payment.since_ms),
-            "until": f"{format_timestamp(held_payment.until_ms)}, then the reserved funds are returned",
+            "until": f"{deadline}, then the reserved funds are returned",
             "agreed": ", ".join(account.hex() for account in held_payment.let_go_by) or None,
             "usually": None if baseline is None else _format_usual_activity(held_payment),
             "sent since": "; ".join(map(_format_activity, held_payment.since_held or ())) or None,

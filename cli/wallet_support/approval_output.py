@@ -56,8 +56,8 @@ def show_approval(approval: "ListedApproval", wallet: "Wallet", json: bool) -> N
     state = (
         "approved; the outcome is not known yet" if approval.state == "approved" else approval.state
     )
-    terms = {_format_label(label): value for label, value in description.facts}
-    show_pairs(terms | {"approval": approval.id, "state": state})
+    fields = {_format_label(label): value for label, value in description.facts}
+    show_pairs(fields | {"approval": approval.id, "state": state})
     for step in approval.history:
         reason = f": {step.reason}" if step.reason else ""
         line = f"{format_timestamp(step.time_ms)}  {step.action} by {step.user}{reason}"

@@ -19,33 +19,36 @@ from tallystick.wallet.core.tx_builder import Terms
 
 
 def describe_control(
-    signed: LinkCustomer | ReplaceSeed | Restrict | Seize | SetSigningLimits, terms: Terms
+    tx: LinkCustomer | ReplaceSeed | Restrict | Seize | SetSigningLimits, terms: Terms
 ) -> list[str]:
     """Describe what a transaction asks for. The sentences do not say whether it settled."""
     from tallystick.contracts.aml.explanations import format_restrictions
 
-    if isinstance(signed, SetSigningLimits):
-        return describe_signing_limits(signed, terms)
-    if isinstance(signed, ReplaceSeed):
-        return [f"Replace the secret seed of account {signed.holder.hex()}."]
-    if isinstance(signed, LinkCustomer):
-        heading = f"Permanently link these accounts to customer {signed.customer.hex()}:"
-        return [heading, *(f"  {holder.hex()}" for holder in signed.holders)]
-    grounds = format_grounds(signed.by_authority, signed.reference)
-    amount = format_grouped_amount(signed.amount_minor, signed.asset, terms) if signed.asset else ""
-    target = f"account {signed.holder.hex()}"
-    if isinstance(signed, Seize):
-        lines = [f"Seize {amount} from {target} into account {signed.creditor.hex()} ({grounds})."]
-        if signed.cosigner != NO_ACCOUNT:
-            lines.append(f"The cosigner is account {signed.cosigner.hex()}.")
+    if isinstance(tx, SetSigningLimits):
+        return describe_signing_limits(tx, terms)
+    if isinstance(tx, ReplaceSeed):
+        return [f"Replace the secret seed of account {tx.holder.hex()}."]
+    if isinstance(tx, LinkCustomer):
+        heading = f"Permanently link these accounts to customer {tx.customer.hex()}:"
+        return [heading, *(f"  {holder.hex()}" for holder in tx.holders)]
+    grounds = format_grounds(tx.by_authority, tx.reference)
+    amount = format_grouped_amount(tx.amount_minor, tx.asset, terms) if tx.asset else ""
+    target = f"account {tx.holder.hex()}"
+    if isinstance(tx, Seize):
+        lines = [f"Seize {amount} from {target} into account {tx.creditor.hex()} ({grounds})."]
+        if tx.cosigner != NO_ACCOUNT:
+            lines.append(f"The cosigner is account {tx.cosigner.hex()}.")
         return lines
-    target = f"the customer of {target}" if signed.whole_customer else target
-    added = format_restrictions(signed.add) + (f" ({amount})" if amount else "")
-    return [
-        *[f"Restrict {target}: {added} ({grounds})."] * bool(signed.add),
-        *[f"Lift from {target}: {format_restrictions(signed.lift)} ({grounds})."]
-        * bool(signed.lift),
-    ]
+    if tx.whole_customer:
+        target = f"the customer of {target}"
+    lines = []
+    if tx.add:
+        amount_suffix = f" ({amount})" if amount else ""
+        restrictions = format_restrictions(tx.add) + amount_suffix
+        lines.append(f"Restrict {target}: {restrictions} ({grounds}).")
+    if tx.lift:
+        lines.append(f"Lift from {target}: {format_restrictions(tx.lift)} ({grounds}).")
+    return lines
 
 
 def format_grounds(by_authority: bool, reference: bytes) -> str:
@@ -62,10 +65,9 @@ def describe_control_findings(
 
     Nodes give findings only to the payer's bank and supervisors.
     """
-    disclosed = receipt.findings if isinstance(receipt, Receipt2) else None
-    findings = [
-        f for f in (disclosed.findings if disclosed else ()) if f.rule >= FIRST_CONTROL_RULE
-    ]
+    disclosure = receipt.findings if isinstance(receipt, Receipt2) else None
+    all_findings = disclosure.findings if disclosure else ()
+    findings = [finding for finding in all_findings if finding.rule >= FIRST_CONTROL_RULE]
     if not findings:
         return []
     from tallystick.contracts.aml.explanations import explain_control

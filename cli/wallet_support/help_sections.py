@@ -63,16 +63,16 @@ class SectionedHelp(TyperGroup):
     # Typer's context and formatter classes are private, hence `Any`.
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Write one section per audience, omitting commands that are hidden or not installed."""
-        visible = {name: command for name, command in self.commands.items() if not command.hidden}
-        name_width = max(map(len, visible), default=0)
+        commands = {name: command for name, command in self.commands.items() if not command.hidden}
+        name_width = max(map(len, commands), default=0)
         help_width = formatter.width - name_width - 4
-        listed = {name for names in SECTIONS.values() for name in names}
-        sections = {**SECTIONS, FALLBACK_SECTION: tuple(sorted(visible.keys() - listed))}
+        listed_names = {name for names in SECTIONS.values() for name in names}
+        sections = {**SECTIONS, FALLBACK_SECTION: tuple(sorted(commands.keys() - listed_names))}
         for heading, names in sections.items():
             rows = [
-                (name.ljust(name_width), visible[name].get_short_help_str(2 * help_width))
+                (name.ljust(name_width), commands[name].get_short_help_str(2 * help_width))
                 for name in names
-                if name in visible
+                if name in commands
             ]
             if rows:
                 with formatter.section(heading):

@@ -54,10 +54,12 @@ def build_instruction_fields(
         }
     if len(legs) == 1:
         document |= legs[0] | {"creditor": legs[0]["payee"]}
-    elif transaction.counterparty is None and len(totals := transaction.totals_by_asset()) == 1:
-        ((asset, total_minor),) = totals.items()
-        total = terms.text(total_minor, asset)
-        document |= {"payer": transaction.account.hex(), "amount": total, "asset": asset}
+    elif transaction.counterparty is None:
+        totals = transaction.totals_by_asset()
+        if len(totals) == 1:
+            asset, total_minor = next(iter(totals.items()))
+            total = terms.text(total_minor, asset)
+            document |= {"payer": transaction.account.hex(), "amount": total, "asset": asset}
     return document | {"legs": legs}
 
 
@@ -71,12 +73,15 @@ def format_instruction_lines(document: Mapping[str, Any]) -> Iterator[str]:
             yield f"The authorization was for {amount}. Nothing is reserved."
         else:
             yield f"Authorized {amount} for capture by {document['capturer']}."
-    if len(legs := document.get("legs", ())) > 1:
-        yield from (f"leg {index}  {format_leg(leg)}" for index, leg in enumerate(legs))
+    legs = document.get("legs", ())
+    if len(legs) > 1:
+        for index, leg in enumerate(legs):
+            yield f"leg {index}  {format_leg(leg)}"
     if document.get("state") == "queued" and "settle_by_ms" in document:
         if document.get("earliest_ms"):
             yield f"It cannot settle before {format_timestamp(document['earliest_ms'])}."
-        yield f"No funds are reserved. It expires after {format_timestamp(document['settle_by_ms'])}."
+        deadline = format_timestamp(document["settle_by_ms"])
+        yield f"No funds are reserved. It expires after {deadline}."
     elif document.get("was_queued") and document.get("outcome") == "settled":
         yield "It settled from the queue, finally and for its full amount."
     elif document.get("settle_by_ms") and document.get("outcome") == "interim":

@@ -62,15 +62,13 @@ def treat_termination_as_interrupt() -> Iterator[None]:
     for signum in handled_signals:
         signal.signal(signum, _raise_sigint)
     try:
-        with (
-            _block_sigint() if signal.getsignal(signal.SIGINT) is signal.SIG_IGN else nullcontext()
-        ):
+        is_sigint_ignored = signal.getsignal(signal.SIGINT) is signal.SIG_IGN
+        with _block_sigint() if is_sigint_ignored else nullcontext():
             yield
     finally:
         for signum in handled_signals:
-            signal.signal(
-                signum, signal.SIG_IGN if _ProcessState.ignores_interrupts else signal.SIG_DFL
-            )
+            handler = signal.SIG_IGN if _ProcessState.ignores_interrupts else signal.SIG_DFL
+            signal.signal(signum, handler)
 
 
 def _raise_sigint(_signum: int, _frame: FrameType | None) -> None:
@@ -108,6 +106,5 @@ def suppress_sigint() -> Iterator[None]:
     try:
         yield
     finally:
-        signal.signal(
-            signal.SIGINT, signal.SIG_IGN if _ProcessState.ignores_interrupts else previous_handler
-        )
+        handler = signal.SIG_IGN if _ProcessState.ignores_interrupts else previous_handler
+        signal.signal(signal.SIGINT, handler)

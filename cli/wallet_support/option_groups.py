@@ -41,16 +41,16 @@ def expand_option_groups(command: Callable[..., T]) -> Callable[..., T]:
     flat_parameters: list[Parameter] = []
     for parameter in parameters:
         factory = groups.get(parameter.name)
-        flat_parameters += (
-            [parameter] if factory is None else signature(factory).parameters.values()
-        )
+        if factory is None:
+            flat_parameters.append(parameter)
+        else:
+            flat_parameters.extend(signature(factory).parameters.values())
 
     @wraps(command)
     def wrapper(**kwargs: Any) -> T:
         for name, factory in groups.items():
-            kwargs[name] = factory(
-                **{option: kwargs.pop(option) for option in signature(factory).parameters}
-            )
+            options = {option: kwargs.pop(option) for option in signature(factory).parameters}
+            kwargs[name] = factory(**options)
         return command(**kwargs)
 
     keyword_parameters = [

@@ -99,31 +99,7 @@ def build_outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
     }
     match outcome:
         case Settled() | Rejected() | Expired() | Interim():
-            if outcome.receipt is not None:
-                document |= build_payment_document(
-                    outcome.receipt.transaction, terms, moved_amount(outcome.receipt.outcome)
-                )
-            document |= _build_status_fields(outcome)
-            if outcome.action:
-                document["action"] = outcome.action
-            if outcome.was_queued:
-                document["was_queued"] = True
-            payer_assets = (leg.asset for leg in outcome.legs if leg.payer == reference.account)
-            asset = document.get("asset") or next(payer_assets, "")
-            match outcome:
-                case Settled():
-                    document["settled_before"] = outcome.settled_before
-                case Rejected():
-                    document["rejected_before"] = outcome.rejected_before
-                case Expired():
-                    document["expired_before"] = outcome.expired_before
-            document["findings"] = [
-                build_finding_document(finding, terms, asset) for finding in outcome.findings
-            ]
-            if fraud_score := build_score_document(outcome.receipt):
-                document["fraud_score"] = fraud_score
-            if controls := describe_control_findings(outcome.receipt, terms, asset):
-                document["controls"] = controls
+            document |= _build_receipt_fields(outcome, terms)
         case Accepted():
             document["holders"] = list(outcome.holders)
         case Received():
@@ -133,6 +109,37 @@ def build_outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
     if outcome.request_id:
         document["request_id"] = outcome.request_id
     return document
+
+
+def _build_receipt_fields(outcome: ReceiptOutcome, terms: Terms) -> dict[str, Any]:
+    """Return an outcome's payment details, status and rule findings as JSON fields."""
+    receipt = outcome.receipt
+    fields: dict[str, Any] = {}
+    if receipt is not None:
+        fields |= build_payment_document(receipt.transaction, terms, moved_amount(receipt.outcome))
+    fields |= _build_status_fields(outcome)
+    if outcome.action:
+        fields["action"] = outcome.action
+    if outcome.was_queued:
+        fields["was_queued"] = True
+    match outcome:
+        case Settled():
+            fields["settled_before"] = outcome.settled_before
+        case Rejected():
+            fields["rejected_before"] = outcome.rejected_before
+        case Expired():
+            fields["expired_before"] = outcome.expired_before
+
+    payer_assets = (leg.asset for leg in outcome.legs if leg.payer == outcome.reference.account)
+    asset = fields.get("asset") or next(payer_assets, "")
+    fields["findings"] = [
+        build_finding_document(finding, terms, asset) for finding in outcome.findings
+    ]
+    if fraud_score := build_score_document(receipt):
+        fields["fraud_score"] = fraud_score
+    if controls := describe_control_findings(receipt, terms, asset):
+        fields["controls"] = controls
+    return fields
 
 
 def build_payment_document(
@@ -177,7 +184,8 @@ def build_payment_document(
         }
     if isinstance(transaction, SetCalendar):
         days = list(map(build_day_document, transaction.days))
-        return document | {"changes": describe_queue_change(transaction)[:1], "days": days}
+        heading = describe_queue_change(transaction)[0]
+        return document | {"changes": [heading], "days": days}
     if isinstance(transaction, ManageQueue | ExtendDay):
         return document | {"changes": describe_queue_change(transaction)}
     if isinstance(transaction, Instruction | Resolve | Redeem):
@@ -202,6 +210,7 @@ def build_payment_document(
 
 
 def _build_status_fields(outcome: ReceiptOutcome) -> dict[str, Any]:
+    """Return an outcome's block, reason code and type-specific details as JSON fields."""
     fields: dict[str, Any] = {}
     if outcome.receipt is not None:
         header = outcome.receipt.block.header
@@ -266,9 +275,9 @@ def show_outcome(
 
 
 def _show_outcome_text(document: dict[str, Any], advice: str) -> None:
-    colour = {"settled": "green", "rejected": "red", "expired": "red"}.get(
-        document["outcome"], "yellow"
-    )
+    """Print an outcome's headline and details, followed by at most one hint."""
+    colours = {"settled": "green", "rejected": "red", "expired": "red"}
+    colour = colours.get(document["outcome"], "yellow")
     reason = f": {document['reason']}. {document['detail']}" if "reason" in document else ""
     headline = "queued" if document.get("state") == "queued" else document["outcome"]
     if headline == "queued" and document["reason"] == "INSUFFICIENT_FUNDS":
@@ -303,18 +312,18 @@ def show_details(document: dict[str, Any]) -> None:
     """Print a transaction's details, block and rule findings from its outcome document."""
     height = document.get("height")
     asset = document.get("asset", "")
+    block = None if height is None else f"{height} at {format_timestamp(document['time_ms'])}"
+    account_label = "payer" if "payer" in document else "account"
     show_pairs(
         {
             "opened": document.get("opened"),
             "decides": document.get("decides"),
             "amount": f"{document['amount']} {asset}" if asset else None,
             "creditor": document.get("creditor"),
-            "payer" if "payer" in document else "account": document["account"],
+            account_label: document["account"],
             "id": document["uetr"] or document["id"],
             "digest": document["digest"] if document["outcome"] == "expired" else None,
-            "block": None
-            if height is None
-            else f"{height} at {format_timestamp(document['time_ms'])}",
+            "block": block,
             "holders": ", ".join(map(str, document.get("holders", ()))),
             "held by": document.get("node"),
             "state": document.get("state"),
@@ -329,7 +338,8 @@ def show_details(document: dict[str, Any]) -> None:
     )
     asset = asset or next(payer_assets, "")
     for finding in document.get("findings", ()):
-        if int(finding["rule"][1:]) < FIRST_CONTROL_RULE:
+        rule_number = int(finding["rule"][1:])
+        if rule_number < FIRST_CONTROL_RULE:
             typer.echo(format_finding_line(finding, asset))
     for finding in document.get("controls", ()):
         typer.echo(format_control_finding(finding))
@@ -357,8 +367,10 @@ def build_score_document(receipt: Receipt | None) -> dict[str, Any] | None:
     Return None if the rule did not run or the receipt has no findings. Nodes omit findings from
     customers' receipts.
     """
-    disclosed = receipt.findings if isinstance(receipt, Receipt2) else None
-    for finding in () if disclosed is None else disclosed.findings:
+    disclosure = receipt.findings if isinstance(receipt, Receipt2) else None
+    if disclosure is None:
+        return None
+    for finding in disclosure.findings:
         if finding.rule == FRAUD_SCORE:
             return {
                 "rule": f"R{FRAUD_SCORE}",

@@ -113,10 +113,10 @@ def report_errors(json: bool) -> Iterator[None]:
                 if SENT_RECORD.references:
                     ignore_interrupts()
                 if SENT_RECORD.references and _is_exit_code_misleading(error):
-                    code = (
-                        EXIT_NOT_FINAL if SENT_RECORD.exit_code is None else SENT_RECORD.exit_code
-                    )
-                    exit_with_error(_build_error_after_sending(error), json, code)
+                    exit_code = SENT_RECORD.exit_code
+                    if exit_code is None:
+                        exit_code = EXIT_NOT_FINAL
+                    exit_with_error(_build_error_after_sending(error), json, exit_code)
                 _report_error(error, json)
         if SENT_RECORD.references:
             ignore_interrupts()
@@ -166,17 +166,16 @@ def _build_error_after_sending(error: BaseException) -> WalletError:
     if isinstance(error, KeyboardInterrupt):
         cause = "Interrupted."
     elif isinstance(error, OSError):
-        cause = f"{convert_os_error(error).sentence}."
+        cause = f"{convert_os_error(error).message}."
     elif isinstance(error, WalletError):
-        cause = error.sentence
+        cause = error.message
     else:
         frame = traceback.extract_tb(error.__traceback__)[-1]
         location = f"{Path(frame.filename).name}, line {frame.lineno}"
         cause = f"Internal error ({type(error).__name__}: {error}; {location})."
     outcome_messages = {EXIT_OK: "It has settled.", EXIT_REJECTED: "It will not settle."}
-    outcome_message = outcome_messages.get(
-        -1 if SENT_RECORD.exit_code is None else SENT_RECORD.exit_code
-    )
+    exit_code = SENT_RECORD.exit_code
+    outcome_message = None if exit_code is None else outcome_messages.get(exit_code)
     reference = SENT_RECORD.single_transaction
     lookup_hint = "Look up its outcome"
     if reference is not None:
@@ -228,7 +227,7 @@ def exit_with_error(
     if json:
         document: dict[str, Any] = {
             "code": error.code,
-            "sentence": error.sentence,
+            "sentence": error.message,
             "hint": error.hint,
         }
         document |= identifiers
@@ -238,7 +237,7 @@ def exit_with_error(
             document["request_id"] = error.request_id
         show_json({"error": document, **(progress or {})})
     else:
-        typer.secho(f"error: {escape_controls(error.sentence)}", fg="red", err=True)
+        typer.secho(f"error: {escape_controls(error.message)}", fg="red", err=True)
         if error.reference is not None:
             _print_identifiers(error.reference)
         if error.request_id:
@@ -306,8 +305,11 @@ def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: 
     elif not console.is_terminal:  # a file or pipe has no width limit
         Console(width=width.maximum).print(table)
     else:
-        for number, row in enumerate(rows):
-            typer.echo("" if number else title, nl=bool(number or title))
+        for index, row in enumerate(rows):
+            if index == 0:
+                typer.echo(title, nl=bool(title))
+            else:
+                typer.echo("")
             show_pairs(dict(zip(columns, row, strict=True)))
 
 
@@ -320,12 +322,13 @@ def escape_controls(value: object) -> str:
     text = str(value)
     if text.isprintable():
         return text
-    return "".join(
-        char
-        if char.isprintable() or char in INVISIBLE_CHARACTERS or category(char) == "Zs"
-        else char.encode("unicode_escape").decode("ascii")
-        for char in text
-    )
+    return "".join(map(_escape_control_character, text))
+
+
+def _escape_control_character(char: str) -> str:
+    if char.isprintable() or char in INVISIBLE_CHARACTERS or category(char) == "Zs":
+        return char
+    return char.encode("unicode_escape").decode("ascii")
 
 
 def format_timestamp(time_ms: int) -> str:

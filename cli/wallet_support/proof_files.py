@@ -33,10 +33,11 @@ def read_proof(path: Path, bytes_max: int = bounds.RECEIPT_BYTES_MAX) -> bytes:
         document = parse_proof_json(content)
     except Refused:
         return content  # the verifier will report the error
-    compact = msgspec.json.encode(document)
-    if msgspec.json.format(content, indent=-1) != compact or not _is_shallow(document, DEPTH_MAX):
+    compact_json = msgspec.json.encode(document)
+    differs_only_in_whitespace = msgspec.json.format(content, indent=-1) == compact_json
+    if not differs_only_in_whitespace or not _is_shallow(document, DEPTH_MAX):
         return content
-    return msgspec.json.format(compact, indent=2) + b"\n"
+    return msgspec.json.format(compact_json, indent=2) + b"\n"
 
 
 def _is_shallow(value: object, max_depth: int) -> bool:

@@ -16,51 +16,50 @@ from tallystick.network.wire.transactions.queues import BusinessDay, QueueAction
 _HEADINGS: Final = ("opens", "customer cut-off", "interbank cut-off", "closes")
 
 
-def describe_queue_change(signed: ManageQueue | SetCalendar | ExtendDay) -> list[str]:
+def describe_queue_change(tx: ManageQueue | SetCalendar | ExtendDay) -> list[str]:
     """Describe what a transaction asks for. The sentences do not say whether it settled."""
-    if isinstance(signed, ManageQueue):
-        payment = f"queued payment {signed.payment_id.hex()}"
-        if signed.action == QueueAction.SET_PRIORITY:
-            return [f"Set the priority of {payment} to {Priority(signed.priority).name.lower()}."]
-        end = "front" if signed.action == QueueAction.MOVE_TO_FRONT else "end"
-        return [f"Move {payment} to the {end} of its priority."]
-    if isinstance(signed, SetCalendar):
-        if not signed.days:
-            return [f"Settle {signed.asset} around the clock after the current business day."]
-        first, last = (date_from_number(signed.days[index].date) for index in (0, -1))
-        heading = f"Set {len(signed.days)} business days for {signed.asset}, {first} to {last}."
-        return [heading, *format_day_table(signed.days, UTC)]
-    instants = signed.customer_cutoff_ms, signed.interbank_cutoff_ms, signed.close_ms
-    return [
-        f"Extend business day {date_from_number(signed.date)} of {signed.asset}:",
-        *(
-            f"  {name:18}{local_time(instant_ms, UTC):%Y-%m-%d %H:%M:%S} UTC"
-            for name, instant_ms in zip(_HEADINGS[1:], instants, strict=True)
-        ),
-        *[f"The cosigner is account {signed.cosigner.hex()}."] * (signed.cosigner != NO_ACCOUNT),
-    ]
+    if isinstance(tx, ManageQueue):
+        payment = f"queued payment {tx.payment_id.hex()}"
+        if tx.action == QueueAction.SET_PRIORITY:
+            return [f"Set the priority of {payment} to {Priority(tx.priority).name.lower()}."]
+        position = "front" if tx.action == QueueAction.MOVE_TO_FRONT else "end"
+        return [f"Move {payment} to the {position} of its priority."]
+    if isinstance(tx, SetCalendar):
+        if not tx.days:
+            return [f"Settle {tx.asset} around the clock after the current business day."]
+        first_date = date_from_number(tx.days[0].date)
+        last_date = date_from_number(tx.days[-1].date)
+        heading = f"Set {len(tx.days)} business days for {tx.asset}, {first_date} to {last_date}."
+        return [heading, *format_day_table(tx.days, UTC)]
+    instants = tx.customer_cutoff_ms, tx.interbank_cutoff_ms, tx.close_ms
+    lines = [f"Extend business day {date_from_number(tx.date)} of {tx.asset}:"]
+    for name, instant_ms in zip(_HEADINGS[1:], instants, strict=True):
+        lines.append(f"  {name:18}{local_time(instant_ms, UTC):%Y-%m-%d %H:%M:%S} UTC")
+    if tx.cosigner != NO_ACCOUNT:
+        lines.append(f"The cosigner is account {tx.cosigner.hex()}.")
+    return lines
 
 
 def format_day_table(days: Sequence[BusinessDay], zone: tzinfo | None) -> Iterator[str]:
     """Yield a table of business days. Consecutive days with the same hours share a row, so that
     holidays and clock changes stand out. A zone of None is this machine's.
     """
-    runs: list[tuple[list[BusinessDay], tuple[str, ...]]] = []
+    groups: list[tuple[list[BusinessDay], tuple[str, ...]]] = []
     for day in days:
         hours = _format_hours(day, zone)
-        is_consecutive = (
-            runs and (date_from_number(day.date) - date_from_number(runs[-1][0][-1].date)).days == 1
-        )
-        if is_consecutive and runs[-1][1] == hours:
-            runs[-1][0].append(day)
-        else:
-            runs.append(([day], hours))
+        if groups:
+            last_group, last_hours = groups[-1]
+            gap = date_from_number(day.date) - date_from_number(last_group[-1].date)
+            if gap.days == 1 and last_hours == hours:
+                last_group.append(day)
+                continue
+        groups.append(([day], hours))
     rows: list[tuple[str, ...]] = [("dates", *_HEADINGS, "offset")]
-    for run, hours in runs:
-        date_range = dict.fromkeys(
-            f"{date_from_number(boundary.date):%a %Y-%m-%d}" for boundary in (run[0], run[-1])
-        )
-        rows.append((" to ".join(date_range), *hours))
+    for group, hours in groups:
+        first_date = f"{date_from_number(group[0].date):%a %Y-%m-%d}"
+        last_date = f"{date_from_number(group[-1].date):%a %Y-%m-%d}"
+        date_range = first_date if first_date == last_date else f"{first_date} to {last_date}"
+        rows.append((date_range, *hours))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         yield "  ".join(map(str.ljust, row, widths)).rstrip()

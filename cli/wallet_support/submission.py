@@ -39,7 +39,7 @@ def id_or_random(id_: str) -> str:
 
 def send_and_report(
     options: WalletOptions,
-    call: "Callable[[Wallet], Awaitable[Outcome]]",
+    send_transaction: "Callable[[Wallet], Awaitable[Outcome]]",
     json: bool,
     id_: str = "",
     needs_key: bool = True,
@@ -53,7 +53,7 @@ def send_and_report(
 
     Args:
         id_: The transaction id, reported if the command is interrupted.
-        needs_key: False if `call` does not sign anything.
+        needs_key: False if `send_transaction` does not sign anything.
     """
 
     from tallystick.cli.wallet_support.approval_option import (
@@ -63,10 +63,10 @@ def send_and_report(
     from tallystick.cli.wallet_support.approval_output import report_pending_approval
     from tallystick.wallet.history.approvals import ApprovalPending
 
-    async def send_with_terms(wallet: "Wallet") -> "ExplainedOutcome | None":
+    async def send_and_explain(wallet: "Wallet") -> "ExplainedOutcome | None":
         wallet.prepares_approvals = needs_key and bool(wallet.network.books_instances)
         try:
-            return await explain_outcome(wallet, await call(wallet))
+            return await explain_outcome(wallet, await send_transaction(wallet))
         except ApprovalPending as pending:
             report_pending_approval(pending, wallet, json)
         except ApprovalRequired as approval:
@@ -77,7 +77,7 @@ def send_and_report(
         SENT_RECORD.rerun_hint = rerun_hint(id_)
         if options.approvals is not None:
             _check_approval_path(options.approvals)
-        result = options.run(send_with_terms, key=needs_key)
+        result = options.run(send_and_explain, key=needs_key)
         if result is not None:
             outcome, terms, decline = result
             SENT_RECORD.finish(exit_code_for_outcome(outcome))

@@ -37,61 +37,67 @@ def show_checks(checks: "Iterable[Check]") -> None:
 
 
 def show_verification_result(
-    verdict: "Verdict", proof: "Receipt | NonInclusionProof", terms: "Terms", json: bool
+    result: "Verdict", proof: "Receipt | NonInclusionProof", terms: "Terms", json: bool
 ) -> None:
     """Print the verification result for a receipt or non-inclusion proof and, if it is valid, the
     payment's details.
     """
     from tallystick.network.proofs.payment_details import ExpectedPayment
     from tallystick.network.proofs.receipts import Receipt
-    from tallystick.network.proofs.verification_result import EXIT_INTERIM
     from tallystick.wallet.verification.response_checks import outcome_from_receipt
 
-    outcome = outcome_from_receipt(proof) if verdict.ok and isinstance(proof, Receipt) else None
+    outcome = outcome_from_receipt(proof) if result.ok and isinstance(proof, Receipt) else None
     details: dict[str, Any] = {}
     if outcome is not None:
         details = build_outcome_document(outcome, terms)
-    elif verdict.ok:
+    elif result.ok:
         details = build_payment_document(proof.transaction, terms)
-        details |= {"outcome": "absent", "height": verdict.height, "time_ms": verdict.time_ms}
-    details |= {"paid": verdict.paid, "reserved": verdict.reserved}
+        details |= {"outcome": "absent", "height": result.height, "time_ms": result.time_ms}
+    details |= {"paid": result.paid, "reserved": result.reserved}
     if json:
-        result: dict[str, Any] = {
-            "verified": verdict.ok,
-            "exit_code": verdict.exit_code,
-            "checks": build_check_documents(verdict.checks),
+        document: dict[str, Any] = {
+            "verified": result.ok,
+            "exit_code": result.exit_code,
+            "checks": build_check_documents(result.checks),
         }
-        if verdict.ok:
-            result["assurance"] = verdict.assurance
-        show_json(result | details)
+        if result.ok:
+            document["assurance"] = result.assurance
+        show_json(document | details)
         return
-    show_checks(verdict.checks)
-    if verdict.failed is not None:
-        is_mismatch = verdict.failed.name in ("settled", "request", *ExpectedPayment.__slots__)
+    show_checks(result.checks)
+    if result.failed is not None:
+        is_mismatch = result.failed.name in ("settled", "request", *ExpectedPayment.__slots__)
         explanation = (
             "the proof is valid, but does not match the expected payment"
             if is_mismatch
             else "this file proves nothing"
         )
         typer.secho(f"NOT VERIFIED: {explanation}.", fg="red", bold=True)
-        if verdict.failed.name == "header":
+        if result.failed.name == "header":
             typer.echo(
                 "hint:  Use --genesis to select the genesis file of the network on which the "
                 "payment was made.",
                 err=True,
             )
     elif outcome is None:
-        headline = f"VERIFIED, assurance {verdict.assurance}: never ordered, and never can be"
+        headline = f"VERIFIED, assurance {result.assurance}: never ordered, and never can be"
         typer.secho(headline, fg="green", bold=True)
     else:
-        is_interim = verdict.exit_code == EXIT_INTERIM
-        prefix = f"VERIFIED AS OF HEIGHT {verdict.height} ONLY" if is_interim else "VERIFIED"
-        status_text = verdict.status.name.lower() if verdict.status else ""
-        if verdict and verdict.action:
-            status_text = f"{ACTION_RESULTS[verdict.action]}. This receipt does not prove a payment"
-        reason = f" ({verdict.reason.code}: {verdict.reason.sentence})" if verdict.reason else ""
-        suffix = ". This is not the payment's final outcome" if is_interim else ""
-        headline = f"{prefix}, assurance {verdict.assurance}: {status_text}{reason}{suffix}"
-        typer.secho(headline, fg="yellow" if is_interim else "green", bold=True)
-    if verdict.ok:
+        _show_receipt_headline(result)
+    if result.ok:
         show_details(details)
+
+
+def _show_receipt_headline(result: "Verdict") -> None:
+    """Print the line that says what a verified receipt proves."""
+    from tallystick.network.proofs.verification_result import EXIT_INTERIM
+
+    is_interim = result.exit_code == EXIT_INTERIM
+    prefix = f"VERIFIED AS OF HEIGHT {result.height} ONLY" if is_interim else "VERIFIED"
+    status_text = result.status.name.lower() if result.status else ""
+    if result and result.action:
+        status_text = f"{ACTION_RESULTS[result.action]}. This receipt does not prove a payment"
+    reason = f" ({result.reason.code}: {result.reason.sentence})" if result.reason else ""
+    suffix = ". This is not the payment's final outcome" if is_interim else ""
+    headline = f"{prefix}, assurance {result.assurance}: {status_text}{reason}{suffix}"
+    typer.secho(headline, fg="yellow" if is_interim else "green", bold=True)

@@ -63,7 +63,8 @@ class WalletOptions:
         """
         from tallystick.wallet.keys.external import open_signer
 
-        keystore, password_file = self.key_source, self.password_file
+        keystore = self.key_source
+        password_file = self.password_file
         if keystore is None and self.name:
             keystore = self.folder / "wallets" / f"{self.name}.keystore.json"
             if not keystore.exists():

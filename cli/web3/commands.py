@@ -33,11 +33,12 @@ def run(
         print_result(
             as_json,
             {"name": "web3", "address": address},
-            f"web3 runs at {address}TOKEN, or at {address} with the header Authorization: Bearer TOKEN",
+            f"web3 runs at {address}TOKEN, or at {address} with the header "
+            "Authorization: Bearer TOKEN",
         )
 
     try:
-        code = run_web3_server(load_config(config), config, host, port, on_ready)
+        exit_code = run_web3_server(load_config(config), config, host, port, on_ready)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
-    raise typer.Exit(code)
+    raise typer.Exit(exit_code)
