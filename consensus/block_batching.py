@@ -73,7 +73,8 @@ class BlockBatcher:
             return None
         if self.waiting >= self.block_transactions_max:
             return 0
-        if in_flight and not (self.waiting and self._rate_per_s <= LIGHT_PER_S):
+        has_light_load = self.waiting and self._rate_per_s <= LIGHT_PER_S
+        if in_flight and not has_light_load:
             return None
         if self.waiting:
             return self.last_proposal_ms + self.gap_ms

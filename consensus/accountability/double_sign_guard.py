@@ -84,27 +84,29 @@ class DoubleSignGuard:
     the key may sign, and records the statement.
     """
 
-    __slots__ = ("_epoch", "_floor", "_low", "_prepared", "_sequence", "_slots")
+    __slots__ = ("_epoch", "_floor", "_min_height", "_prepared", "_sequence", "_slots")
 
     def __init__(self, epoch: int, record: bytes | None) -> None:
         self._epoch = epoch
-        self._sequence = self._floor = self._low = 0
+        self._sequence = self._floor = self._min_height = 0
         self._slots: dict[tuple[int, int], Slot] = {}
         self._prepared: Slot | None = None
         if record is None:
             return
-        stored = GUARD_RECORD.decode(record)
+        stored_record = GUARD_RECORD.decode(record)
         invariant(
-            stored.epoch <= epoch,
+            stored_record.epoch <= epoch,
             "the double-sign guard's record is from a later epoch than the current one",
-            kept=stored.epoch,
+            kept=stored_record.epoch,
             now=epoch,
         )
-        self._sequence = stored.sequence
-        self._floor = first_view_in_generation(generation_of(stored.floor))
-        if stored.epoch == epoch:
-            self._floor, self._low, self._prepared = stored.floor, stored.low, stored.prepared
-            self._slots = {(slot.kind, slot.height): slot for slot in stored.slots}
+        self._sequence = stored_record.sequence
+        self._floor = first_view_in_generation(generation_of(stored_record.floor))
+        if stored_record.epoch == epoch:
+            self._floor = stored_record.floor
+            self._min_height = stored_record.low
+            self._prepared = stored_record.prepared
+            self._slots = {(slot.kind, slot.height): slot for slot in stored_record.slots}
 
     @property
     def floor(self) -> View:
@@ -128,7 +130,7 @@ class DoubleSignGuard:
     @property
     def is_unused(self) -> bool:
         """True if nothing has been signed in this epoch yet."""
-        return not (self._slots or self._floor or self._low or self._prepared)
+        return not (self._slots or self._floor or self._min_height or self._prepared)
 
     @property
     def sequence(self) -> int:
@@ -153,7 +155,7 @@ class DoubleSignGuard:
         """Return True if a PREPARE was signed in this view or a later one."""
         return self._prepared is not None and self._prepared.view >= view
 
-    def may_have_signed(self, kind: int, view: View, height: Height, link: bytes) -> bool:
+    def may_have_signed(self, kind: int, view: View, height: Height, block_hash: bytes) -> bool:
         """Return True if the signing history shows that this validator may have signed the given
         consensus message.
 
@@ -163,12 +165,12 @@ class DoubleSignGuard:
         """
         if generation_of(view) != self.generation:
             return generation_of(view) < self.generation
-        if 0 < height < self._low:
+        if 0 < height < self._min_height:
             return True
-        existing = self._slots.get((kind, height))
-        return existing is not None and (
-            view < existing.view or (view == existing.view and link == existing.link)
-        )
+        slot = self._slots.get((kind, height))
+        if slot is None:
+            return False
+        return view < slot.view or (view == slot.view and block_hash == slot.link)
 
     @property
     def has_committed(self) -> bool:
@@ -181,44 +183,41 @@ class DoubleSignGuard:
         False means that the two histories belong to different keys, or that the current one is the
         older.
         """
-        stored = GUARD_RECORD.decode(earlier_record)
-        if generation_of(stored.floor) != self.generation:
-            return generation_of(stored.floor) < self.generation
-        if stored.epoch != self._epoch:
-            return stored.epoch < self._epoch
+        earlier_history = GUARD_RECORD.decode(earlier_record)
+        if generation_of(earlier_history.floor) != self.generation:
+            return generation_of(earlier_history.floor) < self.generation
+        if earlier_history.epoch != self._epoch:
+            return earlier_history.epoch < self._epoch
         return (
-            stored.floor <= self._floor
-            and stored.low <= self._low
-            and all(self.may_have_signed(*_unpack_slot(slot)) for slot in stored.slots)
+            earlier_history.floor <= self._floor
+            and earlier_history.low <= self._min_height
+            and all(self.may_have_signed(*_unpack_slot(slot)) for slot in earlier_history.slots)
         )
 
-    def may_propose(self, view: View, height: Height, link: Link) -> bool:
-        return self._try_record_slot(PROPOSE, view, height, link)
+    def may_propose(self, view: View, height: Height, block_hash: Link) -> bool:
+        return self._try_record_slot(PROPOSE, view, height, block_hash)
 
     def may_prepare(
-        self, view: View, height: Height, link: Link, parent_link: Link, committed_link: Link
+        self, view: View, height: Height, block_hash: Link, parent_hash: Link, committed_hash: Link
     ) -> bool:
         """Record a PREPARE vote and return True, or return False if it is unsafe to sign.
 
-        `committed_link` is the hash of the last block for which we have a commit certificate.
+        `committed_hash` is the hash of the last block for which we have a commit certificate.
         """
-        last = self._prepared
-        is_next_in_view = (
-            last is not None and last.view == view and (last.height, last.link) != (height, link)
-        )
-        if (
-            is_next_in_view
-            and last is not None
-            and not _is_valid_successor(last, height, parent_link, committed_link)
-        ):
+        last_vote = self._prepared
+        if last_vote is not None and last_vote.view == view:
+            is_repeat = (last_vote.height, last_vote.link) == (height, block_hash)
+            if not is_repeat and not _is_valid_successor(
+                last_vote, height, parent_hash, committed_hash
+            ):
+                return False
+        if not self._try_record_slot(PREPARE, view, height, block_hash):
             return False
-        if not self._try_record_slot(PREPARE, view, height, link):
-            return False
-        self._prepared = Slot(PREPARE, height, view, link)
+        self._prepared = Slot(PREPARE, height, view, block_hash)
         return True
 
-    def may_commit(self, view: View, height: Height, link: Link) -> bool:
-        return self._try_record_slot(COMMIT, view, height, link)
+    def may_commit(self, view: View, height: Height, block_hash: Link) -> bool:
+        return self._try_record_slot(COMMIT, view, height, block_hash)
 
     def may_change_view(self, view: View, statement: bytes) -> bool:
         """Record a view change and return True, or return False if it is unsafe to sign.
@@ -250,8 +249,8 @@ class DoubleSignGuard:
 
         The last final block, at `height` itself, can still be voted for again.
         """
-        if height > self._low:
-            self._low = height
+        if height > self._min_height:
+            self._min_height = height
             self._slots = {
                 key: slot for key, slot in self._slots.items() if not 0 < key[1] < height
             }
@@ -261,23 +260,25 @@ class DoubleSignGuard:
         self._sequence += 1
         slots = tuple([self._slots[key] for key in sorted(self._slots)])
         return GUARD_RECORD.encode(
-            GuardRecord(self._sequence, self._epoch, self._floor, self._low, slots, self._prepared)
+            GuardRecord(
+                self._sequence, self._epoch, self._floor, self._min_height, slots, self._prepared
+            )
         )
 
-    def _try_record_slot(self, kind: int, view: View, height: Height, link: bytes) -> bool:
+    def _try_record_slot(self, kind: int, view: View, height: Height, block_hash: bytes) -> bool:
         """Add a consensus message to the signing history. Return False, and add nothing, if it
         conflicts with what this validator signed earlier.
         """
-        if view < self._floor or (height and height < self._low):
+        if view < self._floor or (height and height < self._min_height):
             return False
         if generation_of(view) != self.generation:
             return False
-        existing = self._slots.get((kind, height))
-        if existing is not None and (
-            view < existing.view or (view == existing.view and link != existing.link)
-        ):
-            return False
-        self._slots[kind, height] = Slot(kind, height, view, link)
+        slot = self._slots.get((kind, height))
+        if slot is not None:
+            is_equivocation = view == slot.view and block_hash != slot.link
+            if view < slot.view or is_equivocation:
+                return False
+        self._slots[kind, height] = Slot(kind, height, view, block_hash)
         return True
 
 
@@ -286,9 +287,9 @@ def _unpack_slot(slot: Slot) -> tuple[int, View, Height, bytes]:
 
 
 def _is_valid_successor(
-    last: Slot, height: Height, parent_link: Link, committed_link: Link
+    last_vote: Slot, height: Height, parent_hash: Link, committed_hash: Link
 ) -> bool:
     """Return True if the block may follow the last block that we voted PREPARE for. It must be
     higher, and its parent must be either that block or a committed block.
     """
-    return height > last.height and parent_link in (last.link, committed_link)
+    return height > last_vote.height and parent_hash in (last_vote.link, committed_hash)

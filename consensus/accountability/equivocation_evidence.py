@@ -60,7 +60,8 @@ class EquivocationDetector:
             return None
         is_full = len(self._checked_positions) >= POSITIONS_MAX
         if is_full and position not in self._checked_positions:
-            del self._checked_positions[next(iter(self._checked_positions))]
+            oldest_position = next(iter(self._checked_positions))
+            del self._checked_positions[oldest_position]
         evidence = Evidence(
             VERSION, self.chain, self.lane, self.epoch, signer, kind, view, height, first, second
         )

@@ -192,9 +192,8 @@ def on_statements_reply(
         return False
     if check is state.completed_rollback_check:
         check.answered.add(sender)  # verify only one late reply per peer
-    if not all(
-        has_valid_signature(state, state.setup.me, statement) for statement in reply.statements
-    ):
+    own_id = state.setup.me
+    if not all(has_valid_signature(state, own_id, statement) for statement in reply.statements):
         state.trace("forged-statement", sender=sender)
         return False
     for statement in reply.statements:
@@ -205,7 +204,8 @@ def on_statements_reply(
     if check is state.completed_rollback_check or len(check.answered) < check.needed:
         return False
     check.guard = state.guard
-    state.pending_rollback_check, state.completed_rollback_check = None, check
+    state.pending_rollback_check = None
+    state.completed_rollback_check = check
     state.trace("peers-asked", answers=len(check.answered))
     return True
 
@@ -258,12 +258,15 @@ def is_statement_known(guard: DoubleSignGuard, epoch: int, statement: Statement)
     """
     if statement.kind == Kind.PROPOSAL and guard.has_prepared_since(statement.view):
         return True
-    signed, link = statement.said, statement.said.link
+    message = statement.said
+    digest = message.link
     if statement.kind == Kind.VIEW_CHANGE:
-        certificate_fields = signed.certificate_view, signed.certificate_height, signed.link
-        phase = signed.certificate_phase
-        link = certificate_content_digest(phase, epoch, *certificate_fields) if phase else bytes(32)
-    return guard.may_have_signed(statement.kind, statement.view, statement.height, link)
+        certificate_fields = message.certificate_view, message.certificate_height, message.link
+        phase = message.certificate_phase
+        digest = (
+            certificate_content_digest(phase, epoch, *certificate_fields) if phase else bytes(32)
+        )
+    return guard.may_have_signed(statement.kind, statement.view, statement.height, digest)
 
 
 def certificate_content_digest(
@@ -293,9 +296,14 @@ def send_reply(
     We reply even while our own check is in progress. In that case we also send our request, because
     the peer is evidently up.
     """
-    stored = state.stored_statements.get(sender)
-    if stored is not None and all(statement.view < stored.view for statement in statements):
-        statements = (stored, *(other for other in statements if other.kind != stored.kind))
+    stored_statement = state.stored_statements.get(sender)
+    if stored_statement is not None and all(
+        statement.view < stored_statement.view for statement in statements
+    ):
+        other_kinds = [
+            statement for statement in statements if statement.kind != stored_statement.kind
+        ]
+        statements = (stored_statement, *other_kinds)
     state.send(SignedStatementsReply(state.setup.epoch, request.round, statements), sender)
     send_request(state, sender)
 
@@ -312,19 +320,25 @@ def collect_peer_statements(
     """Keep one statement of our generation from each peer. Return the record to store, or None if
     no statement was added.
     """
-    stored, generation, has_changed = state.stored_statements, state.guard.generation, False
+    statement_by_peer = state.stored_statements
+    generation = state.guard.generation
+    has_changed = False
     for peer in state.setup.vote_keys:
-        is_known = peer in stored and generation_of(stored[peer].view) == generation
+        is_known = (
+            peer in statement_by_peer and generation_of(statement_by_peer[peer].view) == generation
+        )
         if is_known or peer == state.setup.me:
             continue
         for statement in get_statements(peer):
             is_current = generation_of(statement.view) == generation
             if is_current and has_valid_signature(state, peer, statement):
-                stored[peer], has_changed = statement, True
+                statement_by_peer[peer] = statement
+                has_changed = True
                 break
     if not has_changed:
         return None
-    return PEER_STATEMENTS.encode(PeerStatements(state.setup.epoch, tuple(sorted(stored.items()))))
+    record = PeerStatements(state.setup.epoch, tuple(sorted(statement_by_peer.items())))
+    return PEER_STATEMENTS.encode(record)
 
 
 def has_valid_signature(state: RollbackCheckHost, signer: NodeId, statement: Statement) -> bool:

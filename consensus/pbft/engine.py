@@ -71,7 +71,8 @@ class Pbft:
     """
 
     def __init__(self, setup: Setup, crypto: Crypto, restored: Restored, now_ms: int) -> None:
-        timing, final_certificate = setup.timing, restored.final
+        timing = setup.timing
+        final_certificate = restored.final
         if final_certificate is not None and final_certificate.epoch != setup.epoch:
             final_certificate = None  # from the previous epoch: nothing is final in this one yet
         record = None if restored.record is None else RECORD.decode(restored.record)
@@ -103,17 +104,17 @@ class Pbft:
         rollback_detection.start_check(state, state.quorum, restored.guard, now_ms)
         rollback_detection.load_peer_statements(state, restored.peer_statements)
         state.view_timer.on_view_entered(now_ms)
-        change = state.change
-        if not state.active and change is not None and change.view == state.view:
+        own_view_change = state.change
+        if not state.active and own_view_change is not None and own_view_change.view == state.view:
             # We were in the middle of a view change. Our own VIEW-CHANGE message still counts.
-            state.changes[setup.me] = change
+            state.changes[setup.me] = own_view_change
             state.view_timer.on_view_left(now_ms)
         self._state = state
         self._initial_view = state.view
         # After a recovery, no NEW-VIEW message exists for the generation's first view.
-        self._must_leave_initial_view = 0 < state.view == first_view or (
-            not is_first_start and state.leader == setup.me
-        )
+        is_after_recovery = state.view > 0 and state.view == first_view
+        is_restarted_leader = not is_first_start and state.leader == setup.me
+        self._must_leave_initial_view = is_after_recovery or is_restarted_leader
         self.deadline_ms = self._next_tick_ms()
         """The time at which the next `Tick` is due."""
 
@@ -144,10 +145,10 @@ class Pbft:
         match event:
             case MessageReceived(sender, message):
                 return self._dispatch_message(sender, message, now_ms)
-            case WorkWaiting(ready, outstanding, arrived):
-                state.batcher.record_load(ready, arrived, now_ms)
-                state.outstanding = outstanding
-                state.view_timer.on_work_changed(outstanding > 0, now_ms)
+            case WorkWaiting(ready_count, outstanding_count, arrived_total):
+                state.batcher.record_load(ready_count, arrived_total, now_ms)
+                state.outstanding = outstanding_count
+                state.view_timer.on_work_changed(outstanding_count > 0, now_ms)
             case BlockValidated():
                 normal_case.on_validated(state, event)
             case BlockMade():
@@ -168,10 +169,10 @@ class Pbft:
                 state.connected.discard(peer)
                 if state.active and peer == state.leader:
                     state.view_timer.on_leader_disconnected(now_ms)
-            case ReadIndex(round_):
-                read_index.start_read(state, round_)
-            case HandOver(to):
-                view_change.transfer_leadership(state, to, now_ms)
+            case ReadIndex(read_round):
+                read_index.start_read(state, read_round)
+            case HandOver(new_leader):
+                view_change.transfer_leadership(state, new_leader, now_ms)
             case CensorshipDetected(view, bank):
                 if state.active and view == state.view and state.has_quorum_connected:
                     state.trace("unfair", view=view, bank=bank)
@@ -182,7 +183,7 @@ class Pbft:
                 assert_never(event)
         return True
 
-    def _dispatch_message(self, sender: NodeId, message: bytes, now_ms: int) -> bool:
+    def _dispatch_message(self, sender: NodeId, payload: bytes, now_ms: int) -> bool:
         """Decode a validator's message and dispatch it to its handler. Return False if no follow-up
         work is needed.
         """
@@ -191,24 +192,24 @@ class Pbft:
             state.trace("stranger", sender=sender)
             return False
         try:
-            decoded = MESSAGE.decode(message)
+            message = MESSAGE.decode(payload)
         except Refused as error:
             state.trace("garbage", sender=sender, reason=error.reason.code)
             return False
-        epoch = get_message_epoch(decoded)
+        epoch = get_message_epoch(message)
         if epoch is not None and epoch != state.setup.epoch:
             if epoch > state.setup.epoch:
                 state.effects.append(EpochAhead(sender))
             return False
-        match decoded:
+        match message:
             case Vote():
-                return normal_case.on_vote(state, sender, decoded)
+                return normal_case.on_vote(state, sender, message)
             case Proposal():
-                normal_case.on_proposal(state, sender, decoded)
+                normal_case.on_proposal(state, sender, message)
             case ViewChange():
-                view_change.on_view_change(state, sender, decoded, now_ms)
+                view_change.on_view_change(state, sender, message, now_ms)
             case NewView():
-                view_change.on_new_view(state, sender, decoded, now_ms)
+                view_change.on_new_view(state, sender, message, now_ms)
             case Decided(certificate):
                 is_newer = certificate.commits and certificate.height > state.final_height
                 if is_newer:
@@ -217,26 +218,26 @@ class Pbft:
                         return False
                     normal_case.on_commit_certificate(state, certificate, now_ms)
             case StatusReport():
-                view_change.on_status(state, sender, decoded, now_ms)
-            case BlockRequest(link):
-                block = state.blocks.get(link)
+                view_change.on_status(state, sender, message, now_ms)
+            case BlockRequest(block_hash):
+                block = state.blocks.get(block_hash)
                 if block is not None:
                     state.send(BlockResponse(block.data), sender)
             case BlockResponse(data):
                 self._on_block_response(data)
             case Disagree():
-                normal_case.on_disagree(state, sender, decoded)
+                normal_case.on_disagree(state, sender, message)
             case ReadIndexRequest():
-                read_index.on_read_index_request(state, sender, decoded)
+                read_index.on_read_index_request(state, sender, message)
             case ReadIndexReply():
-                read_index.on_read_index_reply(state, sender, decoded, now_ms)
+                read_index.on_read_index_reply(state, sender, message, now_ms)
             case SignedStatementsRequest():
-                signed_votes.on_statements_request(state, sender, decoded, now_ms)
+                signed_votes.on_statements_request(state, sender, message, now_ms)
             case SignedStatementsReply():
-                if rollback_detection.on_statements_reply(state, sender, decoded):
+                if rollback_detection.on_statements_reply(state, sender, message):
                     view_change.on_rollback_check_done(state, now_ms)
             case _:
-                assert_never(decoded)
+                assert_never(message)
         return True
 
     def _on_block_response(self, data: bytes) -> None:
@@ -282,6 +283,7 @@ class Pbft:
         return deadline_ms is None or deadline_ms - now_ms < self._state.view_timer.timeout_ms // 2
 
     def _next_tick_ms(self) -> int:
+        """Return when the next retransmission, view timeout or proposal is due."""
         state = self._state
         tick_ms = state.resend_at_ms
         if state.pending_rollback_check is not None:
@@ -289,14 +291,10 @@ class Pbft:
         if self._must_leave_initial_view:
             return 0
         view_deadline_ms = state.view_timer.deadline_ms
-        if (
-            view_deadline_ms is not None
-            and view_deadline_ms < tick_ms
-            and state.has_quorum_connected
-        ):
-            tick_ms = view_deadline_ms
-        due_ms = normal_case.next_proposal_ms(state)
-        return due_ms if due_ms is not None and due_ms < tick_ms else tick_ms
+        if view_deadline_ms is not None and state.has_quorum_connected:
+            tick_ms = min(tick_ms, view_deadline_ms)
+        proposal_ms = normal_case.next_proposal_ms(state)
+        return tick_ms if proposal_ms is None else min(tick_ms, proposal_ms)
 
     def collect_peer_statements(self) -> bytes | None:
         get_statements = partial(signed_votes.get_latest_statements, self._state)

@@ -61,54 +61,55 @@ def _report_equivocation(
     return state.equivocation_detector.has_evidence(signer, kind, view, height)
 
 
-def report_double_vote(state: PbftState, sender: NodeId, earlier: Vote, later: Vote) -> None:
+def report_double_vote(
+    state: PbftState, sender: NodeId, first_vote: Vote, second_vote: Vote
+) -> None:
     """Report a validator that voted for two different blocks.
 
     It sent both votes itself, so an invalid signature is its own error and is traced as such.
     """
-    kind = Kind.PREPARE if later.phase == Phase.PREPARE else Kind.COMMIT
+    kind = Kind.PREPARE if second_vote.phase == Phase.PREPARE else Kind.COMMIT
     pair = (
-        build_block_statement(earlier.link, earlier.parent_link, earlier.signature),
-        build_block_statement(later.link, later.parent_link, later.signature),
+        build_block_statement(first_vote.link, first_vote.parent_link, first_vote.signature),
+        build_block_statement(second_vote.link, second_vote.parent_link, second_vote.signature),
     )
-    if (
-        not _report_equivocation(state, sender, kind, later.view, later.height, pair)
-        and sender != state.setup.me
-    ):
+    is_proven = _report_equivocation(
+        state, sender, kind, second_vote.view, second_vote.height, pair
+    )
+    if not is_proven and sender != state.setup.me:
         state.trace("forged-vote", sender=sender)
 
 
 def report_double_proposal(
-    state: PbftState, sender: NodeId, later: Proposal, height: Height, link: Link, parent_link: Link
+    state: PbftState,
+    sender: NodeId,
+    proposal: Proposal,
+    height: Height,
+    block_hash: Link,
+    parent_hash: Link,
 ) -> None:
     """Report a leader that proposed two different blocks at the same height."""
     earlier_block = state.blocks.get(state.proposals[height])
-    signature = state.proposal_signatures.get(height)
-    if earlier_block is None or signature is None:
+    earlier_signature = state.proposal_signatures.get(height)
+    if earlier_block is None or earlier_signature is None:
         return
     pair = (
-        build_block_statement(earlier_block.link, earlier_block.parent_link, signature),
-        build_block_statement(link, parent_link, later.signature),
+        build_block_statement(earlier_block.link, earlier_block.parent_link, earlier_signature),
+        build_block_statement(block_hash, parent_hash, proposal.signature),
     )
-    if not _report_equivocation(state, sender, Kind.PROPOSAL, later.view, height, pair):
+    if not _report_equivocation(state, sender, Kind.PROPOSAL, proposal.view, height, pair):
         state.trace("forged-proposal", sender=sender)
 
 
 def report_double_view_change(state: PbftState, change: ViewChange) -> None:
     """Report the signer of a view change if it sent us a different one for the same view."""
-    earlier = state.changes.get(change.signer)
-    if earlier is None or earlier.view != change.view:
+    earlier_change = state.changes.get(change.signer)
+    if earlier_change is None or earlier_change.view != change.view:
         return
-    if certificate_digest(earlier.certificate) == certificate_digest(change.certificate):
+    if certificate_digest(earlier_change.certificate) == certificate_digest(change.certificate):
         return
-    _report_equivocation(
-        state,
-        change.signer,
-        Kind.VIEW_CHANGE,
-        change.view,
-        Height(0),
-        (_to_signed_message(earlier), _to_signed_message(change)),
-    )
+    pair = (_to_signed_message(earlier_change), _to_signed_message(change))
+    _report_equivocation(state, change.signer, Kind.VIEW_CHANGE, change.view, Height(0), pair)
 
 
 def _to_signed_message(change: ViewChange) -> SignedMessage:
@@ -121,22 +122,24 @@ def _to_signed_message(change: ViewChange) -> SignedMessage:
     )
 
 
-def report_double_new_view(state: PbftState, sender: NodeId, later: NewView) -> None:
+def report_double_new_view(state: PbftState, sender: NodeId, message: NewView) -> None:
     """Report the current leader if it sent a second NEW-VIEW message for this view with different
     view changes.
     """
-    earlier = state.new_view
-    leader = state.get_leader(later.view)
-    if earlier is None or earlier.view != later.view or sender != leader:
+    earlier_message = state.new_view
+    leader = state.get_leader(message.view)
+    if earlier_message is None or earlier_message.view != message.view or sender != leader:
         return
-    digests = changes_digest(earlier.changes), changes_digest(later.changes)
-    if digests[0] != digests[1]:
-        pair = (
-            build_new_view_statement(digests[0], earlier.signature),
-            build_new_view_statement(digests[1], later.signature),
-        )
-        if not _report_equivocation(state, leader, Kind.NEW_VIEW, later.view, Height(0), pair):
-            state.trace("forged-new-view", sender=sender, view=later.view)
+    earlier_digest = changes_digest(earlier_message.changes)
+    digest = changes_digest(message.changes)
+    if earlier_digest == digest:
+        return
+    pair = (
+        build_new_view_statement(earlier_digest, earlier_message.signature),
+        build_new_view_statement(digest, message.signature),
+    )
+    if not _report_equivocation(state, leader, Kind.NEW_VIEW, message.view, Height(0), pair):
+        state.trace("forged-new-view", sender=sender, view=message.view)
 
 
 def report_conflicting_signers(state: PbftState, certificate: Certificate) -> None:

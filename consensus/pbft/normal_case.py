@@ -60,16 +60,17 @@ def maybe_propose(state: PbftState, now_ms: int) -> bool:
     starts_view = state.head is None
     if starts_view and not _repropose_tip(state, now_ms):
         return False
-    height, link = require_present(
+    head_height, head_hash = require_present(
         state.head, "the leader has no head block to build on", view=state.view
     )
-    if height < state.final_height:
-        height, link = state.head = (state.final_height, state.final_link)
+    if head_height < state.final_height:
+        state.head = (state.final_height, state.final_link)
+        head_height, head_hash = state.head
     proposal_ms = next_proposal_ms(state)
     if proposal_ms is not None and now_ms >= proposal_ms:
-        state.building_on = link
+        state.building_on = head_hash
         is_empty = state.view_timer.failed >= EMPTY_AFTER_FAILED_VIEWS
-        state.effects.append(MakeBlock(Height(height + 1), link, is_empty))
+        state.effects.append(MakeBlock(Height(head_height + 1), head_hash, is_empty))
     return starts_view
 
 
@@ -159,7 +160,8 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
     """Store the leader's first proposal (PRE-PREPARE) for each height in this view. A conflicting
     second proposal is reported as equivocation.
     """
-    view, setup = proposal.view, state.setup
+    view = proposal.view
+    setup = state.setup
     if proposal.epoch != setup.epoch or sender != state.get_leader(view):
         return None
     if view > state.view or (view == state.view and not state.active):
@@ -173,11 +175,10 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
         # We have left that view, but the others may still finalize this block, so cache it.
         state.effects.append(CacheBlock(block))
         return None
-    known_link = state.proposals.get(block.height)
-    if (
-        known_link is not None
-    ):  # section 4.2: accept only one PRE-PREPARE per view and sequence number
-        if known_link != block.link:
+    accepted_hash = state.proposals.get(block.height)
+    # Section 4.2: accept only one PRE-PREPARE per view and sequence number.
+    if accepted_hash is not None:
+        if accepted_hash != block.link:
             state.trace("equivocation", sender=sender, height=block.height)
             equivocation.report_double_proposal(
                 state, sender, proposal, block.height, block.link, block.parent_link
@@ -186,9 +187,10 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
     message = build_proposal_message(
         setup.chain, setup.lane, setup.epoch, view, block.height, block.link, block.parent_link
     )
-    if sender != setup.me and not state.crypto.verify(
+    is_authentic = sender == setup.me or state.crypto.verify(
         setup.vote_keys[sender], message, proposal.signature
-    ):
+    )
+    if not is_authentic:
         return state.trace("forged-proposal", sender=sender)
     state.proposals[block.height] = block.link
     state.proposal_signatures[block.height] = proposal.signature
@@ -213,9 +215,8 @@ def validate_next_block(state: PbftState) -> None:
     if block is None or block.link in state.refused:
         return None
     if block.link == state.final_link:
-        _vote_prepare(
-            state, block
-        )  # already final here: vote again so that the others can finalize it
+        # The block is already final here. Vote again so that the others can finalize it.
+        _vote_prepare(state, block)
         if state.final_certificate is not None:
             state.send(Decided(state.final_certificate))
         return validate_next_block(state)  # the leader may already have proposed its child
@@ -232,10 +233,12 @@ def _find_next_block(state: PbftState) -> Block | None:
     This is a child of the last block we voted for in this view. If we have not voted yet, it is the
     view's tip, or a child of the last final block if the tip is final.
     """
-    last, tip = state.last, state.tip
-    if last is not None and last[0] >= state.final_height:
-        return _get_proposed_child(state, *last)
-    if last is None and tip is not None and tip.height >= state.final_height:
+    tip = state.tip
+    if state.last is not None:
+        voted_height, voted_hash = state.last
+        if voted_height >= state.final_height:
+            return _get_proposed_child(state, voted_height, voted_hash)
+    elif tip is not None and tip.height >= state.final_height:
         block = _get_proposed_block(state, tip.height)
         if block is not None and block.link == tip.link:
             return block
@@ -258,25 +261,25 @@ def _get_proposed_child(state: PbftState, height: Height, link: Link) -> Block |
     return child
 
 
-def on_validated(state: PbftState, validated: BlockValidated) -> None:
+def on_validated(state: PbftState, event: BlockValidated) -> None:
     """Vote PREPARE for a block that passed validation. If our execution result differs, report that
     to the other validators.
     """
-    if validated.view != state.view or validated.link != state.validating or not state.active:
+    if event.view != state.view or event.link != state.validating or not state.active:
         return
     if not state.may_sign:
         return
     state.validating = None
-    block = state.blocks.get(validated.link)
+    block = state.blocks.get(event.link)
     if block is None:
         return
-    if validated.verdict is ValidationResult.AGREE:
+    if event.verdict is ValidationResult.AGREE:
         _vote_prepare(state, block)
         return
     state.refused.add(block.link)
-    state.trace("refused", height=block.height, link=block.link, verdict=validated.verdict.value)
-    if validated.verdict is ValidationResult.DISAGREE:
-        _send_disagreement(state, block, validated.own_link or Link(bytes(32)))
+    state.trace("refused", height=block.height, link=block.link, verdict=event.verdict.value)
+    if event.verdict is ValidationResult.DISAGREE:
+        _send_disagreement(state, block, event.own_link or Link(bytes(32)))
 
 
 def _vote_prepare(state: PbftState, block: Block) -> None:
@@ -323,13 +326,15 @@ def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
     if not state.final_height <= height <= state.final_height + HEIGHTS_AHEAD_MAX:
         return False
     ballots = state.ballots.setdefault((view, height, phase), {})
-    earlier = ballots.setdefault(sender, vote)
-    if earlier.link != vote.link:
+    first_vote = ballots.setdefault(sender, vote)
+    if first_vote.link != vote.link:
         state.trace("double-vote", sender=sender, height=height)
-        equivocation.report_double_vote(state, sender, earlier, vote)
+        equivocation.report_double_vote(state, sender, first_vote, vote)
     if len(ballots) < state.quorum:
         return False
-    return height > state.final_height if phase is Phase.COMMIT else height not in state.prepared
+    if phase is Phase.COMMIT:
+        return height > state.final_height
+    return height not in state.prepared
 
 
 def tally_votes(state: PbftState, now_ms: int) -> None:
@@ -337,29 +342,39 @@ def tally_votes(state: PbftState, now_ms: int) -> None:
     newly final blocks.
     """
     if state.active:
-        for height, link in tuple(state.own_prepares.items()):
+        for height, block_hash in tuple(state.own_prepares.items()):
             if height in state.prepared:
                 continue
-            certificate = state.build_quorum_certificate(Phase.PREPARE, state.view, height, link)
+            certificate = state.build_quorum_certificate(
+                Phase.PREPARE, state.view, height, block_hash
+            )
             if certificate is not None:
                 _on_prepared(state, certificate)
-    quorum, final_height, commit_certificate = state.quorum, state.final_height, None
+    commit_certificate = _build_highest_commit_certificate(state)
+    if commit_certificate is not None:
+        on_commit_certificate(state, commit_certificate, now_ms)
+
+
+def _build_highest_commit_certificate(state: PbftState) -> Certificate | None:
+    """Return a certificate for the highest non-final block with a quorum of COMMIT votes."""
+    quorum = state.quorum
+    final_height = state.final_height
     # Consider only positions with a quorum of votes, because a malicious validator can vote at
     # every height and view.
     quorum_ballots = [
-        (position, ballots)
-        for position, ballots in state.ballots.items()
-        if len(ballots) >= quorum and position[1] > final_height and position[2] is Phase.COMMIT
+        (view, height, ballots)
+        for (view, height, phase), ballots in state.ballots.items()
+        if len(ballots) >= quorum and height > final_height and phase is Phase.COMMIT
     ]
-    for (view, height, phase), ballots in quorum_ballots:
-        if commit_certificate is not None and height <= commit_certificate.height:
+    highest_certificate: Certificate | None = None
+    for view, height, ballots in quorum_ballots:
+        if highest_certificate is not None and height <= highest_certificate.height:
             continue
-        for link in {vote.link: None for vote in ballots.values()}:
-            certificate = state.build_quorum_certificate(phase, view, height, link)
+        for block_hash in dict.fromkeys(vote.link for vote in ballots.values()):
+            certificate = state.build_quorum_certificate(Phase.COMMIT, view, height, block_hash)
             if certificate is not None:
-                commit_certificate = certificate
-    if commit_certificate is not None:
-        on_commit_certificate(state, commit_certificate, now_ms)
+                highest_certificate = certificate
+    return highest_certificate
 
 
 def _on_prepared(state: PbftState, certificate: Certificate) -> None:
@@ -384,16 +399,16 @@ def on_commit_certificate(state: PbftState, certificate: Certificate, now_ms: in
     state.update_high_certificate(certificate)
     if certificate.height <= state.final_height:
         return
-    path: list[Block] = []
-    link = certificate.link
-    while link != state.final_link:
-        block = state.blocks.get(link)
-        if block is None or state.own_prepares.get(block.height) != link:
+    blocks_to_finalize: list[Block] = []
+    block_hash = certificate.link
+    while block_hash != state.final_link:
+        block = state.blocks.get(block_hash)
+        if block is None or state.own_prepares.get(block.height) != block_hash:
             state.effects.append(Behind(certificate))
             return
-        path.append(block)
-        link = block.parent_link
-    for block in reversed(path):
+        blocks_to_finalize.append(block)
+        block_hash = block.parent_link
+    for block in reversed(blocks_to_finalize):
         state.effects.append(Final(block, certificate))
     on_finalized(state, certificate, now_ms)
 
@@ -402,7 +417,8 @@ def on_finalized(state: PbftState, certificate: Certificate, now_ms: int) -> Non
     """Record a new last final block and discard older state. Called after a commit quorum and after
     catching up.
     """
-    state.final_height, state.final_link = certificate.height, certificate.link
+    state.final_height = certificate.height
+    state.final_link = certificate.link
     state.final_certificate = certificate
     state.update_high_certificate(certificate)
     state.persist()
@@ -450,17 +466,18 @@ def on_disagree(state: PbftState, sender: NodeId, disagreement: Disagree) -> Non
     )
     if not state.crypto.verify(setup.vote_keys[sender], message, disagreement.signature):
         return state.trace("forged-disagreement", sender=sender)
-    if (
-        disagreement.proposed not in state.disagreements
-        and len(state.disagreements) >= HEIGHTS_AHEAD_MAX
-    ):
+    is_full = len(state.disagreements) >= HEIGHTS_AHEAD_MAX
+    if is_full and disagreement.proposed not in state.disagreements:
         return None
     dissenters = state.disagreements.setdefault(disagreement.proposed, set())
     dissenters.add(sender)
     if len(dissenters) == state.max_faulty + 1:
         tip = state.tip
         should_halt = tip is not None and tip.link == disagreement.proposed and not tip.commits
-        state.alarm = f"{len(dissenters)} members executed the block proposed at height {disagreement.height} differently"
+        state.alarm = (
+            f"{len(dissenters)} members executed the block proposed at height "
+            f"{disagreement.height} differently"
+        )
         state.halted = state.halted or should_halt
         state.effects.append(Anomaly(state.alarm, should_halt))
     return None

@@ -25,7 +25,7 @@ _GENERATION_SHIFT = 50
 """Places a generation in the top 13 bits of a round number."""
 
 
-def start_read(state: PbftState, round_: int) -> None:
+def start_read(state: PbftState, read_round: int) -> None:
     """Start a linearizable read by asking the other validators for their highest quorum
     certificate.
 
@@ -36,11 +36,11 @@ def start_read(state: PbftState, round_: int) -> None:
         return
     certificate = highest_certificate(state)
     own_height = certificate.height if certificate is not None else state.final_height
-    state.reads[round_] = {state.setup.me: max(own_height, state.final_height)}
+    state.reads[read_round] = {state.setup.me: max(own_height, state.final_height)}
     while len(state.reads) > ROUNDS_MAX:
         del state.reads[min(state.reads)]
-    state.send(ReadIndexRequest(state.setup.epoch, round_))
-    _complete_if_quorum(state, round_)
+    state.send(ReadIndexRequest(state.setup.epoch, read_round))
+    _complete_if_quorum(state, read_round)
 
 
 def on_read_index_request(state: PbftState, sender: NodeId, request: ReadIndexRequest) -> None:
@@ -87,21 +87,21 @@ def on_read_index_reply(
     and round. If it proves a final block that we are missing, it is applied, because on an idle
     network we might not learn of that block otherwise.
     """
-    round_ = _mask_round(state, reply.round)
-    heights = state.reads.get(round_)
-    if heights is None or reply.epoch != state.setup.epoch or sender in heights:
+    read_round = _mask_round(state, reply.round)
+    reported_heights = state.reads.get(read_round)
+    if reported_heights is None or reply.epoch != state.setup.epoch or sender in reported_heights:
         return None
     certificate = reply.certificate
     height = certificate.height if certificate is not None else Height(0)
     if certificate is not None:
-        finalizes = certificate.commits and height > state.final_height
-        needs_verification = finalizes or height > heights[state.setup.me]
+        finalizes_block = certificate.commits and height > state.final_height
+        needs_verification = finalizes_block or height > reported_heights[state.setup.me]
         if needs_verification and not is_valid_certificate(state, certificate):
             return state.trace("forged-certificate", sender=sender)
-        if finalizes:
+        if finalizes_block:
             on_commit_certificate(state, certificate, now_ms)
-    heights[sender] = height
-    return _complete_if_quorum(state, round_)
+    reported_heights[sender] = height
+    return _complete_if_quorum(state, read_round)
 
 
 def _complete_if_quorum(state: PbftState, round_: int) -> None:

@@ -57,15 +57,14 @@ def get_latest_statements(state: PbftState, signer: NodeId) -> tuple[Statement, 
             for change in state.new_view.changes
             if change.signer == signer
         ]
-    highest: dict[int, Statement] = {}
-    for statement in sorted(
-        candidates,
-        key=lambda statement: (statement.kind, statement.view, statement.height),
-        reverse=True,
-    ):
-        if statement.kind not in highest and has_valid_signature(state, signer, statement):
-            highest[statement.kind] = statement
-    return tuple(highest.values())
+    candidates.sort(
+        key=lambda statement: (statement.kind, statement.view, statement.height), reverse=True
+    )
+    latest_by_kind: dict[int, Statement] = {}
+    for statement in candidates:
+        if statement.kind not in latest_by_kind and has_valid_signature(state, signer, statement):
+            latest_by_kind[statement.kind] = statement
+    return tuple(latest_by_kind.values())
 
 
 # -- Recording -------------------------------------------------------------------------------------

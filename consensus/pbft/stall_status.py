@@ -19,51 +19,43 @@ from tallystick.network.wire.vote_signing import Phase as VotePhase
 
 def describe_wait(state: PbftState) -> WaitStatus:
     """Return the first unmet condition for finalizing the next block."""
-    members, quorum = state.members, state.quorum
     if state.halted:
         return _build_waiting(state, Phase.PEOPLE, (), 0, f"operator action: {state.alarm}")
     if not state.has_quorum_connected:
-        disconnected = find_missing_nodes(members, {state.setup.me, *state.connected})
-        needed = quorum - 1 - len(state.connected)
-        return _build_waiting(
-            state,
-            Phase.CONNECTIONS,
-            disconnected,
-            needed,
-            f"a connection to {format_required_members(needed, disconnected)}",
-        )
+        missing_nodes = find_missing_nodes(state.members, {state.setup.me, *state.connected})
+        needed_count = state.quorum - 1 - len(state.connected)
+        description = f"a connection to {format_required_members(needed_count, missing_nodes)}"
+        return _build_waiting(state, Phase.CONNECTIONS, missing_nodes, needed_count, description)
     if state.pending_rollback_check is not None:
         return _build_waiting(state, *state.pending_rollback_check.describe_wait(state.setup))
     return _describe_active_view_wait(state) if state.active else _describe_view_change_wait(state)
 
 
 def _build_waiting(
-    state: PbftState, phase: Phase, awaited: tuple[NodeId, ...], needed: int, unblocks: str
+    state: PbftState,
+    phase: Phase,
+    missing_nodes: tuple[NodeId, ...],
+    needed_count: int,
+    description: str,
 ) -> WaitStatus:
     since_ms = state.view_timer.due_from_ms
-    return WaitStatus(phase, awaited, needed, since_ms, state.final_height + 1, unblocks)
+    return WaitStatus(
+        phase, missing_nodes, needed_count, since_ms, state.final_height + 1, description
+    )
 
 
 def _describe_view_change_wait(state: PbftState) -> WaitStatus:
+    """Report what a view change still needs: more VIEW-CHANGE messages, or the NEW-VIEW."""
     senders = {node for node, change in state.changes.items() if change.view >= state.view}
     if len(senders) < state.quorum:
-        awaited = find_missing_nodes(state.members, senders)
-        needed = state.quorum - len(senders)
-        return _build_waiting(
-            state,
-            Phase.VIEW_CHANGES,
-            awaited,
-            needed,
-            f"VIEW-CHANGE messages for view {state.view} from {format_required_members(needed, awaited)}",
-        )
-    leader = state.leader
-    return _build_waiting(
-        state,
-        Phase.NEW_VIEW,
-        (leader,),
-        1,
-        f"the NEW-VIEW message from member {leader} for view {state.view}{_format_next_view_hint(state)}",
-    )
+        missing_nodes = find_missing_nodes(state.members, senders)
+        needed_count = state.quorum - len(senders)
+        required_members = format_required_members(needed_count, missing_nodes)
+        description = f"VIEW-CHANGE messages for view {state.view} from {required_members}"
+        return _build_waiting(state, Phase.VIEW_CHANGES, missing_nodes, needed_count, description)
+    hint = _format_next_view_hint(state)
+    description = f"the NEW-VIEW message from member {state.leader} for view {state.view}{hint}"
+    return _build_waiting(state, Phase.NEW_VIEW, (state.leader,), 1, description)
 
 
 def _format_next_view_hint(state: PbftState) -> str:
@@ -86,49 +78,46 @@ def _describe_active_view_wait(state: PbftState) -> WaitStatus:
     """Report what the next block needs in order to become final in the current view: a proposal,
     our validation, PREPARE votes or COMMIT votes.
     """
-    heights = [height for height in state.proposals if height > state.final_height]
-    if not heights:
+    pending_heights = [height for height in state.proposals if height > state.final_height]
+    if not pending_heights:
         return _describe_proposal_wait(state)
-    height = min(heights)
-    link = state.proposals[height]
-    if state.own_prepares.get(height) != link and link not in state.refused:
+    height = min(pending_heights)
+    block_hash = state.proposals[height]
+    if state.own_prepares.get(height) != block_hash and block_hash not in state.refused:
         description = "this node's vote: it is still validating the proposed block"
         return _build_waiting(state, Phase.JUDGEMENT, (state.setup.me,), 1, description)
     if height not in state.prepared:
-        return _describe_vote_wait(state, Phase.PREPARES, VotePhase.PREPARE, height, link)
-    return _describe_vote_wait(state, Phase.COMMITS, VotePhase.COMMIT, height, link)
+        return _describe_vote_wait(state, Phase.PREPARES, VotePhase.PREPARE, height, block_hash)
+    return _describe_vote_wait(state, Phase.COMMITS, VotePhase.COMMIT, height, block_hash)
 
 
 def _describe_vote_wait(
-    state: PbftState, phase: Phase, kind: VotePhase, height: Height, link: Link
+    state: PbftState, phase: Phase, vote_phase: VotePhase, height: Height, block_hash: Link
 ) -> WaitStatus:
-    ballots = state.ballots.get((state.view, height, kind), {})
-    voters = {node for node, vote in ballots.items() if vote.link == link}
-    awaited = find_missing_nodes(state.members, voters)
-    needed = max(0, state.quorum - len(voters))
+    ballots = state.ballots.get((state.view, height, vote_phase), {})
+    voters = {node for node, vote in ballots.items() if vote.link == block_hash}
+    missing_voters = find_missing_nodes(state.members, voters)
+    needed_count = max(0, state.quorum - len(voters))
     description = (
-        f"{kind.name} votes for height {height} in view {state.view} from "
-        f"{format_required_members(needed, awaited)}"
+        f"{vote_phase.name} votes for height {height} in view {state.view} from "
+        f"{format_required_members(needed_count, missing_voters)}"
     )
-    if link in state.refused:
+    if block_hash in state.refused:
         description += "; this node refused the block itself"
-    return _build_waiting(state, phase, awaited, needed, description)
+    return _build_waiting(state, phase, missing_voters, needed_count, description)
 
 
 def _describe_proposal_wait(state: PbftState) -> WaitStatus:
-    leader, tip = state.leader, state.tip
+    """Report why the current view has no proposal for the next block yet."""
+    leader = state.leader
+    tip = state.tip
     is_tip_missing = (
         tip is not None and tip.height > state.final_height and tip.link not in state.blocks
     )
     if state.is_leader and is_tip_missing:
-        others = find_missing_nodes(state.members, {state.setup.me})
-        return _build_waiting(
-            state,
-            Phase.TIP,
-            others,
-            1,
-            f"the contents of the certified block, from one of {format_members(others)}",
-        )
+        peers = find_missing_nodes(state.members, {state.setup.me})
+        description = f"the contents of the certified block, from one of {format_members(peers)}"
+        return _build_waiting(state, Phase.TIP, peers, 1, description)
     if state.is_leader and state.building_on is not None:
         return _build_waiting(
             state, Phase.OWN_BLOCK, (leader,), 1, "the block that this node is building"

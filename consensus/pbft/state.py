@@ -328,17 +328,15 @@ class PbftState:
         Certificates are ranked by (view, height). On a tie, a commit certificate outranks a
         prepared one.
         """
-        high = self.high
-        if high is not None and (certificate.rank, certificate.commits) <= (
-            high.rank,
-            high.commits,
-        ):
-            return False
+        if self.high is not None:
+            current_rank = (self.high.rank, self.high.commits)
+            if (certificate.rank, certificate.commits) <= current_rank:
+                return False
         self.high = certificate
         return True
 
     def build_quorum_certificate(
-        self, phase: Phase, view: View, height: Height, link: Link
+        self, phase: Phase, view: View, height: Height, block_hash: Link
     ) -> Certificate | None:
         """Return a certificate for the block if a quorum voted for it in `view`, or None. Only as
         many signatures as necessary are verified.
@@ -347,26 +345,28 @@ class PbftState:
         quorum = self.quorum
         if ballots is None or len(ballots) < quorum:
             return None
-        votes = [vote for vote in ballots.values() if vote.link == link]
+        votes = [vote for vote in ballots.values() if vote.link == block_hash]
         if len(votes) < quorum:
             return None
-        parent_link = self._find_parent_link(votes, link)
-        message = self.build_vote_message(phase, view, height, link, parent_link)
-        verified: list[CertVote] = []
+        parent_hash = self._find_parent_hash(votes, block_hash)
+        message = self.build_vote_message(phase, view, height, block_hash, parent_hash)
+        valid_votes: list[CertVote] = []
         for sender in sorted(ballots):
             vote = ballots[sender]
-            if vote.link != link or vote.parent_link != parent_link:
+            if vote.link != block_hash or vote.parent_link != parent_hash:
                 continue
             if not self._verify_vote(sender, message, vote.signature):
                 del ballots[sender]
                 continue
-            verified.append(CertVote(sender, vote.signature))
-            if len(verified) == quorum:
+            valid_votes.append(CertVote(sender, vote.signature))
+            if len(valid_votes) == quorum:
                 epoch = self.setup.epoch
-                return Certificate(phase, epoch, view, height, link, parent_link, tuple(verified))
+                return Certificate(
+                    phase, epoch, view, height, block_hash, parent_hash, tuple(valid_votes)
+                )
         return None
 
-    def _find_parent_link(self, votes: list[Vote], link: Link) -> Link:
+    def _find_parent_hash(self, votes: list[Vote], link: Link) -> Link:
         """Return the hash of a block's parent. If we do not have the block, use the parent hash
         that appears most often in the votes for it.
         """
@@ -395,7 +395,9 @@ class PbftState:
         """Switch to `view` and discard the previous view's state. Blocks are kept, because the new
         view may build on one of them.
         """
-        self.view, self.leader, self.active = view, self.get_leader(view), active
+        self.view = view
+        self.leader = self.get_leader(view)
+        self.active = active
         self.tip = self.head = None
         self.building_on = self.validating = None
         self.proposals.clear()
@@ -408,9 +410,9 @@ class PbftState:
         self.may_lead = self.last is None  # otherwise we were in this view before a restart
         # COMMIT votes from earlier views can still complete a valid certificate.
         self.ballots = {
-            key: votes
-            for key, votes in self.ballots.items()
-            if key[0] >= view or key[2] is Phase.COMMIT
+            (vote_view, height, phase): votes
+            for (vote_view, height, phase), votes in self.ballots.items()
+            if vote_view >= view or phase is Phase.COMMIT
         }
         self.genuine.clear()
         self.buffered_proposals = {

@@ -125,13 +125,12 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
         if state.new_view is not None and state.allow_retransmission(sender, now_ms):
             state.send_after_sync(state.new_view, to=sender)
         return None
-    previous = state.changes.get(sender)
-    if previous is not None and previous.view >= change.view:
-        if (
-            previous.view == change.view
-            and previous.signature != change.signature
-            and state.allow_signature_check(sender, now_ms)
-        ):
+    last_change = state.changes.get(sender)
+    if last_change is not None and last_change.view >= change.view:
+        is_conflicting = (
+            last_change.view == change.view and last_change.signature != change.signature
+        )
+        if is_conflicting and state.allow_signature_check(sender, now_ms):
             equivocation.report_double_view_change(state, change)
         return None
     if sender != state.setup.me:
@@ -152,9 +151,8 @@ def _is_valid_view_change(state: PbftState, change: ViewChange) -> bool:
     key = setup.vote_keys.get(change.signer)
     if key is None:
         return False
-    if not state.crypto.verify(
-        key, _build_view_change_message(state, change.view, change.certificate), change.signature
-    ):
+    message = _build_view_change_message(state, change.view, change.certificate)
+    if not state.crypto.verify(key, message, change.signature):
         return False
     certificate = change.certificate
     if certificate is None:
@@ -215,11 +213,11 @@ def _maybe_start_new_view(state: PbftState, now_ms: int) -> None:
     """
     if state.active or not state.may_sign:
         return None
-    current_or_later = [change for change in state.changes.values() if change.view >= state.view]
-    if len(current_or_later) < state.quorum:
+    recent_changes = [change for change in state.changes.values() if change.view >= state.view]
+    if len(recent_changes) < state.quorum:
         return None
     state.view_timer.on_quorum_left(now_ms)
-    changes = [change for change in current_or_later if change.view == state.view]
+    changes = [change for change in recent_changes if change.view == state.view]
     if len(changes) < state.quorum or state.leader != state.setup.me:
         return None
     if not any(change.signer == state.setup.me for change in changes):
@@ -265,10 +263,9 @@ def _is_valid_new_view(state: PbftState, new_view: NewView) -> bool:
     signers = [change.signer for change in new_view.changes]
     if signers != sorted(set(signers)) or len(signers) < state.quorum:
         return False
-    if any(
-        change.view != new_view.view or change.epoch != setup.epoch for change in new_view.changes
-    ):
-        return False
+    for change in new_view.changes:
+        if change.view != new_view.view or change.epoch != setup.epoch:
+            return False
     digest = changes_digest(new_view.changes)
     message = build_new_view_message(setup.chain, setup.lane, setup.epoch, new_view.view, digest)
     key = setup.vote_keys[state.get_leader(new_view.view)]
@@ -345,12 +342,15 @@ def on_status(state: PbftState, sender: NodeId, report: StatusReport, now_ms: in
         return
     if report.height < state.final_height and state.final_certificate is not None:
         state.send(Decided(state.final_certificate), to=sender)
-    if (report.view, report.active) < (state.view, state.active):
+    # Within a view, a validator that has entered it is ahead of one that is still changing to it.
+    sender_progress = (report.view, report.active)
+    own_progress = (state.view, state.active)
+    if sender_progress < own_progress:
         if state.active and state.new_view is not None:
             state.send_after_sync(state.new_view, to=sender)
         elif not state.active and state.change is not None:
             state.send_after_sync(state.change, to=sender)
-    if state.active and (report.view, report.active) <= (state.view, state.active):
+    if state.active and sender_progress <= own_progress:
         _retransmit(state, sender)
 
 

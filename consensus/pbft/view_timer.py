@@ -73,9 +73,8 @@ class ViewTimer:
         if not self._idle_allowance_ms:
             # Average over about eight blocks. Idle intervals are skipped, because they say nothing
             # about load.
-            self._interval_ms += (
-                min(now_ms - self._started_ms, INTERVAL_MS_MAX) - self._interval_ms
-            ) // 8
+            sample_ms = min(now_ms - self._started_ms, INTERVAL_MS_MAX)
+            self._interval_ms += (sample_ms - self._interval_ms) // 8
         idle_allowance_ms = 0 if has_work else self.timing.idle_block_ms
         self._due_from_ms = now_ms + idle_allowance_ms
         self._restart(now_ms, idle_allowance_ms)

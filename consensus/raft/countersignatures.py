@@ -93,16 +93,16 @@ def on_countersignature(state: RaftState, sender: NodeId, vote: Countersignature
     """Record a validator's countersignature. It is verified only when it is used in a
     certificate.
     """
-    latest = state.latest_signatures.get(sender)
-    if latest is None or (vote.term, vote.height) > (latest.term, latest.height):
+    latest_vote = state.latest_signatures.get(sender)
+    if latest_vote is None or (vote.term, vote.height) > (latest_vote.term, latest_vote.height):
         state.latest_signatures[sender] = vote
     if not state.final_height < vote.height <= state.log.last_height + HEIGHTS_AHEAD_MAX:
         return
     position = (vote.term, vote.height)
     if position not in state.ballots and len(state.ballots) >= BALLOT_POSITIONS_MAX:
         return
-    earlier = state.ballots.setdefault(position, {}).setdefault(sender, vote)
-    if earlier.link != vote.link:
+    first_vote = state.ballots.setdefault(position, {}).setdefault(sender, vote)
+    if first_vote.link != vote.link:
         state.trace("double-vote", sender=sender, height=vote.height)
 
 
@@ -124,26 +124,29 @@ def _build_certificate(state: RaftState, term: View, height: Height) -> Certific
     ballots = state.ballots[term, height]
     if len(ballots) < state.majority:
         return None
-    for link, parent_link in {(vote.link, vote.parent_link): None for vote in ballots.values()}:
-        agreeing = {
+    voted_blocks = dict.fromkeys((vote.link, vote.parent_link) for vote in ballots.values())
+    for block_hash, parent_hash in voted_blocks:
+        matching_votes = {
             sender: vote
             for sender, vote in sorted(ballots.items())
-            if (vote.link, vote.parent_link) == (link, parent_link)
+            if (vote.link, vote.parent_link) == (block_hash, parent_hash)
         }
-        if not _has_majority(state, agreeing):
+        if not _has_majority(state, matching_votes):
             continue
-        message = _build_vote_message(state, term, height, link, parent_link)
-        verified: dict[NodeId, CertVote] = {}
-        for sender, vote in agreeing.items():
+        message = _build_vote_message(state, term, height, block_hash, parent_hash)
+        valid_votes: dict[NodeId, CertVote] = {}
+        for sender, vote in matching_votes.items():
             if not _is_valid_signature(state, sender, message, vote.signature):
                 state.trace("forged-vote", sender=sender)
                 del ballots[sender]
                 continue
-            verified[sender] = CertVote(sender, vote.signature)
-            if _has_majority(state, verified):
+            valid_votes[sender] = CertVote(sender, vote.signature)
+            if _has_majority(state, valid_votes):
                 epoch = state.setup.epoch
-                votes = tuple(verified.values())
-                return Certificate(Phase.COMMIT, epoch, term, height, link, parent_link, votes)
+                votes = tuple(valid_votes.values())
+                return Certificate(
+                    Phase.COMMIT, epoch, term, height, block_hash, parent_hash, votes
+                )
     return None
 
 
@@ -210,18 +213,18 @@ def on_certificate(state: RaftState, certificate: Certificate, now_ms: int) -> N
         return
     if rollback_detection.halt_if_superseded(state, certificate.view):
         return
-    path: list[Entry] = []
+    executed_entries: list[Entry] = []
     for height in range(state.final_height + 1, certificate.height + 1):
         entry = state.log.entry(height)
         if entry is not None and entry.block.link in state.executed:
-            path.append(entry)
-    is_complete = len(path) == certificate.height - state.final_height
-    if not is_complete or path[-1].block.link != certificate.link:
+            executed_entries.append(entry)
+    is_complete = len(executed_entries) == certificate.height - state.final_height
+    if not is_complete or executed_entries[-1].block.link != certificate.link:
         if certificate.height > state.catch_up_height:
             state.catch_up_height = certificate.height
             state.effects.append(Behind(certificate))
         return
-    for entry in path:
+    for entry in executed_entries:
         state.effects.append(Final(entry.block, certificate))
     on_finalized(state, certificate, now_ms)
 
@@ -232,7 +235,8 @@ def on_finalized(state: RaftState, certificate: Certificate, now_ms: int) -> Non
     """
     height = certificate.height
     state.log.reset_to(height, certificate.view, certificate.link)
-    state.final_height, state.final_link = height, certificate.link
+    state.final_height = height
+    state.final_link = certificate.link
     state.final_certificate = certificate
     state.commit = max(state.commit, height)
     state.verified_height = max(state.verified_height, state.commit)
@@ -256,14 +260,20 @@ def _prune_finalized(state: RaftState, height: Height) -> None:
         if signed_height > height
     }
     state.ballots = {
-        position: votes for position, votes in state.ballots.items() if position[1] > height
+        (term, vote_height): votes
+        for (term, vote_height), votes in state.ballots.items()
+        if vote_height > height
     }
-    pending = [entry for entry in state.incoming if entry.block.height > height]
-    if pending and pending[0].block.parent_link != state.log.link_at(pending[0].block.height - 1):
-        pending = []
-    state.incoming = pending
-    logged_links = {entry.block.link for entry in state.log.entries if entry.block.height > height}
-    state.executed &= logged_links
-    live_links = logged_links | {entry.block.link for entry in pending}
-    if state.validating is not None and state.validating[0] not in live_links:
-        state.validating = None  # finalized without us, so no validation result will arrive
+    pending_entries = [entry for entry in state.incoming if entry.block.height > height]
+    if pending_entries:
+        first_block = pending_entries[0].block
+        if first_block.parent_link != state.log.link_at(first_block.height - 1):
+            pending_entries = []
+    state.incoming = pending_entries
+    log_hashes = {entry.block.link for entry in state.log.entries if entry.block.height > height}
+    state.executed &= log_hashes
+    live_hashes = log_hashes | {entry.block.link for entry in pending_entries}
+    if state.validating is not None:
+        validating_hash, _ = state.validating
+        if validating_hash not in live_hashes:
+            state.validating = None  # finalized without us, so no validation result will arrive

@@ -44,7 +44,8 @@ def become_follower(state: RaftState, now_ms: int) -> None:
     leader.
     """
     was_leader = state.is_leader
-    state.role, state.leader = Role.FOLLOWER, None
+    state.role = Role.FOLLOWER
+    state.leader = None
     state.votes.clear()
     state.incoming.clear()
     state.declined.clear()
@@ -53,7 +54,8 @@ def become_follower(state: RaftState, now_ms: int) -> None:
     state.reads.clear()
     state.validating = state.building_on = state.transfer_to = None
     state.has_opening_block = False
-    state.verified_height, state.leader_commit = state.commit, 0
+    state.verified_height = state.commit
+    state.leader_commit = 0
     state.clock.clear_leader_contact()
     state.clock.restart(now_ms)
     if was_leader:
@@ -157,12 +159,13 @@ def on_request_vote(state: RaftState, sender: NodeId, request: RequestVote, now_
         term = request.term if granted else state.term
         if granted:
             _defer_to_candidate(state, sender, request, now_ms)
-        state.send(RequestVoteReply(state.setup.epoch, term, True, granted), sender)
+        reply = RequestVoteReply(state.setup.epoch, term, pre_vote=True, granted=granted)
+        state.send(reply, sender)
         return
     if request.term > state.term:
         advance_term(state, request.term, now_ms)
     granted = request.term == state.term and _try_grant_vote(state, sender, request, now_ms)
-    reply = RequestVoteReply(state.setup.epoch, state.term, False, granted)
+    reply = RequestVoteReply(state.setup.epoch, state.term, pre_vote=False, granted=granted)
     if granted:
         state.send_after_sync(reply, sender)
     else:
@@ -186,13 +189,9 @@ def _defer_to_candidate(
     If we are also running a pre-vote, the validator with the more up-to-date log proceeds, and the
     lower id breaks a tie.
     """
-    log = state.log
     candidate_rank = (request.last_term, request.last_height, -candidate)
-    if state.role is Role.PRE_CANDIDATE and candidate_rank > (
-        log.last_term,
-        log.last_height,
-        -state.me,
-    ):
+    own_rank = (state.log.last_term, state.log.last_height, -state.me)
+    if state.role is Role.PRE_CANDIDATE and candidate_rank > own_rank:
         state.role = Role.FOLLOWER
         state.votes.clear()
     if state.role is Role.FOLLOWER:
@@ -210,7 +209,8 @@ def _try_grant_vote(state: RaftState, candidate: NodeId, request: RequestVote, n
     if not state.guard.may_change_view(state.term, vote_digest(candidate)):
         state.trace("guard-refused", kind="vote", term=state.term)
         return False
-    state.role, state.voted_for = Role.FOLLOWER, candidate
+    state.role = Role.FOLLOWER
+    state.voted_for = candidate
     state.must_persist = state.must_persist_guard = True
     state.clock.restart(now_ms)
     state.trace("vote", term=state.term, candidate=candidate)
@@ -227,8 +227,8 @@ def on_request_vote_reply(
         if not reply.granted and reply.term > state.term:
             advance_term(state, reply.term, now_ms)  # so that our next pre-vote uses a higher term
         elif state.role is Role.PRE_CANDIDATE:
-            expected = state.term + 1 if reply.granted else state.term
-            if reply.term == expected or not reply.granted:
+            expected_term = state.term + 1 if reply.granted else state.term
+            if reply.term == expected_term or not reply.granted:
                 state.votes[sender] = reply.granted
                 _tally_votes(state, now_ms)
         return
@@ -265,9 +265,12 @@ def _become_leader(state: RaftState, now_ms: int) -> None:
             return become_follower(state, now_ms)
         next_height = log.last_height
         durable_height = Height(log.last_height - 1)
-    state.role, state.leader = Role.LEADER, state.me
+    state.role = Role.LEADER
+    state.leader = state.me
     state.votes.clear()
-    state.has_opening_block, state.own_match, state.validating = log.is_closed, durable_height, None
+    state.has_opening_block = log.is_closed
+    state.own_match = durable_height
+    state.validating = None
     state.block_due_since_ms = now_ms
     state.progress = {
         peer: Progress(next=next_height, last_reply_ms=now_ms) for peer in state.peers
@@ -290,16 +293,15 @@ def _reappend_closing_entry(state: RaftState) -> bool:
     would not count.
     """
     block = state.log.entries[-1].block
-    permitted = state.guard.may_prepare(
+    is_allowed = state.guard.may_prepare(
         state.term, block.height, block.link, block.parent_link, state.final_link
     )
-    if not permitted:
+    if not is_allowed:
         state.trace("guard-refused", kind="append", height=block.height)
         return False
     state.log.carry_over_last_entry(state.term)
     state.must_persist = state.must_persist_guard = True
-    state.send_after_sync(
-        AppendAck(state.setup.epoch, state.term, block.height, 0, state.final_height), state.me
-    )
+    own_ack = AppendAck(state.setup.epoch, state.term, block.height, 0, state.final_height)
+    state.send_after_sync(own_ack, state.me)
     state.trace("take-again", term=state.term, height=block.height, link=block.link)
     return True

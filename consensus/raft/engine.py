@@ -101,9 +101,8 @@ class Raft:
         """
         record = RECORD.decode(restored.record) if restored.record is not None else None
         if restored.final is not None and restored.final.epoch != setup.epoch:
-            restored = replace(
-                restored, final=None
-            )  # from the previous epoch, whose terms are unrelated
+            # The certificate is from the previous epoch, whose terms are unrelated.
+            restored = replace(restored, final=None)
         guard = DoubleSignGuard(setup.epoch, restored.guard)
         state = RaftState(
             setup,
@@ -124,7 +123,8 @@ class Raft:
         # The record and the guard are written together. If the record is nevertheless older, use
         # the guard's floor as our term.
         if record is not None and record.term >= guard.floor:
-            state.term, state.voted_for = record.term, record.voted_for
+            state.term = record.term
+            state.voted_for = record.voted_for
         if record is not None and record.final_height > restored.final_height:
             state.pending_restore = restored
         rollback_detection.start_check(state, state.majority, restored.guard, now_ms)
@@ -171,10 +171,10 @@ class Raft:
                 follower.on_validated(state, event)
             case BlockMade():
                 replication.on_block_made(state, event, now_ms)
-            case WorkWaiting(ready, _, arrived):
-                if ready and not state.batcher.waiting and not state.blocks_in_flight:
+            case WorkWaiting(ready_count, _, arrived_total):
+                if ready_count and not state.batcher.waiting and not state.blocks_in_flight:
                     state.work_since_ms = now_ms
-                state.batcher.record_load(ready, arrived, now_ms)
+                state.batcher.record_load(ready_count, arrived_total, now_ms)
             case CaughtUp(certificate):
                 if certificate.height > state.final_height:
                     self._on_caught_up(event, now_ms)
@@ -186,10 +186,10 @@ class Raft:
                     state.progress[peer].become_probing()
                 if peer == state.leader:
                     state.clock.on_leader_disconnected(now_ms)
-            case ReadIndex(round_):
-                read_index_and_transfer.start_read(state, round_, now_ms)
-            case HandOver(to):
-                read_index_and_transfer.start_transfer(state, to, now_ms)
+            case ReadIndex(read_round):
+                read_index_and_transfer.start_read(state, read_round, now_ms)
+            case HandOver(new_leader):
+                read_index_and_transfer.start_transfer(state, new_leader, now_ms)
             case CensorshipDetected(term, _, cannot=True):
                 read_index_and_transfer.force_election(state, term, now_ms)
             case CensorshipDetected() | Tick():
@@ -197,73 +197,73 @@ class Raft:
             case _:
                 assert_never(event)
 
-    def _dispatch_message(self, sender: NodeId, message: bytes, now_ms: int) -> None:
+    def _dispatch_message(self, sender: NodeId, payload: bytes, now_ms: int) -> None:
+        """Decode a validator's message, check its epoch and term, and pass it to its handler."""
         state = self._state
         if sender not in state.setup.vote_keys:
             return state.trace("stranger", sender=sender)
         try:
-            decoded = MESSAGE.decode(message)
+            message = MESSAGE.decode(payload)
         except Refused as error:
             return state.trace("garbage", sender=sender, reason=error.reason.code)
-        epoch = get_message_epoch(decoded)
+        epoch = get_message_epoch(message)
         if epoch != state.setup.epoch:
             if epoch > state.setup.epoch:
                 state.effects.append(EpochAhead(sender))
             return None
-        if not state.may_vote and isinstance(decoded, _NEEDS_DURABLE_REPLY):
-            state.deferred_message = MessageReceived(sender, message)
+        if not state.may_vote and isinstance(message, _NEEDS_DURABLE_REPLY):
+            state.deferred_message = MessageReceived(sender, payload)
             if state.pending_restore is not None:
-                state.effects.append(
-                    EpochAhead(sender)
-                )  # it may have the blocks that we are missing
+                # The sender may have the blocks that we are missing.
+                state.effects.append(EpochAhead(sender))
             return None
-        term = 0 if isinstance(decoded, _WITHOUT_TERM) else decoded.term
+        term = 0 if isinstance(message, _WITHOUT_TERM) else message.term
         if generation_of(term) > state.guard.generation:
-            state.effects.append(
-                EpochAhead(sender)
-            )  # its blocks may prove that we missed a recovery
+            # The sender's blocks may prove that we missed a recovery.
+            state.effects.append(EpochAhead(sender))
             return state.trace("later-generation", sender=sender, term=term)
         if term > state.term + TERMS_AHEAD_MAX:
             return state.trace("garbage", sender=sender, reason=f"term {term} is out of reach")
-        match decoded:
+        match message:
             case AppendEntries():
-                follower.on_append_entries(state, sender, decoded, now_ms)
+                follower.on_append_entries(state, sender, message, now_ms)
             case AppendAck():
-                replication.on_append_ack(state, sender, decoded, now_ms)
+                replication.on_append_ack(state, sender, message, now_ms)
             case Countersignature():
-                countersignatures.on_countersignature(state, sender, decoded)
+                countersignatures.on_countersignature(state, sender, message)
             case AppendReject():
-                replication.on_append_reject(state, sender, decoded, now_ms)
+                replication.on_append_reject(state, sender, message, now_ms)
             case Declined():
-                replication.on_declined(state, sender, decoded, now_ms)
+                replication.on_declined(state, sender, message, now_ms)
             case RequestVote():
-                elections.on_request_vote(state, sender, decoded, now_ms)
+                elections.on_request_vote(state, sender, message, now_ms)
             case RequestVoteReply():
-                elections.on_request_vote_reply(state, sender, decoded, now_ms)
+                elections.on_request_vote_reply(state, sender, message, now_ms)
             case Decided(certificate):
                 is_newer = certificate.height > max(state.final_height, state.catch_up_height)
                 if is_newer and countersignatures.is_valid_certificate(state, certificate):
                     countersignatures.on_certificate(state, certificate, now_ms)
             case TimeoutNow():
-                read_index_and_transfer.on_timeout_now(state, sender, decoded, now_ms)
+                read_index_and_transfer.on_timeout_now(state, sender, message, now_ms)
             case ReadIndexRequest():
-                read_index_and_transfer.on_read_index_request(state, sender, decoded, now_ms)
+                read_index_and_transfer.on_read_index_request(state, sender, message, now_ms)
             case ReadIndexReply():
-                read_index_and_transfer.on_read_index_reply(state, decoded)
+                read_index_and_transfer.on_read_index_reply(state, message)
             case SignedStatementsRequest():
-                countersignatures.on_statements_request(state, sender, decoded)
+                countersignatures.on_statements_request(state, sender, message)
             case SignedStatementsReply():
-                if rollback_detection.on_statements_reply(state, sender, decoded):
+                if rollback_detection.on_statements_reply(state, sender, message):
                     self._dispatch_deferred(now_ms)
             case _:
-                assert_never(decoded)
+                assert_never(message)
         return None
 
     def _on_caught_up(self, event: CaughtUp, now_ms: int) -> None:
         """Update the Raft term and log after the node has caught up by fetching final blocks from
         its peers.
         """
-        state, certificate = self._state, event.certificate
+        state = self._state
+        certificate = event.certificate
         if rollback_detection.halt_if_superseded(state, certificate.view):
             return
         if certificate.view > state.term:
@@ -326,11 +326,9 @@ class Raft:
         if not state.is_leader:
             election_deadline_ms = state.clock.deadline_ms
             must_retransmit = state.signed or state.pending_rollback_check is not None
-            return (
-                min(election_deadline_ms, state.next_heartbeat_ms)
-                if must_retransmit
-                else election_deadline_ms
-            )
+            if must_retransmit:
+                return min(election_deadline_ms, state.next_heartbeat_ms)
+            return election_deadline_ms
         deadlines = [state.next_heartbeat_ms]
         if state.has_opening_block and state.building_on is None and state.transfer_to is None:
             due_ms = replication.next_proposal_ms(state)

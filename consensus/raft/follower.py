@@ -23,46 +23,47 @@ from tallystick.consensus.raft.messages import AppendAck, AppendEntries, AppendR
 from tallystick.consensus.raft.state import HEIGHTS_AHEAD_MAX, RaftState, Role
 from tallystick.network.wire.ids import Height, Link, NodeId, View
 
-_ZERO_LINK = Link(bytes(32))
+_ZERO_HASH = Link(bytes(32))
 
 
 # -- AppendEntries ---------------------------------------------------------------------------------
 
 
-def on_append_entries(state: RaftState, sender: NodeId, append: AppendEntries, now_ms: int) -> None:
+def on_append_entries(
+    state: RaftState, sender: NodeId, request: AppendEntries, now_ms: int
+) -> None:
     """Handle `AppendEntries`: follow the sender if its term is current, queue new entries for
     validation, and reply with `AppendAck` or `AppendReject`.
     """
-    if append.epoch != state.setup.epoch or sender == state.me:
+    if request.epoch != state.setup.epoch or sender == state.me:
         return None
-    if append.term < state.term:
+    if request.term < state.term:
         # The sender must learn our later term, or it could never lead us again (etcd issue 8243).
-        return _send_append_reject(state, sender, append)
-    if append.term > state.term:
-        advance_term(state, append.term, now_ms)
+        return _send_append_reject(state, sender, request)
+    if request.term > state.term:
+        advance_term(state, request.term, now_ms)
     if not _accept_leader(state, sender, now_ms):
         return None
-    entries = _decode_entries(state, append)
+    entries = _decode_entries(state, request)
     if entries is None:
         return state.trace("garbage", sender=sender, reason="entries that do not chain")
-    last_height = append.prev_height + len(entries)
-    if append.prev_height < state.final_height:
+    last_height = request.prev_height + len(entries)
+    if request.prev_height < state.final_height:
         # Our final blocks are committed, so the leader's log contains them too.
         entries = [entry for entry in entries if entry.block.height > state.final_height]
-    elif (
-        _get_term_at(state, append.prev_height) != append.prev_term
-    ):  # section 3.5: the consistency check
-        return _send_append_reject(state, sender, append)
-    state.leader_commit = max(state.leader_commit, append.commit)
-    match_height = _queue_entries(
-        state, min(last_height, max(append.prev_height, state.final_height)), entries
-    )
+    elif _get_term_at(state, request.prev_height) != request.prev_term:
+        # The consistency check of section 3.5 failed.
+        return _send_append_reject(state, sender, request)
+    state.leader_commit = max(state.leader_commit, request.commit)
+    prev_match_height = min(last_height, max(request.prev_height, state.final_height))
+    match_height = _queue_entries(state, prev_match_height, entries)
     if match_height is None:
         return None
     state.verified_height = max(state.verified_height, match_height)
     advance_commit(state)
-    if append.round or (append.entries and match_height == last_height):
-        _send_append_ack(state, min(Height(last_height), state.verified_height), append.round)
+    has_all_entries = bool(request.entries) and match_height == last_height
+    if request.round or has_all_entries:
+        _send_append_ack(state, min(Height(last_height), state.verified_height), request.round)
     return None
 
 
@@ -73,7 +74,7 @@ def _accept_leader(state: RaftState, sender: NodeId, now_ms: int) -> bool:
     if state.is_leader or (state.leader is not None and state.leader != sender):
         state.raise_alert_once(
             f"members {state.leader} and {sender} both claim to be the leader of term {state.term}",
-            True,
+            halt=True,
         )
         return False
     state.clock.on_leader_contact(now_ms)
@@ -81,32 +82,33 @@ def _accept_leader(state: RaftState, sender: NodeId, now_ms: int) -> bool:
         state.role = Role.FOLLOWER
         state.votes.clear()
     if state.leader is None:
-        state.leader, state.validating = sender, None
+        state.leader = sender
+        state.validating = None
         state.effects.append(ViewEntered(state.term))
         state.trace("follows", term=state.term, leader=sender)
     return True
 
 
-def _decode_entries(state: RaftState, append: AppendEntries) -> list[Entry] | None:
+def _decode_entries(state: RaftState, request: AppendEntries) -> list[Entry] | None:
     """Decode the entries of an `AppendEntries` message. Return None if the blocks do not form a
     chain, or if the terms decrease or exceed the leader's.
     """
     entries: list[Entry] = []
-    height, term, link = append.prev_height, append.prev_term, None
-    for wire_entry in append.entries:
+    prev_height = request.prev_height
+    prev_term = request.prev_term
+    prev_hash: Link | None = None
+    for wire_entry in request.entries:
         block = state.setup.describe(wire_entry.block)
-        if (
-            block is None
-            or block.height != height + 1
-            or not term <= wire_entry.term <= append.term
-        ):
+        if block is None or block.height != prev_height + 1:
             return None
-        if link is not None and block.parent_link != link:
+        if not prev_term <= wire_entry.term <= request.term:
             return None
-        if wire_entry.carried and not (block.closes and wire_entry.term == append.term):
+        if prev_hash is not None and block.parent_link != prev_hash:
+            return None
+        if wire_entry.carried and not (block.closes and wire_entry.term == request.term):
             return None
         entries.append(Entry(wire_entry.term, block, wire_entry.carried))
-        height, term, link = block.height, wire_entry.term, block.link
+        prev_height, prev_term, prev_hash = block.height, wire_entry.term, block.link
     return entries
 
 
@@ -130,26 +132,24 @@ def _queue_entries(state: RaftState, prev_match_height: int, entries: list[Entry
     `prev_match_height` is a height at which both logs are known to match. If the entries contradict
     settled state, raise an alert and return None.
     """
-    match_height = (
-        min(prev_match_height, state.incoming[0].block.height - 1)
-        if state.incoming
-        else prev_match_height
-    )
+    match_height = prev_match_height
+    if state.incoming:
+        match_height = min(match_height, state.incoming[0].block.height - 1)
     for entry in entries:
         block = entry.block
         if block.height > state.log.last_height + HEIGHTS_AHEAD_MAX:
             break
-        existing = _get_entry(state, block.height)
-        violation = _find_protocol_violation(state, entry, existing)
+        own_entry = _get_entry(state, block.height)
+        violation = _find_protocol_violation(state, entry, own_entry)
         if violation is not None:
             state.raise_alert_once(violation, halt=True)
             return None
-        if existing is not None and existing.term == entry.term:
+        if own_entry is not None and own_entry.term == entry.term:
             if not state.incoming or block.height < state.incoming[0].block.height:
                 match_height = block.height
             continue
-        if existing is not None and block.closes:
-            # until it is in our log too
+        if own_entry is not None and block.closes:
+            # The epoch's last block does not count as verified until this entry is in our log.
             state.verified_height = min(state.verified_height, Height(block.height - 1))
         if block.link in state.declined and not _handle_resent_declined_entry(state, entry):
             break
@@ -158,7 +158,7 @@ def _queue_entries(state: RaftState, prev_match_height: int, entries: list[Entry
     return Height(match_height)
 
 
-def _find_protocol_violation(state: RaftState, entry: Entry, existing: Entry | None) -> str | None:
+def _find_protocol_violation(state: RaftState, entry: Entry, own_entry: Entry | None) -> str | None:
     """Return an alert message if the leader's entry violates Raft's guarantees in a way that no
     crash could cause. Otherwise return None.
 
@@ -166,27 +166,30 @@ def _find_protocol_violation(state: RaftState, entry: Entry, existing: Entry | N
     and height, or extends the last block of the epoch. A later leader may resend that last block
     under its own term; it is the same block and remains settled.
     """
-    block, height = entry.block, entry.block.height
-    previous = _get_entry(state, height - 1)
-    if previous is not None and previous.block.closes:
+    block = entry.block
+    height = block.height
+    parent_entry = _get_entry(state, height - 1)
+    if parent_entry is not None and parent_entry.block.closes:
         return (
             f"the leader of term {state.term} sent a block above height {height - 1}, which is the "
             "last block of the epoch"
         )
-    if existing is None or existing.term != entry.term:
-        is_same_block = entry.carried and existing is not None and existing.block.link == block.link
+    if own_entry is None or own_entry.term != entry.term:
+        is_same_block = (
+            entry.carried and own_entry is not None and own_entry.block.link == block.link
+        )
         is_settled = height <= max(state.commit, state.verified_height) or bool(state.incoming)
-        if existing is not None and is_settled and not is_same_block:
+        if own_entry is not None and is_settled and not is_same_block:
             return (
                 f"the leader of term {state.term} sent a block that contradicts the settled block "
                 f"at height {height}"
             )
-        if not _has_parent_link(state, block.parent_link, height):
+        if not _has_parent_hash(state, block.parent_link, height):
             return (
                 f"the parent of the leader's block at height {height} does not match this node's "
                 "log"
             )
-    elif existing.block.link != block.link:
+    elif own_entry.block.link != block.link:
         return f"received two different blocks for term {entry.term} at height {height}"
     return None
 
@@ -200,7 +203,7 @@ def _get_entry(state: RaftState, height: int) -> Entry | None:
     return state.log.entry(height)
 
 
-def _has_parent_link(state: RaftState, parent_link: Link, height: int) -> bool:
+def _has_parent_hash(state: RaftState, parent_link: Link, height: int) -> bool:
     """Return True if the block just below `height` has the hash `parent_link`."""
     previous = _get_entry(state, height - 1)
     if previous is not None:
@@ -213,7 +216,7 @@ def _has_parent_link(state: RaftState, parent_link: Link, height: int) -> bool:
 # -- Replies ---------------------------------------------------------------------------------------
 
 
-def _send_append_reject(state: RaftState, sender: NodeId, append: AppendEntries) -> None:
+def _send_append_reject(state: RaftState, sender: NodeId, request: AppendEntries) -> None:
     """Reject an `AppendEntries` message, with a hint that tells the leader where our logs may still
     match.
 
@@ -221,13 +224,18 @@ def _send_append_reject(state: RaftState, sender: NodeId, append: AppendEntries)
     entry's.
     """
     log = state.log
-    hint = max(
-        log.find_last_height_by_term(append.prev_term, append.prev_height - 1), state.final_height
+    possible_match = log.find_last_height_by_term(request.prev_term, request.prev_height - 1)
+    hint_height = max(possible_match, state.final_height)
+    hint_term = state.final_term if hint_height == state.final_height else log.term_at(hint_height)
+    heartbeat_round = request.round if request.term == state.term else 0
+    rejection = AppendReject(
+        state.setup.epoch,
+        state.term,
+        request.prev_height,
+        hint_height,
+        hint_term or View(0),
+        heartbeat_round,
     )
-    hint_term = state.final_term if hint == state.final_height else log.term_at(hint)
-    round_ = append.round if append.term == state.term else 0
-    epoch, rejected_height = state.setup.epoch, append.prev_height
-    rejection = AppendReject(epoch, state.term, rejected_height, hint, hint_term or View(0), round_)
     state.send_after_sync(rejection, sender)
 
 
@@ -262,14 +270,15 @@ def validate_next_entry(state: RaftState) -> None:
         and block.height > max(state.leader_commit, state.commit)
     )
     is_restored = state.log.link_at(block.height) == block.link
-    validation = (block.link, is_fresh and not is_restored)
-    if validation == state.validating:
-        return
-    if state.validating is not None and state.validating[0] != block.link:
-        return
-    state.validating = validation
+    checks_timestamp = is_fresh and not is_restored
+    if state.validating is not None:
+        validating_hash, is_checking_timestamp = state.validating
+        is_busy = validating_hash != block.link
+        if is_busy or is_checking_timestamp == checks_timestamp:
+            return
+    state.validating = (block.link, checks_timestamp)
     term_age = state.guard.count_views_between(state.final_term, state.term)
-    state.effects.append(ValidateBlock(state.term, block, validation[1], term_age))
+    state.effects.append(ValidateBlock(state.term, block, checks_timestamp, term_age))
 
 
 def _find_next_unexecuted(state: RaftState) -> Entry | None:
@@ -284,26 +293,25 @@ def _find_next_unexecuted(state: RaftState) -> Entry | None:
     return state.incoming[0] if state.incoming else None
 
 
-def on_validated(state: RaftState, validated: BlockValidated) -> None:
+def on_validated(state: RaftState, event: BlockValidated) -> None:
     """Append a block to the log if it passed validation, and decline it otherwise."""
-    if (
-        validated.view != state.term
-        or state.validating is None
-        or validated.link != state.validating[0]
-    ):
+    if event.view != state.term or state.validating is None:
+        return
+    validating_hash, _ = state.validating
+    if event.link != validating_hash:
         return
     state.validating = None
     entry = _find_next_unexecuted(state)
-    if entry is None or entry.block.link != validated.link:
+    if entry is None or entry.block.link != event.link:
         return
     is_queued = bool(state.incoming) and entry is state.incoming[0]
-    if validated.verdict is not ValidationResult.AGREE:
-        in_log = state.log.link_at(entry.block.height) == validated.link
-        _decline_entry(state, entry, validated, in_log)
+    if event.verdict is not ValidationResult.AGREE:
+        in_log = state.log.link_at(entry.block.height) == event.link
+        _decline_entry(state, entry, event, in_log)
     elif is_queued:
         _append_entry(state, entry)
     else:
-        state.executed.add(validated.link)
+        state.executed.add(event.link)
 
 
 def _append_entry(state: RaftState, entry: Entry) -> None:
@@ -311,23 +319,24 @@ def _append_entry(state: RaftState, entry: Entry) -> None:
     older terms. Acknowledge it once it is durable.
     """
     block = entry.block
-    permitted = state.guard.may_prepare(
+    is_allowed = state.guard.may_prepare(
         state.term, block.height, block.link, block.parent_link, state.final_link
     )
-    if not permitted:
+    if not is_allowed:
         state.trace("guard-refused", kind="append", height=block.height)
         state.incoming.clear()
         return
     del state.incoming[0]
     if block.height <= state.log.last_height:
-        dropped = state.log.truncate_from(block.height)
-        state.executed.difference_update(dropped_entry.block.link for dropped_entry in dropped)
-        is_reappend = [dropped_entry.block.link for dropped_entry in dropped] == [block.link]
+        dropped_entries = state.log.truncate_from(block.height)
+        dropped_hashes = [dropped_entry.block.link for dropped_entry in dropped_entries]
+        state.executed.difference_update(dropped_hashes)
+        is_reappend = dropped_hashes == [block.link]
         state.trace(
             "take-again" if is_reappend else "truncate",
             term=state.term,
             height=block.height,
-            entries=len(dropped),
+            entries=len(dropped_entries),
         )
     state.log.append(entry)
     state.executed.add(block.link)
@@ -339,20 +348,18 @@ def _append_entry(state: RaftState, entry: Entry) -> None:
     state.trace("append", term=state.term, height=block.height, link=block.link)
 
 
-def _decline_entry(state: RaftState, entry: Entry, validated: BlockValidated, in_log: bool) -> None:
+def _decline_entry(state: RaftState, entry: Entry, event: BlockValidated, in_log: bool) -> None:
     """Decline a block that failed validation and notify the leader.
 
     `in_log` is True if the block was already in our log at startup. In that case, raise an alert
     instead of notifying the leader.
     """
     block = entry.block
-    own_link = (
-        (validated.own_link or _ZERO_LINK)
-        if validated.verdict is ValidationResult.DISAGREE
-        else None
-    )
-    state.declined[block.link] = (validated.verdict, own_link)
-    state.trace("declined", height=block.height, link=block.link, verdict=validated.verdict.value)
+    own_hash: Link | None = None
+    if event.verdict is ValidationResult.DISAGREE:
+        own_hash = event.own_link or _ZERO_HASH
+    state.declined[block.link] = (event.verdict, own_hash)
+    state.trace("declined", height=block.height, link=block.link, verdict=event.verdict.value)
     if in_log:
         # We acknowledged this block before the restart and now get a different result, so this
         # release must not become leader.
@@ -363,7 +370,7 @@ def _decline_entry(state: RaftState, entry: Entry, validated: BlockValidated, in
         )
         return
     state.incoming.clear()
-    _send_declined(state, entry, own_link)
+    _send_declined(state, entry, own_hash)
 
 
 def _handle_resent_declined_entry(state: RaftState, entry: Entry) -> bool:
@@ -372,18 +379,18 @@ def _handle_resent_declined_entry(state: RaftState, entry: Entry) -> bool:
 
     It is validated again once it is committed, because its timestamp is then no longer checked.
     """
-    verdict, own_link = state.declined[entry.block.link]
+    result, own_hash = state.declined[entry.block.link]
     if entry.block.height <= state.leader_commit:
-        if verdict is ValidationResult.DISAGREE:
+        if result is ValidationResult.DISAGREE:
             state.raise_alert_once(
                 f"a majority committed the block at height {entry.block.height}, but this "
                 "node's execution result differs",
-                True,
+                halt=True,
             )
             return False
         del state.declined[entry.block.link]
         return True
-    _send_declined(state, entry, own_link)
+    _send_declined(state, entry, own_hash)
     return False
 
 

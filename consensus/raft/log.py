@@ -86,14 +86,14 @@ class RaftLog:
         """
         index = first - self.base_height - 1
         invariant(index >= 0, "the requested log entries have been compacted", first=first)
-        selected: list[Entry] = []
-        size = 0
+        batch: list[Entry] = []
+        size_bytes = 0
         for entry in self.entries[index : index + count]:
-            size += len(entry.block.data)
-            if selected and size > bytes_max:
+            size_bytes += len(entry.block.data)
+            if batch and size_bytes > bytes_max:
                 break
-            selected.append(entry)
-        return selected
+            batch.append(entry)
+        return batch
 
     def append(self, entry: Entry) -> None:
         """Append an entry, which must extend the last one."""

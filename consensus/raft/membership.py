@@ -147,9 +147,11 @@ def _apply_changes(configuration: Configuration, changes: Iterable[Change]) -> C
         match change.step:
             case Step.VOTER:
                 voters.add(node)
-            case Step.LEARNER:
+            case Step.LEARNER if node in outgoing:
                 # A node that still votes in the outgoing configuration cannot become a learner yet.
-                (learners_next if node in outgoing else learners).add(node)
+                learners_next.add(node)
+            case Step.LEARNER:
+                learners.add(node)
             case Step.REMOVE:
                 pass
     if not voters:

@@ -69,35 +69,33 @@ def confirm_reads(state: RaftState) -> None:
     rounds = {peer: progress.round for peer, progress in state.progress.items()}
     rounds[state.me] = state.round
     confirmed_round = state.configuration.committed_index(rounds)
-    confirmed = [read for read in state.reads if read.round <= confirmed_round]
-    state.reads = state.reads[len(confirmed) :]
-    for confirmed_read in confirmed:
-        if confirmed_read.requester == state.me:
-            state.effects.append(IndexKnown(confirmed_read.token, confirmed_read.index))
+    confirmed_reads = [read for read in state.reads if read.round <= confirmed_round]
+    state.reads = state.reads[len(confirmed_reads) :]
+    for read in confirmed_reads:
+        if read.requester == state.me:
+            state.effects.append(IndexKnown(read.token, read.index))
         else:
-            state.send(
-                ReadIndexReply(state.setup.epoch, confirmed_read.token, confirmed_read.index),
-                confirmed_read.requester,
-            )
+            state.send(ReadIndexReply(state.setup.epoch, read.token, read.index), read.requester)
 
 
 # -- Leadership transfer ---------------------------------------------------------------------------
 
 
-def start_transfer(state: RaftState, to: NodeId | None, now_ms: int) -> None:
+def start_transfer(state: RaftState, target: NodeId | None, now_ms: int) -> None:
     """Start a leadership transfer to a connected validator, or to the one with the longest log if
-    `to` is None.
+    `target` is None.
 
     No blocks are proposed until the target starts its election or the transfer times out.
     """
     candidates = [peer for peer in state.progress if peer in state.connected]
-    if to is None and candidates:
-        to = max(candidates, key=lambda peer: (state.progress[peer].match, -peer))
-    if not state.is_leader or to not in candidates:
-        return state.trace("transfer-refused", to=to)
-    state.transfer_to, state.transfer_until_ms = to, now_ms + state.clock.timeout_max_ms
+    if target is None and candidates:
+        target = max(candidates, key=lambda peer: (state.progress[peer].match, -peer))
+    if not state.is_leader or target not in candidates:
+        return state.trace("transfer-refused", to=target)
+    state.transfer_to = target
+    state.transfer_until_ms = now_ms + state.clock.timeout_max_ms
     state.timeout_now_sent = False
-    return state.trace("transfer", term=state.term, to=to)
+    return state.trace("transfer", term=state.term, to=target)
 
 
 def maybe_send_timeout_now(state: RaftState) -> None:

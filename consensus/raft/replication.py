@@ -75,14 +75,13 @@ def on_block_made(state: RaftState, event: BlockMade, now_ms: int) -> None:
         return step_down(state, "the guard refuses our block", now_ms)
     state.log.append(Entry(state.term, block))
     state.executed.add(block.link)
-    state.has_opening_block, state.must_persist = True, True
+    state.has_opening_block = True
+    state.must_persist = True
     state.batcher.waiting = max(0, state.batcher.waiting - event.transactions)
     state.batcher.last_proposal_ms = now_ms
     state.effects.append(PersistBlock(block))
-    epoch = state.setup.epoch
-    state.send_after_sync(
-        AppendAck(epoch, state.term, block.height, 0, state.final_height), state.me
-    )
+    own_ack = AppendAck(state.setup.epoch, state.term, block.height, 0, state.final_height)
+    state.send_after_sync(own_ack, state.me)
     state.trace("propose", term=state.term, height=block.height, link=block.link)
     return None
 
@@ -108,8 +107,8 @@ def replicate(state: RaftState, now_ms: int) -> None:
         return
     for peer, progress in state.progress.items():
         while progress.next <= state.log.last_height and not progress.paused:
-            unacknowledged = progress.next - 1 - progress.match
-            if not progress.probing and unacknowledged >= state.setup.pipeline:
+            in_flight_count = progress.next - 1 - progress.match
+            if not progress.probing and in_flight_count >= state.setup.pipeline:
                 break
             _send_append_entries(state, peer, progress, now_ms)
         if progress.commit_sent < state.commit and not progress.probing:
@@ -132,9 +131,9 @@ def send_heartbeats(state: RaftState, now_ms: int) -> None:
         progress.paused = False
         is_stalled = progress.match == progress.match_at_last_heartbeat
         progress.match_at_last_heartbeat = progress.match
-        if progress.final_height < state.final_height and (
-            progress.match >= state.final_height or is_stalled
-        ):
+        is_behind = progress.final_height < state.final_height
+        has_final_block = progress.match >= state.final_height
+        if is_behind and (has_final_block or is_stalled):
             # The follower either has the block and missed the certificate, or lacks some of the
             # block's transactions. Validators stop serving individual transactions once a block is
             # final, so it must then fetch the whole block.
@@ -166,13 +165,13 @@ def _send_append_entries(
     peer: NodeId,
     progress: Progress,
     now_ms: int,
-    round_: int = 0,
+    heartbeat_round: int = 0,
     with_entries: bool = True,
 ) -> None:
     """Send a follower one `AppendEntries` message with the commit index and, optionally, the next
     entries that it needs.
 
-    A nonzero `round_` requests a reply.
+    A nonzero `heartbeat_round` requests a reply.
     """
     log = state.log
     needs_compacted_entries = progress.next <= log.base_height
@@ -192,16 +191,15 @@ def _send_append_entries(
     if progress.probing or needs_compacted_entries:
         # Wait for the reply before sending more. The follower rejects the message if its log does
         # not match.
-        progress.paused, round_ = True, state.round
+        progress.paused = True
+        heartbeat_round = state.round
     else:
         progress.next += len(batch)
     progress.commit_sent = state.commit
-    state.send(
-        AppendEntries(
-            epoch, state.term, prev_height, prev_term, wire_entries, state.commit, round_
-        ),
-        peer,
+    request = AppendEntries(
+        epoch, state.term, prev_height, prev_term, wire_entries, state.commit, heartbeat_round
     )
+    state.send(request, peer)
 
 
 def _send_final_certificate(
@@ -247,7 +245,8 @@ def on_append_ack(state: RaftState, sender: NodeId, ack: AppendAck, now_ms: int)
         progress.next = max(progress.next, known_height + 1)
         # If the follower needs entries that we have compacted, it must fetch final blocks first.
         # Sending more would get the same reply, so wait for the next heartbeat.
-        progress.probing = progress.paused = progress.next <= state.log.base_height
+        needs_compacted_entries = progress.next <= state.log.base_height
+        progress.probing = progress.paused = needs_compacted_entries
     return None
 
 
@@ -265,22 +264,22 @@ def on_append_reject(
     if progress is None:
         return
     progress.round = max(progress.round, rejection.round)
-    is_stale = rejection.rejected <= progress.match or (
-        progress.probing and rejection.rejected != max(progress.next, state.log.base_height + 1) - 1
-    )
+    probed_height = max(progress.next, state.log.base_height + 1) - 1
+    answers_earlier_probe = progress.probing and rejection.rejected != probed_height
+    is_stale = rejection.rejected <= progress.match or answers_earlier_probe
     if is_stale:
         return
-    hint = state.log.find_last_height_by_term(
+    hint_height = state.log.find_last_height_by_term(
         rejection.hint_term, min(rejection.hint_height, rejection.rejected - 1)
     )
     if rejection.hint_height < state.log.base_height:
-        hint = rejection.hint_height
-    progress.next = max(progress.match + 1, min(rejection.rejected, hint + 1))
-    progress.probing, progress.paused = True, progress.next <= state.log.base_height
+        hint_height = rejection.hint_height
+    progress.next = max(progress.match + 1, min(rejection.rejected, hint_height + 1))
+    progress.probing = True
+    progress.paused = progress.next <= state.log.base_height
     if progress.paused:
-        _send_final_certificate(
-            state, sender, progress, now_ms
-        )  # repeated on every heartbeat until it catches up
+        # This is repeated on every heartbeat until the follower catches up.
+        _send_final_certificate(state, sender, progress, now_ms)
 
 
 def _accept_reply(
@@ -300,26 +299,27 @@ def _accept_reply(
     return progress
 
 
-def on_declined(state: RaftState, sender: NodeId, declined: Declined, now_ms: int) -> None:
+def on_declined(state: RaftState, sender: NodeId, reply: Declined, now_ms: int) -> None:
     """Record that a follower declined our block, and step down if the block can no longer reach a
     majority.
     """
-    if declined.epoch != state.setup.epoch or sender == state.me:
+    if reply.epoch != state.setup.epoch or sender == state.me:
         return
-    if _accept_reply(state, sender, declined, now_ms) is None:
+    if _accept_reply(state, sender, reply, now_ms) is None:
         return
-    if state.log.link_at(declined.height) != declined.link:
+    if state.log.link_at(reply.height) != reply.link:
         return
-    if declined.own is not None:
+    has_different_result = reply.own is not None
+    if has_different_result:
         state.raise_alert_once(
-            f"member {sender} executed the block proposed at height {declined.height} differently"
+            f"member {sender} executed the block proposed at height {reply.height} differently"
         )
-    decliners = state.decliners.setdefault(declined.link, set())
+    decliners = state.decliners.setdefault(reply.link, set())
     decliners.add(sender)
     supporters = [node for node in (state.me, *state.peers) if node not in decliners]
     if not state.configuration.has_majority(supporters):
-        if declined.own is not None:
-            state.abandoned_blocks.add(declined.link)
+        if has_different_result:
+            state.abandoned_blocks.add(reply.link)
         step_down(state, f"{len(decliners)} members decline our block", now_ms)
 
 
@@ -344,12 +344,12 @@ def check_quorum(state: RaftState, now_ms: int) -> None:
     long overdue.
     """
     timeout_ms = state.clock.timeout_max_ms
-    responsive = [
+    responsive_peers = [
         peer
         for peer, progress in state.progress.items()
         if now_ms < progress.last_reply_ms + timeout_ms
     ]
-    if not state.configuration.has_majority([state.me, *responsive]):
+    if not state.configuration.has_majority([state.me, *responsive_peers]):
         return step_down(state, "no quorum answers", now_ms)
     # If our replica cannot build a block, a validator that runs a different release may be able to.
     is_block_due = (

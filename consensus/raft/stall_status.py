@@ -22,16 +22,11 @@ def describe_wait(state: RaftState) -> WaitStatus:
     if state.halted:
         return _build_waiting(state, Phase.PEOPLE, (), 0, f"operator action: {state.alarm}")
     if not state.has_quorum_connected:
-        present = {state.me, *state.connected}
-        disconnected = find_missing_nodes(_list_voters(state), present)
-        needed = _count_needed_for_majority(state, present)
-        return _build_waiting(
-            state,
-            Phase.CONNECTIONS,
-            disconnected,
-            needed,
-            f"a connection to {format_required_members(needed, disconnected)}",
-        )
+        connected_nodes = {state.me, *state.connected}
+        missing_nodes = find_missing_nodes(_list_voters(state), connected_nodes)
+        needed_count = _count_needed_for_majority(state, connected_nodes)
+        description = f"a connection to {format_required_members(needed_count, missing_nodes)}"
+        return _build_waiting(state, Phase.CONNECTIONS, missing_nodes, needed_count, description)
     if state.pending_rollback_check is not None:
         return _build_waiting(state, *state.pending_rollback_check.describe_wait(state.setup))
     if state.pending_restore is not None:
@@ -59,15 +54,22 @@ def _count_needed_for_majority(state: RaftState, present: set[NodeId]) -> int:
 
 
 def _build_waiting(
-    state: RaftState, phase: Phase, awaited: tuple[NodeId, ...], needed: int, unblocks: str
+    state: RaftState,
+    phase: Phase,
+    missing_nodes: tuple[NodeId, ...],
+    needed_count: int,
+    description: str,
 ) -> WaitStatus:
     since_ms = max(state.last_final_ms, state.work_since_ms)
     if phase is Phase.PROPOSAL and not state.batcher.waiting:
         since_ms = state.last_final_ms + state.setup.timing.idle_block_ms
-    return WaitStatus(phase, awaited, needed, since_ms, state.final_height + 1, unblocks)
+    return WaitStatus(
+        phase, missing_nodes, needed_count, since_ms, state.final_height + 1, description
+    )
 
 
 def _describe_leader_wait(state: RaftState) -> WaitStatus:
+    """Report what the leader needs in order to finalize the next block."""
     height = state.final_height + 1
     if state.log.last_height < height or not state.has_opening_block:
         if state.building_on is not None:
@@ -80,14 +82,16 @@ def _describe_leader_wait(state: RaftState) -> WaitStatus:
             state, Phase.PROPOSAL, (state.me,), 1, "a proposal from this node, which is the leader"
         )
     if state.commit < height:
-        acknowledged = {
+        acked_nodes = {
             peer for peer, progress in state.progress.items() if progress.match >= height
         }
-        acknowledged |= {state.me} if state.own_match >= height else set()
-        awaited = find_missing_nodes(_list_voters(state), acknowledged)
-        needed = _count_needed_for_majority(state, acknowledged)
-        description = f"acknowledgements of the entry at height {height} from {format_required_members(needed, awaited)}"
-        return _build_waiting(state, Phase.APPEND_ACKS, awaited, needed, description)
+        if state.own_match >= height:
+            acked_nodes.add(state.me)
+        missing_nodes = find_missing_nodes(_list_voters(state), acked_nodes)
+        needed_count = _count_needed_for_majority(state, acked_nodes)
+        required_members = format_required_members(needed_count, missing_nodes)
+        description = f"acknowledgements of the entry at height {height} from {required_members}"
+        return _build_waiting(state, Phase.APPEND_ACKS, missing_nodes, needed_count, description)
     return _describe_countersignature_wait(state, height)
 
 
@@ -107,15 +111,15 @@ def _describe_countersignature_wait(state: RaftState, height: int) -> WaitStatus
         for node, vote in votes.items()
         if state.log.link_at(vote_height) == vote.link
     }
-    awaited = find_missing_nodes(_list_voters(state), signers)
-    needed = _count_needed_for_majority(state, signers)
-    description = (
-        f"countersignatures for height {height} from {format_required_members(needed, awaited)}"
-    )
-    return _build_waiting(state, Phase.COUNTERSIGNATURES, awaited, needed, description)
+    missing_nodes = find_missing_nodes(_list_voters(state), signers)
+    needed_count = _count_needed_for_majority(state, signers)
+    required_members = format_required_members(needed_count, missing_nodes)
+    description = f"countersignatures for height {height} from {required_members}"
+    return _build_waiting(state, Phase.COUNTERSIGNATURES, missing_nodes, needed_count, description)
 
 
 def _describe_follower_wait(state: RaftState, leader: NodeId) -> WaitStatus:
+    """Report what a follower needs in order to finalize the next block."""
     if state.incoming:
         return _describe_validation_wait(state)
     height = state.final_height + 1
@@ -135,20 +139,20 @@ def _describe_follower_wait(state: RaftState, leader: NodeId) -> WaitStatus:
 
 
 def _describe_election_wait(state: RaftState) -> WaitStatus:
+    """Report what a node without a leader is waiting for: votes, or the start of an election."""
     voters = _list_voters(state)
     if state.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
         supporters = {node for node, granted in state.votes.items() if granted}
-        awaited = find_missing_nodes(voters, supporters)
-        needed = _count_needed_for_majority(state, supporters)
-        is_lost = state.configuration.tally(state.votes) is Tally.LOST
-        retry_note = (
-            "; this election is lost, and the next one starts automatically" if is_lost else ""
-        )
-        description = f"votes for this node in term {state.term} from {format_required_members(needed, awaited)}{retry_note}"
-        return _build_waiting(state, Phase.ELECTION_VOTES, awaited, needed, description)
-    others = find_missing_nodes(voters, {state.me})
+        missing_nodes = find_missing_nodes(voters, supporters)
+        needed_count = _count_needed_for_majority(state, supporters)
+        required_members = format_required_members(needed_count, missing_nodes)
+        description = f"votes for this node in term {state.term} from {required_members}"
+        if state.configuration.tally(state.votes) is Tally.LOST:
+            description += "; this election is lost, and the next one starts automatically"
+        return _build_waiting(state, Phase.ELECTION_VOTES, missing_nodes, needed_count, description)
+    peers = find_missing_nodes(voters, {state.me})
     description = (
-        f"one of {format_members(others)} with an up-to-date log to start an election; otherwise this node "
-        "starts one shortly"
+        f"one of {format_members(peers)} with an up-to-date log to start an election; "
+        "otherwise this node starts one shortly"
     )
-    return _build_waiting(state, Phase.LEADER, others, 1, description)
+    return _build_waiting(state, Phase.LEADER, peers, 1, description)

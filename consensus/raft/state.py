@@ -380,40 +380,38 @@ class RaftState:
         self.must_persist = False
 
     def _encode_record(self) -> bytes:
+        """Encode the term, the vote and the non-final log entries for storage."""
         if self.pending_restore is not None and self.pending_restore.record is not None:
-            stored = RECORD.decode(self.pending_restore.record)
-            return RECORD.encode(replace(stored, term=self.term, voted_for=self.voted_for))
-        rows = tuple(
-            [
-                LogRow(entry.term, entry.block.link)
-                for entry in self.log.entries
-                if entry.block.height > self.final_height
-            ]
+            # The saved log has not been reloaded yet, so it must not be overwritten.
+            saved_record = RECORD.decode(self.pending_restore.record)
+            return RECORD.encode(replace(saved_record, term=self.term, voted_for=self.voted_for))
+        rows = [
+            LogRow(entry.term, entry.block.link)
+            for entry in self.log.entries
+            if entry.block.height > self.final_height
+        ]
+        record = EngineRecord(
+            self.term,
+            self.voted_for,
+            self.final_height,
+            self.final_term,
+            self.final_link,
+            tuple(rows),
         )
-        return RECORD.encode(
-            EngineRecord(
-                self.term,
-                self.voted_for,
-                self.final_height,
-                self.final_term,
-                self.final_link,
-                rows,
-            )
-        )
+        return RECORD.encode(record)
 
 
 def restore_log(restored: Restored, record: EngineRecord | None) -> RaftLog:
     """Rebuild the log from persisted state. Raises `OperationalError` if a block that we have
     acknowledged is missing.
     """
-    height, link = restored.final_height, restored.final_link
     term = restored.final.view if restored.final is not None else View(0)
-    log = RaftLog(height, term, link)
+    log = RaftLog(restored.final_height, term, restored.final_link)
     if record is None:
         return log
     blocks: dict[Link, Block] = {block.link: block for block in restored.blocks}
     for row_height, row in enumerate(record.rows, record.final_height + 1):
-        if row_height <= height:
+        if row_height <= restored.final_height:
             continue
         block = blocks.get(Link(row.link))
         if block is None:
