@@ -49,18 +49,18 @@ def open_account(working_set: WorkingSet, transaction: OpenAccount, opener: Acco
     return settled(opened=new_account_id)
 
 
-def replace_keys(working_set: WorkingSet, transaction: ReplaceKeys, account: Account) -> Decision:
+def replace_keys(working_set: WorkingSet, transaction: ReplaceKeys, sender: Account) -> Decision:
     """Replace an account's signing keys and signature threshold, effective from the next
     transaction.
 
     Rejects with NOT_PERMITTED if that account (`transaction.holder`) does not exist or the sender
-    (`account`) may not change it. A root account needs two signatures to change an account with
+    (`sender`) may not change it. A root account needs two signatures to change an account with
     signing limits, or one key could give itself the account. A threshold of 1 removes the limits.
     """
     holder = working_set.accounts[transaction.holder]
-    if holder is None or not may_replace_keys(account, holder):
+    if holder is None or not may_replace_keys(sender, holder):
         return outcomes.NOT_PERMITTED
-    if account is not holder and _takes_over_role(working_set, transaction):
+    if sender is not holder and _takes_over_role(working_set, transaction):
         return outcomes.NOT_PERMITTED
     if holder.threshold > 1 and has_signing_limits(working_set, transaction.holder):
         if len(transaction.witnesses) < 2:
@@ -69,8 +69,9 @@ def replace_keys(working_set: WorkingSet, transaction: ReplaceKeys, account: Acc
             working_set.delete(signing_limits_key(transaction.holder))
     if working_set.level.changes_banks and holder.serial == ROOT_SERIAL:
         recovery = read_recovery(working_set, holder.participant)
-        if (updated := recovery.after_key_replacement(working_set.time_ms)) != recovery:
-            write_recovery(working_set, holder.participant, updated)
+        new_recovery = recovery.after_key_replacement(working_set.time_ms)
+        if new_recovery != recovery:
+            write_recovery(working_set, holder.participant, new_recovery)
     install_keys(working_set, transaction, holder)
     return outcomes.SETTLED
 
@@ -92,7 +93,8 @@ def _takes_over_role(working_set: WorkingSet, replacement: ReplaceKeys) -> bool:
     If such an account loses its keys, the governor assigns the role to another account. A governor
     without a successor has no such remedy, so its bank can still replace its keys.
     """
-    level, holder = working_set.level, replacement.holder
+    level = working_set.level
+    holder = replacement.holder
     if level.controls and holder == get_role_holder(working_set, FREEZE_AUTHORITY):
         return True
     if not level.independent_approvals or is_governor(working_set, replacement.account):

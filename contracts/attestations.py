@@ -38,34 +38,30 @@ def attest(working_set: WorkingSet, transaction: Attest, sender: Account) -> Dec
     record = AttestedRecord(
         1, transaction.subject, transaction.value, basis, transaction.valid_until_ms
     )
-    working_set.written_records[attested_key(transaction.account, transaction.id)] = (
-        ATTESTED_RECORD.encode(record)
-    )
+    key = attested_key(transaction.account, transaction.id)
+    working_set.written_records[key] = ATTESTED_RECORD.encode(record)
     return outcomes.ATTESTED
 
 
 def _is_approved(working_set: WorkingSet, transaction: Attest, sender: Account) -> bool:
+    """Return whether the sender holds a role that may attest to the transaction's subject."""
+    level = working_set.level
     bank = sender.participant
-    if working_set.level.controls and transaction.subject == Subject.ASSESSMENT:
-        network_services = (
-            get_role_holder(working_set, SERVICES[subject])
-            for subject in (Subject.SCORE, Subject.SCREENING)
-        )
-        return transaction.account in (
+    sender_id = transaction.account
+    if level.controls and transaction.subject == Subject.ASSESSMENT:
+        attesters = (
             get_bank_role_holder(working_set, bank, ATTESTER),
-            *network_services,
+            get_role_holder(working_set, SERVICES[Subject.SCORE]),
+            get_role_holder(working_set, SERVICES[Subject.SCREENING]),
         )
-    if working_set.level.controls and transaction.subject == Subject.ENDORSEMENT:
-        if working_set.level.independent_approvals and is_governor(
-            working_set, transaction.account
-        ):
+        return sender_id in attesters
+    if level.controls and transaction.subject == Subject.ENDORSEMENT:
+        if level.independent_approvals and is_governor(working_set, sender_id):
             return True
         authors = get_limit_author(working_set, None), get_limit_author(working_set, bank)
-        return transaction.account in authors or may_decide(
-            working_set, transaction.account, sender
-        )
-    role = SERVICES.get(transaction.subject)  # type: ignore[call-overload]  # any number may be asked for
-    return role is not None and get_role_holder(working_set, role) == transaction.account
+        return sender_id in authors or may_decide(working_set, sender_id, sender)
+    role = SERVICES.get(transaction.subject)  # type: ignore[call-overload]  # may be any int
+    return role is not None and get_role_holder(working_set, role) == sender_id
 
 
 def _find_valid_attestation(
@@ -134,9 +130,8 @@ def combine_assessments(
         score = get_service_assessment(get_role_holder(SERVICES[Subject.SCORE])).score
     screener = get_role_holder(SERVICES[Subject.SCREENING])
     hit = get_service_assessment(screener).screening_hit
-    if bank_assessment.screening_hit or (
-        hit is None and not (binding_orders and for_network and screener)
-    ):
+    requires_network_screening = binding_orders and for_network and screener
+    if bank_assessment.screening_hit or (hit is None and not requires_network_screening):
         hit = bank_assessment.screening_hit
     return Assessment(score, hit, bank_assessment.monitoring_hold)
 
@@ -161,9 +156,8 @@ def is_endorsed(working_set: WorkingSet, transaction: Transaction, endorser: byt
 
     From level 7, replacing the endorser's keys voids its endorsements.
     """
-    record = _find_valid_attestation(
-        working_set, endorser, working_set.used_ids[transaction.account + transaction.id]
-    )
+    digest = working_set.used_ids[transaction.account + transaction.id]
+    record = _find_valid_attestation(working_set, endorser, digest)
     if record is None or record.subject != Subject.ENDORSEMENT:
         return False
     account = require_present(
@@ -183,8 +177,7 @@ def has_two_approvals(
     `trusts_keys`: if the sender is the appointing account, or that account confirmed the keys.
     `may_cosign` is whether the cosigner's account is eligible.
     """
-    if len(transaction.witnesses) >= 2 and (
-        trusts_keys or not working_set.level.independent_approvals
-    ):
+    keys_count_as_people = trusts_keys or not working_set.level.independent_approvals
+    if len(transaction.witnesses) >= 2 and keys_count_as_people:
         return True
     return may_cosign and is_endorsed(working_set, transaction, transaction.cosigner)

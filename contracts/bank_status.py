@@ -57,12 +57,12 @@ def find_status_error(
     """Return why the status of the sender's bank, or of a bank that would gain a validator, a
     network role or an asset, prevents a transaction. Return None if it does not.
     """
-    ignored = 0 if isinstance(transaction, kinds.OpenAccount) else int(BankFlag.LEAVING)
+    ignored_flags = 0 if isinstance(transaction, kinds.OpenAccount) else int(BankFlag.LEAVING)
     if _is_allowed_while_suspended(transaction):
-        ignored |= BankFlag.SUSPENDED
+        ignored_flags |= BankFlag.SUSPENDED
     if isinstance(transaction, kinds.Resolve):  # a capturer may be holding another bank's funds
-        ignored |= BankFlag.LEFT
-    if reason := find_inactive_reason(working_set, sender.participant, ignored):
+        ignored_flags |= BankFlag.LEFT
+    if reason := find_inactive_reason(working_set, sender.participant, ignored_flags):
         return reason
     for bank in _iter_appointed_banks(working_set, transaction):
         if reason := find_inactive_reason(working_set, bank):
@@ -87,10 +87,11 @@ def _iter_appointed_banks(working_set: WorkingSet, transaction: kinds.Transactio
         isinstance(transaction, kinds.ChangePolicy) and not transaction.for_bank
     ):
         yield from (asset.issuer for asset in transaction.assets)
+        sender_id = transaction.account
         for role in transaction.roles:
-            # Any other sender could find out which bank an account belongs to.
-            may_know = role.holder == transaction.account or is_governor(
-                working_set, transaction.account
-            )
-            if may_know and (holder := working_set.accounts[role.holder]) is not None:
+            # Only the holder and the governor may find out which bank an account belongs to.
+            if role.holder != sender_id and not is_governor(working_set, sender_id):
+                continue
+            holder = working_set.accounts[role.holder]
+            if holder is not None:
                 yield holder.participant

@@ -84,8 +84,9 @@ def change_bank(working_set: WorkingSet, change: ChangeBank, sender: Account) ->
     if change.action == BankAction.ADMIT or change.action in STATUS_ACTIONS:
         _write_entry(working_set, change)
     recovery = read_recovery(working_set, change.bank)
-    if (updated := apply_recovery_change(recovery, change, working_set.time_ms)) != recovery:
-        write_recovery(working_set, change.bank, updated)
+    new_recovery = apply_recovery_change(recovery, change, working_set.time_ms)
+    if new_recovery != recovery:
+        write_recovery(working_set, change.bank, new_recovery)
     if is_governor(working_set, change.account):
         record_governor_activity(working_set)
     return outcomes.SETTLED
@@ -135,14 +136,15 @@ def _create_bank(working_set: WorkingSet, change: ChangeBank) -> None:
         keys=change.keys,
         seed=change.seed,
     )
-    working_set.add_account(
-        account_id(working_set.chain, ParticipantId(change.bank), ROOT_SERIAL), root
-    )
+    root_id = account_id(working_set.chain, ParticipantId(change.bank), ROOT_SERIAL)
+    working_set.add_account(root_id, root)
     working_set.participants[change.bank] = Participant(1, change.name, ROOT_SERIAL + 1)
 
 
 def _find_transition_error(working_set: WorkingSet, change: ChangeBank) -> RejectReason | None:
-    bank, action = change.bank, change.action
+    """Return why a bank's status cannot change as requested, or None if it can."""
+    bank = change.bank
+    action = change.action
     if not is_governor(working_set, change.account):
         return RejectReason.NOT_PERMITTED
     if change.replaces != bank_digest(_read_entries(working_set).get(bank)):
@@ -168,17 +170,18 @@ def _find_departure_error(working_set: WorkingSet, bank: int) -> RejectReason | 
     if any(member.participant == bank for member in membership.members):
         return RejectReason.BANK_HAS_VALIDATOR
     holder_ids = [get_role_holder(working_set, role) for role in working_set.level.roles]
-    for holder_id in filter(None, (*holder_ids, get_limit_author(working_set, None))):
-        if (holder := working_set.accounts[holder_id]) is not None and holder.participant == bank:
+    holder_ids.append(get_limit_author(working_set, None))
+    for holder_id in filter(None, holder_ids):
+        holder = working_set.accounts[holder_id]
+        if holder is not None and holder.participant == bank:
             return RejectReason.BANK_HAS_ROLE
-    codes = [asset.code for asset in _get_genesis(working_set).assets] + [
-        *read_added_assets(working_set)
-    ]
-    for code in codes:
+    asset_codes = [asset.code for asset in _get_genesis(working_set).assets]
+    asset_codes += read_added_assets(working_set)
+    for code in asset_codes:
         if require_present(working_set.assets[code], "a listed asset is missing").issuer == bank:
             return RejectReason.BANK_ISSUES_ASSET
     # An account that has been seen empty can still queue a payment.
-    if any(working_set.queues.get_entries(bank, code) for code in codes):
+    if any(working_set.queues.get_entries(bank, code) for code in asset_codes):
         return RejectReason.BANK_HOLDS_FUNDS
     serial = _read_first_unchecked_serial(working_set, bank)
     if serial == working_set.get_participant(bank).next_serial:
@@ -204,9 +207,8 @@ def check_leaving_accounts(working_set: WorkingSet) -> None:
     while serial < end and not _has_funds(working_set, bank, serial):
         serial += 1
     if serial > start:
-        working_set.written_records[departure_key(bank)] = DEPARTURE.encode(
-            DepartureRecord(1, serial)
-        )
+        record = DepartureRecord(1, serial)
+        working_set.written_records[departure_key(bank)] = DEPARTURE.encode(record)
 
 
 def _read_first_unchecked_serial(working_set: WorkingSet, bank: int) -> int:

@@ -37,12 +37,13 @@ def expire_overdue_payments(working_set: WorkingSet, outcomes_max: int, budget: 
     is_metered = working_set.level.cost > 1
     work_max = max(budget, working_set.meter.work + max(EXPIRY_WORK_MIN, budget // 4))
     ended_count = len(working_set.ended_payments)
-    ended_max = ended_count - (-max(0, outcomes_max - ended_count) // TRANSACTIONS_PER_EXPIRY)
+    remaining_outcomes = max(0, outcomes_max - ended_count)
+    expiries_max = (remaining_outcomes + TRANSACTIONS_PER_EXPIRY - 1) // TRANSACTIONS_PER_EXPIRY
+    ended_max = ended_count + expiries_max
 
     def expire_record(key: bytes) -> bool:
-        if len(working_set.ended_payments) >= ended_max or (
-            is_metered and working_set.meter.work >= work_max
-        ):
+        is_over_budget = is_metered and working_set.meter.work >= work_max
+        if is_over_budget or len(working_set.ended_payments) >= ended_max:
             return False
         if key.startswith(WAITING):
             holds.expire_held_payment(working_set, key)

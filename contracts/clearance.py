@@ -95,7 +95,8 @@ def check_debit(
     amount_minor = attempt.amount_minor
     window = debtor.window(asset)
     sent_minor = 0 if window is None else window.sent_minor(working_set.hour)
-    sent_minor += 0 if profile is None else profile.deferred_minor()
+    if profile is not None:
+        sent_minor += profile.deferred_minor()
     limits = working_set.rules.get((asset, debtor.tier), NO_LIMITS)
     findings, reason = working_set.evaluate_aml(limits, amount_minor, sent_minor)
     if limits.score is not None and type(payment) is Payment:
@@ -105,11 +106,13 @@ def check_debit(
     needs_review = False
     if reason is not None and may_hold:
         findings, needs_review = apply_review_rule(limits, findings, amount_minor)
-    spare_minor = debtor.balance(asset) - amount_minor
+    remaining_minor = debtor.balance(asset) - amount_minor
     action = HOLD if needs_review else ALLOW
-    clearance = Clearance(findings, (), None if needs_review else reason, spare_minor >= 0, action)
+    refusal = None if needs_review else reason
+    is_funded = remaining_minor >= 0
+    clearance = Clearance(findings, (), refusal, is_funded, action)
     if profile is not None:
-        _apply_profile(working_set, clearance, profile, attempt, spare_minor, may_hold)
+        _apply_profile(working_set, clearance, profile, attempt, remaining_minor, may_hold)
     return clearance
 
 
@@ -118,36 +121,40 @@ def _apply_profile(
     clearance: Clearance,
     profile: Profile,
     attempt: Attempt,
-    spare_minor: int,
+    remaining_minor: int,
     may_hold: bool,
 ) -> None:
-    verdict = profile.evaluate_rules(profile.rules.outgoing, attempt)
+    """Update `clearance` with the result of the payer's limit rows and restrictions."""
+    result = profile.evaluate_rules(profile.rules.outgoing, attempt)
     if profile.flags:
         action = HOLD if profile.flags & RestrictionFlag.REVIEW else ALLOW
-        if profile.flags & STOPS_DEBITS or 0 <= spare_minor < profile.blocked_minor:
+        spends_blocked_funds = 0 <= remaining_minor < profile.blocked_minor
+        if profile.flags & STOPS_DEBITS or spends_blocked_funds:
             action = REJECT
-        verdict.findings.append((RESTRICTION_RULE, 1, action, Unit.COUNT, 0, profile.flags, 0, 0))
-        verdict.action = max(verdict.action, action)
-    clearance.row_findings = verdict.findings
-    if not verdict.action:
+        result.findings.append((RESTRICTION_RULE, 1, action, Unit.COUNT, 0, profile.flags, 0, 0))
+        result.action = max(result.action, action)
+    clearance.row_findings = result.findings
+    if not result.action:
         return
-    if verdict.visible and clearance.refusal is None:
+    if result.visible and clearance.refusal is None:
         clearance.refusal = RejectReason.LIMIT_EXCEEDED
-    if verdict.blocks_amount:
-        free_minor = spare_minor + attempt.amount_minor - profile.blocked_minor
-        can_hold = may_hold and working_set.level.pauses
-        if can_hold and (
-            hits := _find_possible_matches(working_set, profile, attempt, verdict.findings)
-        ):
-            others = [finding[_OUTCOME] for finding in verdict.findings if finding not in hits]
-            is_only_obstacle = max([clearance.action, *others]) < HOLD
+    if result.blocks_amount:
+        free_minor = remaining_minor + attempt.amount_minor - profile.blocked_minor
+        hits = None
+        if may_hold and working_set.level.pauses:
+            hits = _find_possible_matches(working_set, profile, attempt, result.findings)
+        if hits:
+            other_outcomes = [
+                finding[_OUTCOME] for finding in result.findings if finding not in hits
+            ]
+            is_only_obstacle = max([clearance.action, *other_outcomes]) < HOLD
             clearance.possible_match = PossibleMatch(
                 hits, profile, attempt, free_minor, is_only_obstacle
             )
-            verdict.action = max([HOLD, *others])
+            result.action = max([HOLD, *other_outcomes])
         else:
             block_screening_hit(working_set, profile, attempt, free_minor)
-    clearance.action = max(clearance.action, verdict.action)
+    clearance.action = max(clearance.action, result.action)
 
 
 def _find_possible_matches(
@@ -181,15 +188,16 @@ def apply_possible_matches(
         for match in matches:
             block_screening_hit(working_set, match.profile, match.attempt, match.free_minor)
         return decision
-    releases = all(
+    is_only_obstacle = all(
         clearance.possible_match.is_only_obstacle
         if clearance.possible_match
         else clearance.action < HOLD
         for clearance in clearances
     )
-    pause_new_hold(
-        working_set, matches[0].profile.name, matches[0].attempt.digest, releases=releases
-    )
+    payer_id = matches[0].profile.name
+    digest = matches[0].attempt.digest
+    pause_new_hold(working_set, payer_id, digest, releases=is_only_obstacle)
+    # Downgrade the screening findings from REJECT to HOLD.
     hits = {finding for match in matches for finding in match.findings}
     row_findings = [
         (*finding[:_OUTCOME], HOLD, *finding[_OUTCOME + 1 :]) if finding in hits else finding
@@ -220,11 +228,11 @@ def is_debit_stopped(
     working_set: WorkingSet,
     account_id: bytes,
     asset: str,
-    spare_minor: int,
+    remaining_minor: int,
     reviewed: bool = True,
     is_capture: bool = False,
 ) -> bool:
-    """Return whether a restriction stops a debit that leaves `spare_minor` in the account.
+    """Return whether a restriction stops a debit that leaves `remaining_minor` in the account.
 
     This applies restrictions to a payment that was already pending when they were added. Unless
     it has been `reviewed`, a restriction that requires manual review stops it too. The suspension
@@ -236,4 +244,4 @@ def is_debit_stopped(
     if profile.flags & RestrictionFlag.REVIEW and not reviewed:
         return True
     flags = profile.own_flags if is_capture else profile.flags
-    return bool(flags & STOPS_DEBITS) or spare_minor < profile.blocked_minor
+    return bool(flags & STOPS_DEBITS) or remaining_minor < profile.blocked_minor

@@ -40,13 +40,13 @@ def check_commit_and_end_stale_side(
     if deal.settled_until_ms:
         delete_deal(working_set, key)
         return None
-    first_pending = _load_first_side(working_set, deal)
+    first_side = _load_first_side(working_set, deal)
     payer = _get_first_payer(working_set, deal.account)
-    if first_pending.record.until_ms < working_set.time_ms:
-        pending.expire(working_set, first_pending)
+    if first_side.record.until_ms < working_set.time_ms:
+        pending.expire(working_set, first_side)
         return None
-    if not is_authorized(working_set, first_pending.instruction, payer):
-        pending.reject(working_set, first_pending, Cause.CANCELLED, RejectReason.KEYS_REPLACED)
+    if not is_authorized(working_set, first_side.instruction, payer):
+        pending.reject(working_set, first_side, Cause.CANCELLED, RejectReason.KEYS_REPLACED)
         return None
     if deal.account == instruction.account:
         return RejectReason.ALREADY_COMMITTED

@@ -125,19 +125,15 @@ def _extra_cost_for_type(transaction: Transaction) -> int:
         return len(transaction.keys)
     if isinstance(transaction, ChangeMembers | ActivateSpare):
         joining_count = len(transaction.joining) if isinstance(transaction, ChangeMembers) else 1
-        return WORK_VOTE_KEYS * joining_count + WORK_CHECKPOINT_KEY * bool(
-            transaction.checkpoint_keys
-        )
+        checkpoint_cost = WORK_CHECKPOINT_KEY if transaction.checkpoint_keys else 0
+        return WORK_VOTE_KEYS * joining_count + checkpoint_cost
     if isinstance(transaction, RaiseLevel):
         return WORK_VOTE_KEYS * len(transaction.ready)
     if isinstance(transaction, Change | ChangePolicy):
         record_count = len(transaction.tiers) + len(transaction.assets) + len(transaction.roles)
         set_count = len(transaction.limit_sets) if isinstance(transaction, ChangePolicy) else 0
-        return (
-            WORK_RECORD * record_count
-            + WORK_LIMITS * bool(transaction.limits)
-            + WORK_LEG * set_count
-        )
+        limits_cost = WORK_LIMITS if transaction.limits else 0
+        return WORK_RECORD * record_count + limits_cost + WORK_LEG * set_count
     if isinstance(transaction, ChangeAsset | Decide | LiftEpochLimit | Restrict | Seize):
         return WORK_PAYMENT_ENDS
     if isinstance(transaction, LinkCustomer):
@@ -184,10 +180,10 @@ def charge_ended_payments(working_set: WorkingSet) -> None:
     records that this needs are therefore loaded, and so charged, now.
     """
     meter = working_set.meter
-    for ending in working_set.ended_payments[meter.endings_charged :]:
-        raw, legs = _get_payment_and_legs(ending)
-        meter.work += WORK_PAYMENT_ENDS + len(raw) // BYTES_PER_UNIT_MAX + WORK_LEG * len(legs)
-        if isinstance(ending, PendingResolution) and ending.cause == Cause.RELEASED:
+    for resolution in working_set.ended_payments[meter.endings_charged :]:
+        raw_tx, legs = _get_payment_and_legs(resolution)
+        meter.work += WORK_PAYMENT_ENDS + len(raw_tx) // BYTES_PER_UNIT_MAX + WORK_LEG * len(legs)
+        if isinstance(resolution, PendingResolution) and resolution.cause == Cause.RELEASED:
             meter.work += WORK_HELD_CREDIT
         for leg in legs:
             working_set.controls.preload(leg.debtor)

@@ -73,13 +73,11 @@ def schedule_expiry(
     slot_key = bank_slot_key(bank, slot_ms)
     slot = _read_bank_slot(working_set, slot_key)
     if slot is None:
-        slot = BankSlot(
-            2, FIRST_BANK_NUMBER, 0, _add_shared_entry(working_set, slot_ms, slot_key)[1]
-        )
+        _, shared_number = _add_shared_entry(working_set, slot_ms, slot_key)
+        slot = BankSlot(2, next_number=FIRST_BANK_NUMBER, entries=0, shared_number=shared_number)
     position = slot_ms, slot.next_number
-    working_set.written_records[bank_entry_key(bank, position)] = DUE_ENTRY.encode(
-        DueEntry(2, key, usage)
-    )
+    entry = DueEntry(2, key, usage)
+    working_set.written_records[bank_entry_key(bank, position)] = DUE_ENTRY.encode(entry)
     updated_slot = BankSlot(2, slot.next_number + 1, slot.entries + 1, slot.shared_number)
     working_set.written_records[slot_key] = BANK_SLOT.encode(updated_slot)
     return position
@@ -89,10 +87,11 @@ def unschedule_expiry(
     working_set: WorkingSet, position: DuePosition, bank: int
 ) -> LimitUsage | None:
     """Remove an entry from the index, and return the limit usage that was stored with it."""
-    if position[1] < FIRST_BANK_NUMBER:
+    slot_ms, number = position
+    if number < FIRST_BANK_NUMBER:
         _remove_shared_entry(working_set, position)
         return None
-    slot_key = bank_slot_key(bank, position[0])
+    slot_key = bank_slot_key(bank, slot_ms)
     entry_key = bank_entry_key(bank, position)
     slot = require_present(
         _read_bank_slot(working_set, slot_key), "an entry of the expiry index has no slot"
@@ -102,13 +101,12 @@ def unschedule_expiry(
     )
     working_set.delete(entry_key)
     if slot.entries > 1:
-        working_set.written_records[slot_key] = BANK_SLOT.encode(
-            replace(slot, entries=slot.entries - 1)
-        )
+        updated_slot = replace(slot, entries=slot.entries - 1)
+        working_set.written_records[slot_key] = BANK_SLOT.encode(updated_slot)
         return entry.usage
     working_set.delete(slot_key)
     if slot.shared_number is not None:
-        _remove_shared_entry(working_set, (position[0], slot.shared_number))
+        _remove_shared_entry(working_set, (slot_ms, slot.shared_number))
     return entry.usage
 
 
@@ -118,26 +116,26 @@ def sweep_overdue(working_set: WorkingSet, expire: Expire) -> None:
     if mark is None:
         return
     cursors = {cursor.bank: cursor for cursor in mark.overdue_banks}
-    slot_ms, number = mark.slot_ms, mark.number
-    current_ms = window_start(working_set.time_ms, working_set.window_ms)
+    slot_ms, entry_number = mark.slot_ms, mark.number
+    current_slot_ms = window_start(working_set.time_ms, working_set.window_ms)
     for _ in range(PROBES_MAX):
-        if slot_ms >= current_ms:
+        if slot_ms >= current_slot_ms:
             break
         if working_set.record(due_slot_key(slot_ms)) is None:
-            slot_ms, number = slot_ms + working_set.window_ms, 0
+            slot_ms += working_set.window_ms
+            entry_number = 0
             continue
-        key = working_set.record(due_entry_key((slot_ms, number)))
+        key = working_set.record(due_entry_key((slot_ms, entry_number)))
         if key is not None and key.startswith(BANK_DUE):
-            cursor = _open_bank_slot(working_set, key, (slot_ms, number))
+            cursor = _open_bank_slot(working_set, key, (slot_ms, entry_number))
             cursors.setdefault(cursor.bank, cursor)
         elif key is not None and not expire(key):
             break
-        number += 1
-    overdue_banks = _sweep_banks(working_set, deque(cursors.values()), current_ms, expire)
+        entry_number += 1
+    overdue_banks = _sweep_banks(working_set, deque(cursors.values()), current_slot_ms, expire)
     current_mark = _read_mark(working_set)
-    new_mark = DueMark(
-        1, slot_ms, number, 0 if current_mark is None else current_mark.entries, overdue_banks
-    )
+    entry_count = 0 if current_mark is None else current_mark.entries
+    new_mark = DueMark(1, slot_ms, entry_number, entry_count, overdue_banks)
     if new_mark != current_mark:
         _write_mark(working_set, new_mark)
 
@@ -153,24 +151,25 @@ def _open_bank_slot(working_set: WorkingSet, slot_key: bytes, position: DuePosit
 
 
 def _sweep_banks(
-    working_set: WorkingSet, cursors: deque[BankCursor], current_ms: int, expire: Expire
+    working_set: WorkingSet, cursors: deque[BankCursor], current_slot_ms: int, expire: Expire
 ) -> tuple[BankCursor, ...]:
     """Advance the banks' cursors in turn. Return those that have not caught up, next turn first."""
     for _ in range(PROBES_MAX):
         if not cursors:
             break
-        bank, slot_ms, number = cursors[0]
+        bank, slot_ms, entry_number = cursors[0]
         if working_set.record(bank_slot_key(bank, slot_ms)) is None:
-            slot_ms, number = slot_ms + working_set.window_ms, FIRST_BANK_NUMBER
+            slot_ms += working_set.window_ms
+            entry_number = FIRST_BANK_NUMBER
         else:
-            stored = working_set.record(bank_entry_key(bank, (slot_ms, number)))
-            entry = decode_record(DUE_ENTRY, stored)
+            raw_entry = working_set.record(bank_entry_key(bank, (slot_ms, entry_number)))
+            entry = decode_record(DUE_ENTRY, raw_entry)
             if entry is not None and not expire(entry.key):
                 break
-            number += 1
+            entry_number += 1
         cursors.popleft()
-        if slot_ms < current_ms:
-            cursors.append(BankCursor(bank, slot_ms, number))
+        if slot_ms < current_slot_ms:
+            cursors.append(BankCursor(bank, slot_ms, entry_number))
     return tuple(cursors)
 
 

@@ -30,7 +30,8 @@ def apply_fraud_score(
     proceed. A score stops a payment only if the review limit `review_limit` covers its amount, so a
     score never causes a rejection.
     """
-    score = network_score(working_set, working_set.used_ids[payment.account + payment.id])
+    digest = working_set.used_ids[payment.account + payment.id]
+    score = network_score(working_set, digest)
     can_review = review_limit is not None and payment.amount_minor <= review_limit.limit_minor
     finding = check_fraud_score(limit, score, can_review)
     if reason is None and finding.outcome == HOLD:

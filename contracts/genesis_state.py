@@ -45,32 +45,31 @@ def build_genesis_state(genesis: Genesis) -> BlockResult:
 
     Raises `Refused(BAD_FIELD)` with the first error found in the genesis document.
     """
-    for error in _find_genesis_errors(genesis):
+    error = next(_find_genesis_errors(genesis), None)
+    if error is not None:
         raise Refused(RejectReason.BAD_FIELD, error)
     chain = chain_of(genesis_hash(genesis))
     accounts: dict[bytes, Account] = {}
     records: dict[bytes, bytes | None] = {}
-    for entry in genesis.participants:
-        root = account_id(chain, entry.id, ROOT_SERIAL)
-        accounts[root] = Account(
-            participant=entry.id,
+    for bank in genesis.participants:
+        root_id = account_id(chain, bank.id, ROOT_SERIAL)
+        accounts[root_id] = Account(
+            participant=bank.id,
             serial=ROOT_SERIAL,
             tier=ROOT_TIER,
-            threshold=entry.threshold,
-            keys=entry.keys,
-            seed=entry.seed,
+            threshold=bank.threshold,
+            keys=bank.keys,
+            seed=bank.seed,
         )
-        records[participant_key(entry.id)] = PARTICIPANT.encode(
-            Participant(1, entry.name, ROOT_SERIAL + 1)
-        )
+        participant = Participant(1, bank.name, ROOT_SERIAL + 1)
+        records[participant_key(bank.id)] = PARTICIPANT.encode(participant)
     for asset in genesis.assets:
-        records[asset_key(asset.code)] = ASSET.encode(
-            Asset(1, asset.exponent, asset.issuer, asset.supply_cap_minor, 0)
-        )
+        asset_record = Asset(1, asset.exponent, asset.issuer, asset.supply_cap_minor, 0)
+        records[asset_key(asset.code)] = ASSET.encode(asset_record)
     records[RULES_KEY] = encode_genesis_rules(genesis.rules)
     records.update(build_genesis_membership(genesis))
-    now_ms = window_start(genesis.created_ms, genesis.parameters.window_ms)
-    records[WINDOWS_KEY] = WINDOWS_MARK.encode(WindowsMark(1, now_ms, now_ms, 0, 0, b""))
+    start_ms = window_start(genesis.created_ms, genesis.parameters.window_ms)
+    records[WINDOWS_KEY] = WINDOWS_MARK.encode(WindowsMark(1, start_ms, start_ms, 0, 0, b""))
     return BlockResult(accounts, records, [], [], {}, [], {})
 
 

@@ -120,30 +120,33 @@ def find_authority_error(
     added_assets = {asset.code for asset in transaction.assets}
     required_senders = set()
     limit_sets = transaction.limit_sets if isinstance(transaction, ChangePolicy) else ()
-    limited_assets = {limit.asset for limit in transaction.limits} | {
-        limit_set.asset for limit_set in limit_sets
-    }
+    limited_assets = {limit.asset for limit in transaction.limits}
+    limited_assets |= {limit_set.asset for limit_set in limit_sets}
     if transaction.tiers or limited_assets - added_assets:
         required_senders.add(get_role_holder(working_set, COMPLIANCE))
     if transaction.roles or transaction.assets or not required_senders:
         required_senders.add(get_role_holder(working_set, GOVERNOR))
     if required_senders == {transaction.account}:
-        author = (
-            get_limit_author(working_set, None) if limited_assets or transaction.tiers else None
-        )
+        changes_limits = limited_assets or transaction.tiers
+        author = get_limit_author(working_set, None) if changes_limits else None
         is_approved = author is None or (
             is_endorsed(working_set, transaction, author)
             and not controls_both_approvals(working_set, transaction.account)
         )
         return None if is_approved else RejectReason.ENDORSEMENT_MISSING
+    role_changes = [(role.role, role.holder) for role in transaction.roles]
     is_takeover = (
-        [(role.role, role.holder) for role in transaction.roles]
-        == [(GOVERNOR, transaction.account)]
+        role_changes == [(GOVERNOR, transaction.account)]
         and not (limited_assets or transaction.tiers or transaction.assets)
         and transaction.account == get_role_holder(working_set, SUCCESSOR)
     )
     if not is_takeover:
         return RejectReason.NOT_PERMITTED
+    return _find_takeover_error(working_set)
+
+
+def _find_takeover_error(working_set: WorkingSet) -> RejectReason | None:
+    """Return GOVERNOR_ACTIVE if it is too early for the successor to take over, else None."""
     successor_role = require_present(
         decode_record(ROLE, working_set.record(role_key(SUCCESSOR))),
         "the successor's role record is missing",
@@ -159,6 +162,7 @@ def find_authority_error(
 def _find_asset_error(
     working_set: WorkingSet, transaction: Change | ChangePolicy
 ) -> RejectReason | None:
+    """Return why the transaction's new assets cannot be added, or None if they can."""
     for asset in transaction.assets:
         if working_set.assets[asset.code] is not None:
             return RejectReason.ASSET_EXISTS
@@ -167,9 +171,10 @@ def _find_asset_error(
         configured_rules = {
             (limit.tier, limit.rule) for limit in transaction.limits if limit.asset == asset.code
         }
-        if not any(
+        has_complete_tier = any(
             all((tier, rule) in configured_rules for rule in REQUIRED_RULES) for tier in range(4)
-        ):
+        )
+        if not has_complete_tier:
             return RejectReason.MISSING_LIMITS
     if transaction.assets:
         asset_count = (
@@ -198,19 +203,19 @@ def _find_tier_error(
 def _find_role_error(
     working_set: WorkingSet, transaction: Change | ChangePolicy
 ) -> RejectReason | None:
-    for role in transaction.roles:
-        if role.role not in working_set.level.roles:
+    """Return why the transaction's role assignments are invalid, or None if they are valid."""
+    for assignment in transaction.roles:
+        if assignment.role not in working_set.level.roles:
             return RejectReason.UNKNOWN_ROLE
-        vacates = (
+        vacates_role = (
             working_set.level.controls
-            and role.holder == NO_ACCOUNT
-            and role.role not in _MANDATORY_ROLES
+            and assignment.holder == NO_ACCOUNT
+            and assignment.role not in _MANDATORY_ROLES
         )
-        if working_set.accounts[role.holder] is None and not vacates:
+        if working_set.accounts[assignment.holder] is None and not vacates_role:
             return RejectReason.UNKNOWN_HOLDER
-        if role.replaces != setting_digest(
-            decode_record(ROLE, working_set.record(role_key(role.role)))
-        ):
+        current_record = decode_record(ROLE, working_set.record(role_key(assignment.role)))
+        if assignment.replaces != setting_digest(current_record):
             return RejectReason.STALE
     return None
 
@@ -223,7 +228,7 @@ def _compute_new_limits(
     """
     added_assets = {asset.code for asset in transaction.assets}
     limits = decode_limits(working_set.record(RULES_KEY))
-    current = latest_limits(limits)
+    current_limits = latest_limits(limits)
     for new_limit in transaction.limits:
         if new_limit.rule not in working_set.level.limits:
             return RejectReason.UNKNOWN_RULE
@@ -231,9 +236,8 @@ def _compute_new_limits(
             return RejectReason.UNKNOWN_RULE
         if new_limit.asset not in added_assets and working_set.assets[new_limit.asset] is None:
             return RejectReason.UNKNOWN_ASSET
-        if new_limit.replaces != setting_digest(
-            current.get((new_limit.rule, new_limit.asset, new_limit.tier))
-        ):
+        old_limit = current_limits.get((new_limit.rule, new_limit.asset, new_limit.tier))
+        if new_limit.replaces != setting_digest(old_limit):
             return RejectReason.STALE
     new_limits = apply_limit_changes(limits, transaction, working_set.height)
     return RejectReason.TOO_MANY_LIMITS if len(new_limits) > LIMITS_MAX else new_limits
@@ -258,31 +262,29 @@ def _write_change(working_set: WorkingSet, transaction: Change | ChangePolicy) -
     assignments and new assets.
     """
     provenance = working_set.height, transaction.account, transaction.id
-    for tier in transaction.tiers:
+    for tier_change in transaction.tiers:
         holder = require_present(
-            working_set.accounts[tier.holder],
+            working_set.accounts[tier_change.holder],
             "the account in a tier change disappeared after validation",
         )
-        holder.tier = tier.tier
-        working_set.changed_accounts[tier.holder] = holder
-        working_set.written_records[tier_key(tier.holder)] = TIER.encode(
-            TierRecord(1, tier.tier, *provenance)
-        )
-    for role in transaction.roles:
-        if role.role == GOVERNOR and working_set.level.changes_banks:
+        holder.tier = tier_change.tier
+        working_set.changed_accounts[tier_change.holder] = holder
+        tier_record = TierRecord(1, tier_change.tier, *provenance)
+        working_set.written_records[tier_key(tier_change.holder)] = TIER.encode(tier_record)
+    for assignment in transaction.roles:
+        if assignment.role == GOVERNOR and working_set.level.changes_banks:
             bank = get_governor_bank(working_set)
             recovery = replace(read_recovery(working_set, bank), governed_ms=working_set.time_ms)
             write_recovery(working_set, bank, recovery)
-        role_record = RoleRecord(1, role.holder, role.after_ms, *provenance)
-        working_set.written_records[role_key(role.role)] = ROLE.encode(role_record)
-        if role.role == FREEZE_AUTHORITY and working_set.level.independent_approvals:
-            confirm_authority_keys(working_set, role.holder)
+        role_record = RoleRecord(1, assignment.holder, assignment.after_ms, *provenance)
+        working_set.written_records[role_key(assignment.role)] = ROLE.encode(role_record)
+        if assignment.role == FREEZE_AUTHORITY and working_set.level.independent_approvals:
+            confirm_authority_keys(working_set, assignment.holder)
     for asset in transaction.assets:
         decimals = asset_decimals(asset.code)
         working_set.assets[asset.code] = Asset(1, decimals, asset.issuer, asset.supply_cap_minor, 0)
         working_set.issued.setdefault(asset.code, 0)
     if transaction.assets:
-        codes = sorted(
-            (*read_added_assets(working_set), *(asset.code for asset in transaction.assets))
-        )
+        new_codes = [asset.code for asset in transaction.assets]
+        codes = sorted([*read_added_assets(working_set), *new_codes])
         working_set.written_records[ASSETS_KEY] = ASSETS.encode(AssetsRecord(1, tuple(codes)))

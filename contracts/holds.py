@@ -86,22 +86,29 @@ def hold_for_review(
 
 def hold_payment(working_set: WorkingSet, payment: Payment, debtor: Account) -> Decision:
     """Hold a funded payment and reserve its funds, or reject it with TOO_MANY_WAITING."""
-    payer_id, code, amount_minor = payment.account, payment.asset, payment.amount_minor
+    payer_id = payment.account
+    asset_code = payment.asset
+    amount_minor = payment.amount_minor
     if not working_set.may_reserve(payer_id, debtor):
         return rejected_decision(RejectReason.TOO_MANY_WAITING)
-    working_set.add_balance(payer_id, code, -amount_minor)
+    working_set.add_balance(payer_id, asset_code, -amount_minor)
     debtor.began += 1
-    key = waiting_key(debtor.participant, working_set.used_ids[payer_id + payment.id])
+    digest = working_set.used_ids[payer_id + payment.id]
+    key = waiting_key(debtor.participant, digest)
     # Both payer and payee can read this reason, so it is generic. The rule that fired appears only
     # in the blinded findings, to avoid tipping off the customer.
     fields = _HELD, _REVIEW_REASON.number, amount_minor, encode(payment)
     if not working_set.level.controls:
         working_set.written_records[key] = WAITING_RECORD.encode(WaitingRecord(1, *fields))
         return held_decision(_REVIEW_REASON, ())
-    working_set.controls.reserve(payer_id, code, amount_minor)
-    usage = describe_usage(working_set, payer_id, [code])
-    due = schedule_expiry(working_set, payment.valid_until_ms, key, debtor.participant, usage)
-    working_set.written_records[key] = WAITING_RECORD.encode(WaitingRecord2(2, *fields, (), due))
+    working_set.controls.reserve(payer_id, asset_code, amount_minor)
+    usage = describe_usage(working_set, payer_id, [asset_code])
+    expiry_position = schedule_expiry(
+        working_set, payment.valid_until_ms, key, debtor.participant, usage
+    )
+    working_set.written_records[key] = WAITING_RECORD.encode(
+        WaitingRecord2(2, *fields, (), expiry_position)
+    )
     return interim_decision(Status.HELD, _REVIEW_REASON)
 
 
@@ -131,21 +138,21 @@ def decide_held_payment(working_set: WorkingSet, transaction: Decide, sender: Ac
         return outcomes.NOT_WAITING
     payment = decode_held_payment(record)
     is_overdue = payment.valid_until_ms < working_set.time_ms
-    if is_overdue and not (
-        working_set.level.controls and is_cancellation and transaction.account == payment.account
-    ):
+    is_payer = transaction.account == payment.account
+    may_reclaim_funds = working_set.level.controls and is_cancellation and is_payer
+    if is_overdue and not may_reclaim_funds:
         return outcomes.NOT_WAITING
-    if is_cancellation and transaction.account != payment.account:
+    if is_cancellation and not is_payer:
         return outcomes.NOT_PERMITTED if is_reviewer else outcomes.NOT_WAITING
     if _get_payment_terms(transaction) != _get_payment_terms(payment):
         return outcomes.PAYMENT_DIFFERS
     may_end_paused = is_overdue or transaction.verdict == Ruling.DENY
     if not may_end_paused and is_paused(working_set, payment.account, transaction.payment):
         return outcomes.DECLINED
+
     if is_cancellation:
-        resolve_held_payment(
-            working_set, key, record, Cause.LAPSED if is_overdue else Cause.CANCELLED
-        )
+        cause = Cause.LAPSED if is_overdue else Cause.CANCELLED
+        resolve_held_payment(working_set, key, record, cause)
         return outcomes.SETTLED
     if transaction.verdict == Ruling.DENY:
         resolve_held_payment(working_set, key, record, Cause.DENIED)
@@ -172,10 +179,9 @@ def recall_held_payment(working_set: WorkingSet, denial: Resolve, payer: Account
     if record is None or working_set.state.record(key) is None:
         return rejected_decision(RejectReason.NOT_PENDING)
     payment = decode_held_payment(record)
-    matches_denial = (payment.account, payment.id) == (denial.payer, denial.payment_id)
-    if not (
-        matches_denial and may_recall(working_set, denial.account, denial.payer, (payment.asset,))
-    ):
+    if (payment.account, payment.id) != (denial.payer, denial.payment_id):
+        return rejected_decision(RejectReason.NOT_PENDING)
+    if not may_recall(working_set, denial.account, denial.payer, (payment.asset,)):
         return rejected_decision(RejectReason.NOT_PENDING)
     if (denial.asset, denial.amount_minor) != (payment.asset, payment.amount_minor):
         return outcomes.PAYMENT_DIFFERS
@@ -192,16 +198,17 @@ def resolve_held_payment(
     working_set: WorkingSet, key: bytes, record: WaitingRecord, cause: Cause
 ) -> None:
     """Mark a held payment as resolved. `move_funds` moves its funds later."""
+    digest = TxDigest(key[-32:])  # the key ends with the payment's digest
     working_set.written_records[key] = None
     if working_set.level.pauses:
-        delete_pause(working_set, decode_held_payment(record).account, key[-32:])
+        delete_pause(working_set, decode_held_payment(record).account, digest)
     if isinstance(record, WaitingRecord2):
         usage = unschedule_expiry(working_set, record.due, parse_bank_from_key(key))
         if usage is not None and cause != Cause.RELEASED:
             payment = decode_held_payment(record)
-            unpaid = [(payment.asset, record.held_minor)]
-            release_usage(working_set, payment.account, usage, unpaid, was_held=True)
-    working_set.ended_payments.append(PendingResolution(TxDigest(key[-32:]), record, int(cause)))
+            unpaid_amounts = [(payment.asset, record.held_minor)]
+            release_usage(working_set, payment.account, usage, unpaid_amounts, was_held=True)
+    working_set.ended_payments.append(PendingResolution(digest, record, int(cause)))
 
 
 def expire_held_payment(working_set: WorkingSet, key: bytes) -> None:
@@ -234,6 +241,7 @@ def expire_entries(working_set: WorkingSet, entries: Iterable[bytes]) -> None:
 
     `entries` are the transactions' entries in the expiry windows that are being closed.
     """
+    # An entry has the account (20 bytes), the transaction id (32), the digest (32) and a flag.
     for entry in entries:
         flag = entry[84:85]
         if flag == WAITS:
@@ -242,7 +250,8 @@ def expire_entries(working_set: WorkingSet, entries: Iterable[bytes]) -> None:
             if record is not None:
                 resolve_held_payment(working_set, key, record, Cause.LAPSED)
         elif flag == ATTESTS:
-            key = attested_key(entry[:20], entry[20:52])
+            account_id, tx_id = entry[:20], entry[20:52]
+            key = attested_key(account_id, tx_id)
             attestation = decode_record(ATTESTED_RECORD, working_set.record(key))
             # After a long outage, the id can be reused before this window closes, so the record may
             # belong to a newer attestation.
@@ -250,31 +259,40 @@ def expire_entries(working_set: WorkingSet, entries: Iterable[bytes]) -> None:
                 working_set.written_records[key] = None
 
 
-def move_funds(working_set: WorkingSet, ending: PendingResolution) -> ResolvedPayment:
+def move_funds(working_set: WorkingSet, resolution: PendingResolution) -> ResolvedPayment:
     """Pay a released payment or return its funds, and return its outcome."""
-    payment = decode_held_payment(ending.record)
-    code, held_minor = payment.asset, ending.record.held_minor
+    payment = decode_held_payment(resolution.record)
+    asset = payment.asset
+    held_minor = resolution.record.held_minor
     payer = require_present(
         working_set.accounts[payment.account],
         "the payer's account of a held payment does not exist",
     )
-    status, reason = _OUTCOME_BY_CAUSE[ending.cause]
+    status, reason = _OUTCOME_BY_CAUSE[resolution.cause]
     if status == Status.SETTLED:
-        reason = _find_release_error(working_set, payment, payer, ending.digest)
-        status = status if reason is None else Status.REJECTED
+        reason = _find_release_error(working_set, payment, payer, resolution.digest)
+        if reason is not None:
+            status = Status.REJECTED
     payer.ended += 1
     working_set.changed_accounts[payment.account] = payer
-    if isinstance(ending.record, WaitingRecord2):
-        working_set.controls.reserve(payment.account, code, -held_minor)
+    if isinstance(resolution.record, WaitingRecord2):
+        working_set.controls.reserve(payment.account, asset, -held_minor)
     recipient_id = payment.creditor if reason is None else payment.account
     if reason is None and working_set.level.controls:
-        deliver_credit(working_set, Credit(payment.account, recipient_id, code, held_minor))
+        deliver_credit(working_set, Credit(payment.account, recipient_id, asset, held_minor))
     else:
-        working_set.add_balance(recipient_id, code, held_minor)
-    reason_number, moved = (0, (held_minor,)) if reason is None else (reason.number, ())
-    raw = ending.record.payment
+        working_set.add_balance(recipient_id, asset, held_minor)
+    reason_number = 0 if reason is None else reason.number
+    moved_amounts = (held_minor,) if reason is None else ()
+    raw_tx = resolution.record.payment
     return ResolvedPayment(
-        ending.digest, raw, payment, int(status), reason_number, ending.cause, moved
+        resolution.digest,
+        raw_tx,
+        payment,
+        int(status),
+        reason_number,
+        resolution.cause,
+        moved_amounts,
     )
 
 
@@ -286,14 +304,12 @@ def _find_release_error(
         return RejectReason.KEYS_REPLACED
     if not working_set.level.controls:
         return None
-    payer_id, code = payment.account, payment.asset
-    credit = Credit(payer_id, payment.creditor, code, payment.amount_minor)
-    is_stopped = is_debit_stopped(working_set, payer_id, code, payer.balance(code))
-    return (
-        RejectReason.DECLINED
-        if is_stopped or not working_set.controls.admit_credits([credit], digest)
-        else None
-    )
+    if is_debit_stopped(working_set, payment.account, payment.asset, payer.balance(payment.asset)):
+        return RejectReason.DECLINED
+    credit = Credit(payment.account, payment.creditor, payment.asset, payment.amount_minor)
+    if not working_set.controls.admit_credits([credit], digest):
+        return RejectReason.DECLINED
+    return None
 
 
 _OUTCOME_BY_CAUSE: Final[dict[int, tuple[Status, RejectReason | None]]] = {

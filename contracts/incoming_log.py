@@ -44,43 +44,43 @@ def extend_log(working_set: WorkingSet) -> bytes:
             not credit_findings, "a payee's rule produced a finding, but the log does not exist"
         )
         return b""
-    batch, latest = b"", (head.height, head.batch_hash)
+    encoded_batch = b""
+    last_height, last_hash = head.height, head.batch_hash
     if credit_findings:
-        batch = INCOMING_BATCH.encode(
-            IncomingBatch(1, working_set.height, *latest, credit_findings)
-        )
-        latest = working_set.height, batch_hash(batch)
+        batch = IncomingBatch(1, working_set.height, last_height, last_hash, credit_findings)
+        encoded_batch = INCOMING_BATCH.encode(batch)
+        last_height, last_hash = working_set.height, batch_hash(encoded_batch)
     # The blind accumulates the secret seeds of all banks' accounts, so no single bank knows it.
-    changed = working_set.changed_accounts
-    seeds = changed[min(changed)].seed + changed[max(changed)].seed if changed else b""
+    accounts = working_set.changed_accounts
+    seeds = b""
+    if accounts:
+        seeds = accounts[min(accounts)].seed + accounts[max(accounts)].seed
     blind = _BLIND.hash(head.blind + seeds)
-    working_set.written_records[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(
-        IncomingHead(1, *latest, blind)
-    )
-    return batch
+    new_head = IncomingHead(1, last_height, last_hash, blind)
+    working_set.written_records[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(new_head)
+    return encoded_batch
 
 
 def _group_credit_findings(working_set: WorkingSet) -> tuple[CreditFindings, ...]:
-    grouped = groupby(working_set.controls.incoming, key=lambda entry: (entry[0], entry[1].payment))
-    return tuple(
-        CreditFindings(
-            require_present(
-                working_set.accounts[credit.creditor], "a payee does not exist"
-            ).participant,
-            credit.creditor,
-            digest,
-            credit.asset,
-            credit.amount_minor,
-            tuple(
-                RuleResult(
-                    finding.rule,
-                    finding.outcome,
-                    finding.window_s,
-                    finding.observed,
-                    finding.threshold,
-                )
-                for _, finding in findings
-            ),
+    """Group the block's consecutive payee findings by credit and payment digest."""
+    groups = groupby(working_set.controls.incoming, key=lambda entry: (entry[0], entry[1].payment))
+    credit_findings = []
+    for (credit, digest), entries in groups:
+        payee = require_present(working_set.accounts[credit.creditor], "a payee does not exist")
+        results = tuple(
+            RuleResult(
+                finding.rule, finding.outcome, finding.window_s, finding.observed, finding.threshold
+            )
+            for _, finding in entries
         )
-        for (credit, digest), findings in grouped
-    )
+        credit_findings.append(
+            CreditFindings(
+                payee.participant,
+                credit.creditor,
+                digest,
+                credit.asset,
+                credit.amount_minor,
+                results,
+            )
+        )
+    return tuple(credit_findings)

@@ -38,11 +38,11 @@ def execute_instruction(
     """Settle an instruction, make it pending, or reject it without moving anything."""
     if is_past_settle_by(instruction.settle_by_ms, working_set.time_ms):
         return outcomes.EXPIRED
-    is_timed = instruction.options & ~InstructionOption.MAY_HOLD.value
-    if is_timed and not working_set.level.queues:
+    timing_options = instruction.options & ~InstructionOption.MAY_HOLD.value
+    if timing_options and not working_set.level.queues:
         return rejected_decision(RejectReason.QUEUES_NOT_ENABLED)
     error = _find_party_error(working_set, instruction)
-    if error is None and is_timed:
+    if error is None and timing_options:
         error = admission.find_timing_error(working_set, instruction)
     if error is None:
         error = interbank.find_entry_stop_reason(working_set, instruction)
@@ -50,11 +50,12 @@ def execute_instruction(
         error = deals.check_commit_and_end_stale_side(working_set, instruction)
     if error is not None:
         return rejected_decision(error)
+
     attempts = build_attempts(working_set, instruction)
     may_hold = bool(instruction.options & InstructionOption.MAY_HOLD)
     clearances = [
-        check_debit(working_set, instruction, debtor, *asset_attempt, may_hold)
-        for asset_attempt in attempts.items()
+        check_debit(working_set, instruction, debtor, asset, attempt, may_hold)
+        for asset, attempt in attempts.items()
     ]
     clearance = _combine_clearances(clearances)
     queue_reason = None
@@ -62,13 +63,13 @@ def execute_instruction(
         queue_reason = admission.find_queue_reason(
             working_set, instruction, debtor, clearance.funded
         )
+
     if queue_reason is not None and clearance.action >= HOLD:
         # A payment cannot wait for a review and in the queue.
         decision = outcomes.DECLINED
     elif queue_reason is not None:
-        decision = admission.enqueue(
-            working_set, instruction, debtor, attempts[instruction.legs[0].asset], queue_reason
-        )
+        attempt = attempts[instruction.legs[0].asset]
+        decision = admission.enqueue(working_set, instruction, debtor, attempt, queue_reason)
     elif reason := clearance.get_reject_reason(may_hold):
         decision = rejected_decision(reason)
     else:
@@ -130,16 +131,16 @@ def _apply_cleared_instruction(
     if instruction.is_authorization:
         return _reserve_funds(working_set, instruction, debtor, attempts, PendingState.CAPTURE)
     is_deal = instruction.counterparty is not None
-    first_pending = deals.find_first_side(working_set, instruction) if is_deal else None
-    if is_deal and first_pending is None:
+    first_side = deals.find_first_side(working_set, instruction) if is_deal else None
+    if is_deal and first_side is None:
         return _reserve_funds(working_set, instruction, debtor, attempts, PendingState.COUNTERPARTY)
     is_other_side_stopped = False
-    if first_pending is not None:
-        reason = interbank.find_pending_stop_reason(working_set, first_pending.instruction)
+    if first_side is not None:
+        reason = interbank.find_pending_stop_reason(working_set, first_side.instruction)
         if reason is RejectReason.BUSINESS_DAY_CLOSED:  # the other side's queue is confidential
             return rejected_decision(reason)
         is_other_side_stopped = reason is not None or pending.is_stopped(
-            working_set, first_pending, first_pending.instruction.own_amounts
+            working_set, first_side, first_side.instruction.own_amounts
         )
     digest = working_set.used_ids[instruction.account + instruction.id]
     all_credits = pending.legs_to_credits(instruction.legs)
@@ -149,8 +150,8 @@ def _apply_cleared_instruction(
         debit_immediately(working_set, instruction.account, debtor, asset, attempt)
     for credit in pending.legs_to_credits(instruction.own_legs):
         deliver_credit(working_set, credit)
-    if first_pending is not None:
-        deals.settle_first_side(working_set, first_pending)
+    if first_side is not None:
+        deals.settle_first_side(working_set, first_side)
     return outcomes.SETTLED
 
 
@@ -168,13 +169,15 @@ def _reserve_funds(
     attempts: Mapping[str, Attempt],
     state: PendingState,
 ) -> Decision:
+    """Count an instruction towards the payer's limits, and store it as pending in `state`."""
     if not working_set.may_reserve(instruction.account, debtor):
         return rejected_decision(RejectReason.TOO_MANY_WAITING)
     for asset, attempt in attempts.items():
         profile = working_set.controls.get_or_create_profile(instruction.account, asset)
-        (profile.count_held_payment if state is PendingState.REVIEW else profile.count_deferred)(
-            attempt
-        )
+        if state is PendingState.REVIEW:
+            profile.count_held_payment(attempt)
+        else:
+            profile.count_deferred(attempt)
     pending.store_pending(working_set, instruction, debtor, state, _REASONS[state])
     if state is PendingState.COUNTERPARTY:
         deals.open_deal(working_set, instruction)

@@ -39,55 +39,59 @@ def check_supply(
     holds each changed account before the block (None if new) and after it. `issued` and `reserved`
     map asset codes to the minor units issued and to the net increase in reserved funds.
     """
-    drift = {code: -amount for code, amount in issued.items()}
+    imbalances = {code: -amount for code, amount in issued.items()}
     for code, amount in reserved.items():
-        drift[code] = drift.get(code, 0) + amount
-    for before, after in versions:
-        previous_balances = {} if before is None else dict(before.balances)
-        for code, amount in after.balances:
+        imbalances[code] = imbalances.get(code, 0) + amount
+    for old_account, new_account in versions:
+        previous_balances = {} if old_account is None else dict(old_account.balances)
+        for code, amount in new_account.balances:
             if amount < 0:
                 fail_invariant(
                     "an account balance is negative",
-                    **_describe_account(after),
+                    **_describe_account(new_account),
                     asset=code,
                     amount=amount,
                 )
-            drift[code] = drift.get(code, 0) + amount - previous_balances.pop(code, 0)
+            imbalances[code] = imbalances.get(code, 0) + amount - previous_balances.pop(code, 0)
         if previous_balances:
             fail_invariant(
-                "a balance entry disappeared from an account", **_describe_account(after)
+                "a balance entry disappeared from an account", **_describe_account(new_account)
             )
-    for code, amount in drift.items():
+    for code, amount in imbalances.items():
         if amount:
             fail_invariant("supply is not conserved", asset=code, drift=amount)
 
 
 def check_pending_outcomes(
-    state: StateReader, result: BlockResult, interim: Sequence[bytes]
+    state: StateReader, result: BlockResult, interim_digests: Sequence[bytes]
 ) -> dict[str, int]:
     """Check that each pending payment gets one interim outcome and exactly one final outcome.
 
-    `interim` has the digests of the block's interim outcomes. A payment may begin and end in one
+    `interim_digests` identifies the block's interim outcomes. A payment may begin and end in one
     block. Returns the net increase in reserved funds per asset code, in minor units, which is read
     from the state records only.
     """
-    opened = list(interim)
-    closed = [bytes(resolved.digest) for resolved in result.ended]
-    reserved_changes = dict[str, int]()
-    for key, value in result.records.items():
+    pending_or_begun = list(interim_digests)
+    pending_or_ended = [bytes(resolved.digest) for resolved in result.ended]
+    reserved_changes: dict[str, int] = {}
+    for key, new_record in result.records.items():
         if not key.startswith((b"waiting/", b"pending/")):
             continue
-        for record, sign, digests in ((state.record(key), -1, opened), (value, 1, closed)):
+        # Every payment that was pending or has begun must still be pending or have ended.
+        versions = ((state.record(key), -1, pending_or_begun), (new_record, 1, pending_or_ended))
+        for record, sign, digests in versions:
             pending_payment = None if record is None else _parse_pending_record(key, record)
             if pending_payment is not None:
-                digests.append(pending_payment[0])
-                for code, amount in pending_payment[1]:
+                digest, reserved_funds = pending_payment
+                digests.append(digest)
+                for code, amount in reserved_funds:
                     reserved_changes[code] = reserved_changes.get(code, 0) + sign * amount
     invariant(
-        sorted(opened) == sorted(closed) and len(set(closed)) == len(closed),
+        sorted(pending_or_begun) == sorted(pending_or_ended)
+        and len(set(pending_or_ended)) == len(pending_or_ended),
         "a pending payment has no record, or was resolved twice or without an outcome",
-        pending_or_begun=len(opened),
-        pending_or_ended=len(closed),
+        pending_or_begun=len(pending_or_begun),
+        pending_or_ended=len(pending_or_ended),
     )
     return reserved_changes
 
@@ -105,25 +109,30 @@ def check_reserved_totals(state: StateReader, result: BlockResult) -> None:
 
     Payments that were held before level 4 are not part of these totals.
     """
-    drift: dict[bytes, Counter[str]] = {}
+    imbalances: dict[bytes, Counter[str]] = {}
     for key, value in result.records.items():
-        if key.startswith((b"waiting/", b"pending/")):
-            for record, sign in ((state.record(key), -1), (value, 1)):
-                if record is not None:
-                    payer, amounts = _parse_reserved_funds(key, record)
-                    totals = drift.setdefault(payer, Counter())
-                    for code, amount in amounts:
-                        totals[code] += sign * amount
-    for payer, totals in drift.items():
+        if not key.startswith((b"waiting/", b"pending/")):
+            continue
+        for record, sign in ((state.record(key), -1), (value, 1)):
+            if record is not None:
+                payer, amounts = _parse_reserved_funds(key, record)
+                totals = imbalances.setdefault(payer, Counter())
+                for code, amount in amounts:
+                    totals[code] += sign * amount
+    for payer, totals in imbalances.items():
         account = result.accounts.get(payer)
         if account is not None:
             # The block may have replaced the seed, which is part of the key.
             prefix = b"controls/" + payer
-            before = state.record(prefix + (state.account(payer) or account).seed)
+            old_account = state.account(payer) or account
+            old_record = state.record(prefix + old_account.seed)
             key = prefix + account.seed
-            after = result.records[key] if key in result.records else state.record(key)
-            for record, sign in ((before, 1), (after, -1)):
-                for code, amount in () if record is None else _decode(record)[6]:
+            new_record = result.records[key] if key in result.records else state.record(key)
+            for record, sign in ((old_record, 1), (new_record, -1)):
+                if record is None:
+                    continue
+                reserved_funds = _decode(record)[6]  # `ControlState.reserved`
+                for code, amount in reserved_funds:
                     totals[code] += sign * amount
         invariant(
             not any(totals.values()),
@@ -148,40 +157,36 @@ def check_legs(state: StateReader, block: BlockInput, result: BlockResult) -> No
     outcomes say, and must not be negative after any of them. Payments that are offset against each
     other (cause FUNDED) count as one step.
     """
-    submitted = [checked.transaction for checked in block.transactions]
-    transactions = [*submitted, *(resolved.transaction for resolved in result.ended)]
-    legs = [
-        leg
-        for candidate in transactions
-        if type(candidate) is Instruction
-        for leg in candidate.legs
-    ]
+    block_txs = [checked.transaction for checked in block.transactions]
+    transactions = [*block_txs, *(resolved.transaction for resolved in result.ended)]
+    legs = [leg for tx in transactions if type(tx) is Instruction for leg in tx.legs]
     parties = {account_id for leg in legs for account_id in (leg.debtor, leg.creditor)}
     if not parties:
         return
-    before = {account_id: state.account(account_id) for account_id in parties}
-    balances = {
+    old_accounts = {account_id: state.account(account_id) for account_id in parties}
+    expected_balances = {
         account_id: Counter(dict(account.balances if account else ()))
-        for account_id, account in before.items()
+        for account_id, account in old_accounts.items()
     }
-    sides: Counter[object] = Counter()
+    unmatched_sides: Counter[object] = Counter()
     for transaction, outcome in _iter_party_outcomes(parties, transactions, result.outcomes):
         for posting in derive_postings(transaction, outcome):
             if posting.account in parties:
-                party_balances = balances[AccountId(posting.account)]
+                party_balances = expected_balances[AccountId(posting.account)]
                 party_balances[posting.asset] += posting.in_minor - posting.out_minor
                 if party_balances[posting.asset] < 0 and outcome.cause != Cause.FUNDED:
                     fail_invariant("an outcome overdraws an account", index=outcome.index)
         is_settled = outcome.status == Status.SETTLED
         if is_settled and isinstance(transaction, Instruction) and transaction.counterparty:
             terms = transaction.request, transaction.legs
-            sides[terms] += 1 if outcome.cause == Cause.TRANSACTION else -1
-    invariant(not any(sides.values()), "one side of a deal settled without the other")
-    for account_id, party_balances in balances.items():
-        after = result.accounts.get(account_id) or before[account_id]
-        if after is not None and Counter(dict(after.balances)) != party_balances:
+            unmatched_sides[terms] += 1 if outcome.cause == Cause.TRANSACTION else -1
+    invariant(not any(unmatched_sides.values()), "one side of a deal settled without the other")
+    for account_id, party_balances in expected_balances.items():
+        new_account = result.accounts.get(account_id) or old_accounts[account_id]
+        if new_account is not None and Counter(dict(new_account.balances)) != party_balances:
             fail_invariant(
-                "a balance does not follow from the legs that settled", **_describe_account(after)
+                "a balance does not follow from the legs that settled",
+                **_describe_account(new_account),
             )
 
 
@@ -226,7 +231,7 @@ def _describe_account(account: Account) -> dict[str, object]:
     return {"participant": account.participant, "serial": account.serial}
 
 
-def check_consumed_once(result: BlockResult, transactions: int) -> None:
+def check_consumed_once(result: BlockResult, tx_count: int) -> None:
     """Check that each transaction in the block has exactly one outcome and one replay protection
     entry.
 
@@ -234,23 +239,23 @@ def check_consumed_once(result: BlockResult, transactions: int) -> None:
     in this block have an outcome too, but were consumed in an earlier block.
     """
     invariant(
-        len(result.outcomes) - len(result.ended) == len(result.reasons) == transactions,
+        len(result.outcomes) - len(result.ended) == len(result.reasons) == tx_count,
         "the number of outcomes does not match the number of transactions",
         outcomes=len(result.outcomes),
         ended=len(result.ended),
-        transactions=transactions,
+        transactions=tx_count,
     )
     invariant(
-        len(result.taken) + len(result.rejected_without_id) == transactions,
+        len(result.taken) + len(result.rejected_without_id) == tx_count,
         "a transaction was consumed twice or not at all",
         taken=len(result.taken),
         rejected_without_id=len(result.rejected_without_id),
-        transactions=transactions,
+        transactions=tx_count,
     )
-    entries = sum(map(len, result.consumed.values()))
+    entry_bytes = sum(map(len, result.consumed.values()))
     invariant(
-        entries == ENTRY_BYTES * transactions,
+        entry_bytes == ENTRY_BYTES * tx_count,
         "the number of expiry window entries does not match the number of transactions",
-        bytes=entries,
-        transactions=transactions,
+        bytes=entry_bytes,
+        transactions=tx_count,
     )

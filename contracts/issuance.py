@@ -39,8 +39,9 @@ def issue(working_set: WorkingSet, transaction: Issue, issuer: Account) -> Decis
     Rejects with the first that applies of UNKNOWN_ASSET, NOT_ISSUER, UNKNOWN_CREDITOR,
     SUPPLY_CAP and DECLINED.
     """
-    code, amount_minor = transaction.asset, transaction.amount_minor
-    asset = working_set.assets[code]
+    asset_code = transaction.asset
+    amount_minor = transaction.amount_minor
+    asset = working_set.assets[asset_code]
     if asset is None:
         return outcomes.UNKNOWN_ASSET
     if not _may_issue(working_set, transaction.account, issuer, asset):
@@ -51,20 +52,18 @@ def issue(working_set: WorkingSet, transaction: Issue, issuer: Account) -> Decis
     if supply_minor > asset.supply_cap_minor:
         return outcomes.SUPPLY_CAP
     if working_set.level.controls:
-        if _is_frozen(working_set, transaction.account, asset.issuer) or _is_root_frozen(
-            working_set, issuer
-        ):
+        is_sender_frozen = _is_frozen(working_set, transaction.account, asset.issuer)
+        if is_sender_frozen or _is_root_frozen(working_set, issuer):
             return outcomes.DECLINED
-        credit = Credit(b"", transaction.creditor, code, amount_minor)
-        if not working_set.controls.admit_credits(
-            [credit], working_set.used_ids[transaction.account + transaction.id]
-        ):
+        credit = Credit(b"", transaction.creditor, asset_code, amount_minor)
+        digest = working_set.used_ids[transaction.account + transaction.id]
+        if not working_set.controls.admit_credits([credit], digest):
             return outcomes.DECLINED
         working_set.controls.mark_delivered(credit)
 
-    working_set.add_balance(transaction.creditor, code, amount_minor)
-    working_set.assets[code] = replace(asset, supply_minor=supply_minor)
-    working_set.issued[code] = working_set.issued.get(code, 0) + amount_minor
+    working_set.add_balance(transaction.creditor, asset_code, amount_minor)
+    working_set.assets[asset_code] = replace(asset, supply_minor=supply_minor)
+    working_set.issued[asset_code] = working_set.issued.get(asset_code, 0) + amount_minor
     return outcomes.SETTLED
 
 
@@ -74,16 +73,17 @@ def redeem(working_set: WorkingSet, transaction: Redeem, issuer: Account) -> Dec
     Rejects with the first that applies of UNKNOWN_ASSET, NOT_ISSUER, INSUFFICIENT_FUNDS and
     DECLINED, which means that the sender or its bank's root account is restricted.
     """
-    code, amount_minor = transaction.asset, transaction.amount_minor
+    code = transaction.asset
+    amount_minor = transaction.amount_minor
     asset = working_set.assets[code]
     if asset is None:
         return outcomes.UNKNOWN_ASSET
     if not _may_issue(working_set, transaction.account, issuer, asset):
         return outcomes.NOT_ISSUER
-    spare_minor = issuer.balance(code) - amount_minor
-    if spare_minor < 0:
+    remaining_minor = issuer.balance(code) - amount_minor
+    if remaining_minor < 0:
         return rejected_decision(RejectReason.INSUFFICIENT_FUNDS)
-    if is_debit_stopped(working_set, transaction.account, code, spare_minor, reviewed=False):
+    if is_debit_stopped(working_set, transaction.account, code, remaining_minor, reviewed=False):
         return outcomes.DECLINED
     if _is_root_frozen(working_set, issuer):
         return outcomes.DECLINED
@@ -112,10 +112,10 @@ def change_asset(working_set: WorkingSet, change: ChangeAsset, _: Account) -> De
         return outcomes.STALE
     if not working_set.has_participant(change.issuer):
         return outcomes.UNKNOWN_PARTICIPANT
-    if change.issuer != asset.issuer and (
-        reason := find_inactive_reason(working_set, change.issuer)
-    ):
-        return rejected_decision(reason)
+    if change.issuer != asset.issuer:
+        reason = find_inactive_reason(working_set, change.issuer)
+        if reason:
+            return rejected_decision(reason)
     if change.supply_cap_minor < asset.supply_minor:
         return rejected_decision(RejectReason.CAP_BELOW_SUPPLY)
     working_set.assets[change.asset] = replace(

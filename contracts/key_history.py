@@ -33,12 +33,11 @@ def record_key_replacement(
     Only the first replacement by the account itself stores keys, so further ones cannot displace
     them. A replacement by the bank's root account clears them.
     """
+    record_key = former_keys_key(replacement.holder)
     former_keys: tuple[bytes, ...] = ()
     if replacement.account == replacement.holder:
-        former_keys = _read_keys(working_set, former_keys_key(replacement.holder)) or holder.keys
-    working_set.written_records[former_keys_key(replacement.holder)] = KEYS.encode(
-        KeysRecord(1, former_keys)
-    )
+        former_keys = _read_keys(working_set, record_key) or holder.keys
+    working_set.written_records[record_key] = KEYS.encode(KeysRecord(1, former_keys))
 
 
 def include_former_keys(

@@ -32,11 +32,13 @@ def find_recovery_error(
     working_set: WorkingSet, change: ChangeBank, sender: Account
 ) -> RejectReason | None:
     """Return why a recovery action on an existing bank is rejected, or None if it settles."""
-    action, recovery = change.action, read_recovery(working_set, change.bank)
+    action = change.action
+    recovery = read_recovery(working_set, change.bank)
     if action == BankAction.ENDORSE_KEYS:
         return _find_endorsement_error(working_set, change, recovery)
     if action in (BankAction.OBJECT, BankAction.WITHDRAW_OBJECTION, BankAction.APPOINT_ENDORSER):
-        if (sender.participant, sender.serial) != (change.bank, ROOT_SERIAL):
+        is_bank_root = sender.participant == change.bank and sender.serial == ROOT_SERIAL
+        if not is_bank_root:
             return RejectReason.NOT_PERMITTED
         is_appointment = action == BankAction.APPOINT_ENDORSER
         return _find_appointment_error(working_set, change) if is_appointment else None
@@ -96,6 +98,7 @@ def _find_endorsement_error(
 def _find_completion_error(
     working_set: WorkingSet, change: ChangeBank, recovery: RecoveryRecord
 ) -> RejectReason | None:
+    """Return why a bank's key recovery cannot be completed, or None if it can."""
     proposal = _find_matching_proposal(working_set, change, recovery)
     if proposal is None:
         return RejectReason.NO_PROPOSAL

@@ -58,31 +58,23 @@ def update_notice_for_new_keys(
     """
     if transaction.account == transaction.holder:
         return
-    holders = (
+    role_holders = (
         get_role_holder(working_set, LIMIT_AUTHOR),
         get_bank_role_holder(working_set, bank, LIMIT_AUTHOR),
     )
-    for owner, holder in zip((None, bank), holders, strict=True):
-        author = get_limit_author(working_set, owner)
-        if author is None or transaction.holder not in (author, holder):
+    for scope, role_holder in zip((None, bank), role_holders, strict=True):
+        author = get_limit_author(working_set, scope)
+        if author is None or transaction.holder not in (author, role_holder):
             continue
-        notice = decode_record(ROLE, working_set.record(scoped_role_key(owner, OUTGOING_AUTHOR)))
-        if (
-            notice is not None
-            and transaction.holder != holder
-            and working_set.level.independent_approvals
-        ):
-            locked = replace(notice, holder=NO_ACCOUNT)
-            working_set.written_records[scoped_role_key(owner, OUTGOING_AUTHOR)] = ROLE.encode(
-                locked
-            )
+        notice_key = scoped_role_key(scope, OUTGOING_AUTHOR)
+        notice = decode_record(ROLE, working_set.record(notice_key))
+        is_outgoing_author = transaction.holder != role_holder
+        if notice is not None and is_outgoing_author and working_set.level.independent_approvals:
+            vacated_notice = replace(notice, holder=NO_ACCOUNT)
+            working_set.written_records[notice_key] = ROLE.encode(vacated_notice)
         else:
-            _start_notice_period(
-                working_set,
-                transaction,
-                owner,
-                NO_ACCOUNT if transaction.holder == author else author,
-            )
+            outgoing_author = NO_ACCOUNT if transaction.holder == author else author
+            _start_notice_period(working_set, transaction, scope, outgoing_author)
 
 
 def controls_both_approvals(working_set: WorkingSet, sender_id: bytes) -> bool:
@@ -94,10 +86,8 @@ def controls_both_approvals(working_set: WorkingSet, sender_id: bytes) -> bool:
     """
     if not working_set.level.independent_approvals:
         return False
-    role, notice = (
-        decode_record(ROLE, working_set.record(scoped_role_key(None, role_name)))
-        for role_name in (LIMIT_AUTHOR, OUTGOING_AUTHOR)
-    )
+    role = decode_record(ROLE, working_set.record(scoped_role_key(None, LIMIT_AUTHOR)))
+    notice = decode_record(ROLE, working_set.record(scoped_role_key(None, OUTGOING_AUTHOR)))
     if role is None or notice is None or working_set.time_ms < notice.after_ms:
         return False
     if notice.account == role.account or is_governor(working_set, notice.account):
@@ -105,7 +95,8 @@ def controls_both_approvals(working_set: WorkingSet, sender_id: bytes) -> bool:
     accounts = (
         working_set.accounts[account_id] for account_id in (notice.account, role.holder, sender_id)
     )
-    return len({None if account is None else account.participant for account in accounts}) == 1
+    banks = {None if account is None else account.participant for account in accounts}
+    return len(banks) == 1
 
 
 def _start_notice_period(

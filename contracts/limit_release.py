@@ -47,17 +47,17 @@ def release_usage(
     for (asset, amount_minor), rings in zip(unpaid, usage.rings, strict=True):
         if not amount_minor:
             continue
-        counters = [(account, flow, rings.account)]
+        targets = [(account, flow, rings.account)]
         if not was_held:
-            counters.append((account, DEFERRED, _ALL_RINGS))
+            targets.append((account, DEFERRED, _ALL_RINGS))
         if customer is not None:
             # A customer that the account joined later has taken over the account's rings.
             ring_bits = rings.account if rings.customer is None else rings.customer
-            counters.append((customer, flow, ring_bits))
-        for state, counted_flow, ring_bits in counters:
-            tally = state.flows(asset)[counted_flow]
-            if tally is not None and ring_bits:
-                tally.subtract(amount_minor, usage.time_ms, ring_bits, working_set.time_ms)
+            targets.append((customer, flow, ring_bits))
+        for state, counted_flow, ring_bits in targets:
+            counter = state.flows(asset)[counted_flow]
+            if counter is not None and ring_bits:
+                counter.subtract(amount_minor, usage.time_ms, ring_bits, working_set.time_ms)
                 working_set.meter.work += WORK_COUNTER
         working_set.controls.unchecked[asset].pop(payer, None)
 

@@ -68,46 +68,47 @@ def change_members(working_set: WorkingSet, change: ChangeMembers, _: Account) -
     UNKNOWN_MEMBER, MEMBER_ID_USED, UNKNOWN_PARTICIPANT, MEMBER_KEY_USED, BAD_VOTE_KEY,
     MEMBER_COUNT, TOO_MANY_SPARES and BAD_CHECKPOINT_KEY.
     """
-    current = _read_membership(working_set)
+    membership = _read_membership(working_set)
     if not is_governor(working_set, change.account):
         return outcomes.NOT_PERMITTED
     if working_set.membership is not None:
         return outcomes.EPOCH_CLOSING
-    if _is_at_epoch_limit(working_set, current):
+    if _is_at_epoch_limit(working_set, membership):
         return outcomes.TOO_MANY_EPOCHS
-    members = {entry.id: entry for entry in current.members}
-    if not members.keys() >= set(change.leaving):
+    members = {entry.id: entry for entry in membership.members}
+    if not set(change.leaving).issubset(members):
         return outcomes.UNKNOWN_MEMBER
-    used_ids = _collect_used_ids(working_set, current)
+    used_ids = _collect_used_ids(working_set, membership)
     new_ids = [entry.id for entry in change.joining] + [entry.id for entry in change.spares]
     if not used_ids.isdisjoint(new_ids):
         return outcomes.MEMBER_ID_USED
     banks = [entry.participant for entry in change.joining]
-    for participant in banks + [entry.participant for entry in change.spares]:
+    banks += [entry.participant for entry in change.spares]
+    for participant in banks:
         if working_set.state.record(participant_key(participant)) is None:
             return outcomes.UNKNOWN_PARTICIPANT
-    if not _are_keys_unused(working_set, current, change.joining):
+    if not _are_keys_unused(working_set, membership, change.joining):
         return outcomes.MEMBER_KEY_USED
     if not all(is_valid_vote_key(entry.vote_key) for entry in change.joining):
         return outcomes.BAD_VOTE_KEY
-    departed = [members.pop(member_id) for member_id in change.leaving]
+    leaving_members = [members.pop(member_id) for member_id in change.leaving]
     next_members = (*members.values(), *change.joining)
     if find_member_count_error(working_set.engine, len(next_members)) is not None:
         return outcomes.MEMBER_COUNT
-    if len(current.spares) + len(change.spares) > bounds.SPARES_MAX:
+    if len(membership.spares) + len(change.spares) > bounds.SPARES_MAX:
         return outcomes.TOO_MANY_SPARES
     working_set.meter.work += WORK_CHECKPOINT_KEY * len(change.checkpoint_keys[1:])
-    if not _are_checkpoint_keys_valid(current, change.checkpoint_keys, len(change.joining)):
+    if not _are_checkpoint_keys_valid(membership, change.checkpoint_keys, len(change.joining)):
         return outcomes.BAD_CHECKPOINT_KEY
     record_governor_activity(working_set)
-    spares = (*current.spares, *change.spares)
+    spares = (*membership.spares, *change.spares)
     return _close_epoch(
-        working_set, current, departed, next_members, spares, change.checkpoint_keys
+        working_set, membership, leaving_members, next_members, spares, change.checkpoint_keys
     )
 
 
 def activate_spare(
-    working_set: WorkingSet, transaction: ActivateSpare, account: Account
+    working_set: WorkingSet, transaction: ActivateSpare, sender: Account
 ) -> Decision:
     """Replace a bank's validator with one that has new keys. The bank's root account must send it.
 
@@ -119,19 +120,23 @@ def activate_spare(
     TOO_MANY_EPOCHS, UNKNOWN_SPARE, MEMBER_KEY_USED, BAD_VOTE_KEY, ROTATION_TOO_SOON and
     BAD_CHECKPOINT_KEY.
     """
-    current = _read_membership(working_set)
-    old_member = next((entry for entry in current.members if entry.id == transaction.member), None)
+    membership = _read_membership(working_set)
+    old_member = next(
+        (entry for entry in membership.members if entry.id == transaction.member), None
+    )
     if old_member is None:
         return outcomes.UNKNOWN_MEMBER
-    if account.serial != ROOT_SERIAL or account.participant != old_member.participant:
+    if sender.serial != ROOT_SERIAL or sender.participant != old_member.participant:
         return outcomes.NOT_PERMITTED
     if working_set.membership is not None:
         return outcomes.EPOCH_CLOSING
     rotates_keys = working_set.level.rotates_validator_keys
     keeps_id = rotates_keys and transaction.spare == old_member.id
-    if _is_at_epoch_limit(working_set, current, bounds.EPOCHS_RESERVED if keeps_id else 0):
+    reserved_epochs = bounds.EPOCHS_RESERVED if keeps_id else 0
+    if _is_at_epoch_limit(working_set, membership, reserved_epochs):
         return outcomes.TOO_MANY_EPOCHS
-    if not keeps_id and SpareEntry(transaction.spare, old_member.participant) not in current.spares:
+    spare_entry = SpareEntry(transaction.spare, old_member.participant)
+    if not keeps_id and spare_entry not in membership.spares:
         return outcomes.UNKNOWN_SPARE
     new_member = MemberEntry(
         transaction.spare,
@@ -141,22 +146,24 @@ def activate_spare(
         transaction.tls_key_hash,
     )
     kept_tls_key = old_member.tls_key_hash if keeps_id else None
-    if not _are_keys_unused(working_set, current, (new_member,), kept_tls_key):
+    if not _are_keys_unused(working_set, membership, (new_member,), kept_tls_key):
         return outcomes.MEMBER_KEY_USED
     if not is_valid_vote_key(transaction.vote_key):
         return outcomes.BAD_VOTE_KEY
     if rotates_keys and validator_keys.was_rekeyed_today(working_set, new_member.id):
         return outcomes.rejected_decision(RejectReason.ROTATION_TOO_SOON)
-    if not _are_checkpoint_keys_valid(current, transaction.checkpoint_keys, 1):
+    if not _are_checkpoint_keys_valid(membership, transaction.checkpoint_keys, 1):
         return outcomes.BAD_CHECKPOINT_KEY
-    next_members = (*(entry for entry in current.members if entry.id != old_member.id), new_member)
-    spares = tuple(spare for spare in current.spares if spare.id != transaction.spare)
+
+    other_members = [entry for entry in membership.members if entry.id != old_member.id]
+    next_members = (*other_members, new_member)
+    spares = tuple(spare for spare in membership.spares if spare.id != transaction.spare)
     if rotates_keys:
         validator_keys.record_rekeying(working_set, new_member.id)
-        if not keeps_id and not _is_at_epoch_limit(working_set, current, bounds.EPOCHS_RESERVED):
+        if not keeps_id and not _is_at_epoch_limit(working_set, membership, bounds.EPOCHS_RESERVED):
             spares += (SpareEntry(old_member.id, old_member.participant),)
     return _close_epoch(
-        working_set, current, [old_member], next_members, spares, transaction.checkpoint_keys
+        working_set, membership, [old_member], next_members, spares, transaction.checkpoint_keys
     )
 
 
@@ -198,7 +205,7 @@ def _collect_used_ids(working_set: WorkingSet, current: Membership) -> set[NodeI
 
 def _are_keys_unused(
     working_set: WorkingSet,
-    current: Membership,
+    membership: Membership,
     joining: tuple[MemberEntry, ...],
     kept_tls_key: bytes | None = None,
 ) -> bool:
@@ -206,10 +213,10 @@ def _are_keys_unused(
 
     `kept_tls_key` is exempt.
     """
-    vote_keys = {member.vote_key for member in current.members}
-    vote_keys |= {member.vote_key for member in current.retired}
-    tls_keys = {member.tls_key_hash for member in current.members}
-    tls_keys |= {member.tls_key_hash for member in current.retired}
+    vote_keys = {member.vote_key for member in membership.members}
+    vote_keys |= {member.vote_key for member in membership.retired}
+    tls_keys = {member.tls_key_hash for member in membership.members}
+    tls_keys |= {member.tls_key_hash for member in membership.retired}
     for entry in joining:
         if entry.vote_key in vote_keys or entry.tls_key_hash in tls_keys - {kept_tls_key}:
             return False
@@ -224,44 +231,47 @@ def _are_keys_unused(
 
 
 def _are_checkpoint_keys_valid(
-    current: Membership, new_checkpoint_keys: tuple[CheckpointKey, ...], joining_count: int
+    membership: Membership, new_checkpoint_keys: tuple[CheckpointKey, ...], joining_count: int
 ) -> bool:
     """Return whether each joining validator has a new checkpoint key with a proof of possession.
 
     Always True in a network without checkpoint keys. Call this last, because verifying a proof
     takes 3 ms.
     """
-    if not current.checkpoint_keys:
+    if not membership.checkpoint_keys:
         return True
     keys = {entry.key for entry in new_checkpoint_keys}
-    if len(keys) != joining_count or not keys.isdisjoint(current.checkpoint_keys):
+    if len(keys) != joining_count or not keys.isdisjoint(membership.checkpoint_keys):
         return False
     return all(bls.verify_possession(entry.key, entry.possession) for entry in new_checkpoint_keys)
 
 
 def _close_epoch(
     working_set: WorkingSet,
-    current: Membership,
-    departed: list[MemberEntry],
+    membership: Membership,
+    leaving_members: list[MemberEntry],
     next_members: tuple[MemberEntry, ...],
     spares: tuple[SpareEntry, ...],
     new_checkpoint_keys: tuple[CheckpointKey, ...],
 ) -> Decision:
     """Store the next epoch's validator set, which ends the current epoch, and return SETTLED."""
     if working_set.level.rotates_validator_keys:
-        validator_keys.retire_keys(working_set, departed, next_members, current.epoch + 1)
-        departed = []
-    retired = [RetiredValidator(entry.id, entry.vote_key, entry.tls_key_hash) for entry in departed]
+        validator_keys.retire_keys(working_set, leaving_members, next_members, membership.epoch + 1)
+        leaving_members = []
+    retired_validators = [
+        RetiredValidator(entry.id, entry.vote_key, entry.tls_key_hash) for entry in leaving_members
+    ]
     members = tuple(sorted(next_members, key=lambda entry: entry.id))
-    keys = dict(zip([entry.id for entry in current.members], current.checkpoint_keys, strict=False))
-    keys |= {item.member: item.key for item in new_checkpoint_keys}
+    member_ids = [entry.id for entry in membership.members]
+    checkpoint_keys = dict(zip(member_ids, membership.checkpoint_keys, strict=False))
+    checkpoint_keys |= {item.member: item.key for item in new_checkpoint_keys}
     working_set.membership = Membership(
-        current.format,
-        current.epoch + 1,
-        current.governor,
+        membership.format,
+        membership.epoch + 1,
+        membership.governor,
         members,
         tuple(sorted(spares, key=lambda item: item.id)),
-        tuple(sorted((*current.retired, *retired), key=lambda item: item.id)),
-        tuple(keys[entry.id] for entry in members if current.checkpoint_keys),
+        tuple(sorted((*membership.retired, *retired_validators), key=lambda item: item.id)),
+        tuple(checkpoint_keys[entry.id] for entry in members if membership.checkpoint_keys),
     )
     return outcomes.SETTLED

@@ -40,9 +40,8 @@ def attest_or_pause(working_set: WorkingSet, transaction: Attest, sender: Accoun
     """
     if transaction.subject != Subject.PAUSE:
         return attestations.attest(working_set, transaction, sender)
-    is_permitted = sender.serial == ROOT_SERIAL or is_bank_attester(
-        working_set, transaction.account, sender
-    )
+    is_root = sender.serial == ROOT_SERIAL
+    is_permitted = is_root or is_bank_attester(working_set, transaction.account, sender)
     if not is_permitted or transaction.value not in tuple(PauseAction):
         return outcomes.NOT_APPROVED
     if transaction.payload_root == ZERO:
@@ -51,6 +50,7 @@ def attest_or_pause(working_set: WorkingSet, transaction: Attest, sender: Accoun
 
 
 def _apply_to_held_payment(working_set: WorkingSet, transaction: Attest, bank: int) -> Decision:
+    """Pause, resume or end the held payment whose digest is `transaction.basis`."""
     key = waiting_key(bank, transaction.basis)
     record = holds.read_held_record(working_set, key)
     if record is None or working_set.state.record(key) is None:
@@ -69,6 +69,10 @@ def _apply_to_held_payment(working_set: WorkingSet, transaction: Attest, bank: i
 
 
 def _apply_to_instruction(working_set: WorkingSet, transaction: Attest, bank: int) -> Decision:
+    """Pause, resume or end a pending instruction.
+
+    The attestation carries the payer's account in `payload_root` and the payment id in `basis`.
+    """
     payer_id = transaction.payload_root[-_ACCOUNT_BYTES:]
     key = pending_key(bank, payer_id, transaction.basis)
     record = pending.read_pending_record(working_set, key)
@@ -110,16 +114,18 @@ def _update_pause(
 
     Deadlines order the actions, so that one that was delayed cannot undo its successor.
     """
-    previous = read_pause(working_set, payer_id, digest) or PauseRecord(1, False, False, 0)
-    if transaction.valid_until_ms < previous.action_until_ms:
+    old_record = read_pause(working_set, payer_id, digest) or PauseRecord(
+        format=1, is_paused=False, releases=False, action_until_ms=0
+    )
+    if transaction.valid_until_ms < old_record.action_until_ms:
         return None
-    record = replace(
-        previous,
+    new_record = replace(
+        old_record,
         is_paused=transaction.value != PauseAction.RESUME,
         action_until_ms=transaction.valid_until_ms,
     )
-    write_pause(working_set, payer_id, digest, record)
-    return record
+    write_pause(working_set, payer_id, digest, new_record)
+    return new_record
 
 
 def _reschedule_queued(

@@ -78,22 +78,24 @@ def store_pending(
 ) -> None:
     """Store an instruction as pending, and reserve the sender's legs unless it is queued."""
     payer_id = instruction.account
-    reserved = () if state is PendingState.QUEUED else tuple(instruction.totals_by_asset().items())
-    for asset, amount_minor in reserved:
+    reserved_funds = (
+        () if state is PendingState.QUEUED else tuple(instruction.totals_by_asset().items())
+    )
+    for asset, amount_minor in reserved_funds:
         working_set.add_balance(payer_id, asset, -amount_minor)
         working_set.controls.reserve(payer_id, asset, amount_minor)
     debtor.began += 1
     working_set.changed_accounts[payer_id] = debtor
     key = pending_key(debtor.participant, payer_id, instruction.id)
-    unswept = decode_record(PENDING_RECORD, working_set.record(key))
-    if unswept is not None:
-        unschedule_expiry(working_set, unswept.due, debtor.participant)
+    stale_record = decode_record(PENDING_RECORD, working_set.record(key))
+    if stale_record is not None:
+        unschedule_expiry(working_set, stale_record.due, debtor.participant)
     usage = describe_usage(working_set, payer_id, instruction.totals_by_asset())
     record = PendingRecord(
         format=1,
         state=int(state),
         digest=working_set.used_ids[payer_id + instruction.id],
-        reserved=reserved,
+        reserved=reserved_funds,
         instruction=encode(instruction),
         until_ms=instruction.settle_by_ms,
         due=schedule_expiry(working_set, instruction.settle_by_ms, key, debtor.participant, usage),
@@ -108,9 +110,10 @@ def legs_to_credits(legs: Sequence[Leg]) -> list[Credit]:
     return [Credit(leg.debtor, leg.creditor, leg.asset, leg.amount_minor) for leg in legs]
 
 
-def is_stopped(working_set: WorkingSet, pending: Pending, moved: Sequence[int]) -> bool:
-    """Return whether a pause or a restriction stops the reserved legs from moving `moved`."""
-    payer_id, legs = pending.instruction.account, pending.instruction.legs
+def is_stopped(working_set: WorkingSet, pending: Pending, amounts: Sequence[int]) -> bool:
+    """Return whether a pause or a restriction stops the reserved legs from moving `amounts`."""
+    payer_id = pending.instruction.account
+    legs = pending.instruction.legs
     payer = require_present(
         working_set.accounts[payer_id], "the payer of a pending instruction does not exist"
     )
@@ -120,10 +123,14 @@ def is_stopped(working_set: WorkingSet, pending: Pending, moved: Sequence[int]) 
     is_capture = pending.record.state == PendingState.CAPTURE
     for asset, reserved_minor in pending.record.reserved:
         paid_minor = sum(
-            moved_minor for leg, moved_minor in zip(legs, moved, strict=True) if leg.asset == asset
+            moved_minor
+            for leg, moved_minor in zip(legs, amounts, strict=True)
+            if leg.asset == asset
         )
-        spare_minor = payer.balance(asset) + reserved_minor - paid_minor
-        if is_debit_stopped(working_set, payer_id, asset, spare_minor, was_reviewed, is_capture):
+        remaining_minor = payer.balance(asset) + reserved_minor - paid_minor
+        if is_debit_stopped(
+            working_set, payer_id, asset, remaining_minor, was_reviewed, is_capture
+        ):
             return True
     return False
 
@@ -152,37 +159,50 @@ def _end_instruction(
     status: Status,
     reason: int,
     cause: Cause,
-    moved: tuple[int, ...],
+    moved_amounts: tuple[int, ...],
 ) -> None:
+    """Replace a pending record with a marker that keeps its id in use, and record the outcome.
+
+    `move_funds` moves the funds later.
+    """
     key, record, instruction = pending
     until_ms = working_set.time_ms + working_set.id_reserved_ms
     payer = require_present(
         working_set.accounts[instruction.account], "a pending instruction has no payer"
     )
-    due = schedule_expiry(working_set, until_ms, key, payer.participant)
-    if (usage := unschedule_expiry(working_set, record.due, payer.participant)) is not None:
-        unpaid = _unpaid_amounts(instruction, moved)
+    expiry_position = schedule_expiry(working_set, until_ms, key, payer.participant)
+    usage = unschedule_expiry(working_set, record.due, payer.participant)
+    if usage is not None:
+        unpaid_amounts = _unpaid_amounts(instruction, moved_amounts)
         was_held = record.state == PendingState.REVIEW
-        release_usage(working_set, instruction.account, usage, unpaid.items(), was_held)
-    marker = replace(record, state=0, reserved=(), instruction=b"", reason=reason)
-    marker = replace(marker, until_ms=until_ms, due=due, height=working_set.height)
+        release_usage(working_set, instruction.account, usage, unpaid_amounts.items(), was_held)
+    marker = replace(
+        record,
+        state=0,
+        reserved=(),
+        instruction=b"",
+        reason=reason,
+        until_ms=until_ms,
+        due=expiry_position,
+        height=working_set.height,
+    )
     working_set.written_records[key] = PENDING_RECORD.encode(marker)
     delete_pause(working_set, instruction.account, record.digest)
     if record.state == PendingState.REVIEW:
-        working_set.delete(
-            find_approval_key(working_set, instruction.account, payer, record.digest)
-        )
+        approval_key = find_approval_key(working_set, instruction.account, payer, record.digest)
+        working_set.delete(approval_key)
     elif record.state == PendingState.COUNTERPARTY:
         working_set.delete(deal_key(instruction))
     elif record.state == PendingState.QUEUED:
-        queue = working_set.queues.get_queue_for_update(
-            payer.participant, instruction.legs[0].asset
-        )
+        asset = instruction.legs[0].asset
+        queue = working_set.queues.get_queue_for_update(payer.participant, asset)
         queue.remove(instruction.account, instruction.id)
     digest = TxDigest(record.digest)
-    raw = record.instruction
-    ended = ResolvedPayment(digest, raw, instruction, int(status), reason, int(cause), moved)
-    working_set.ended_payments.append(EndingInstruction(ended, record.reserved))
+    raw_tx = record.instruction
+    outcome = ResolvedPayment(
+        digest, raw_tx, instruction, int(status), reason, int(cause), moved_amounts
+    )
+    working_set.ended_payments.append(EndingInstruction(outcome, record.reserved))
 
 
 def _unpaid_amounts(instruction: Instruction, moved: Sequence[int]) -> dict[str, int]:
@@ -194,24 +214,25 @@ def _unpaid_amounts(instruction: Instruction, moved: Sequence[int]) -> dict[str,
     return unpaid
 
 
-def move_funds(working_set: WorkingSet, ending: EndingInstruction) -> ResolvedPayment:
+def move_funds(working_set: WorkingSet, resolution: EndingInstruction) -> ResolvedPayment:
     """Pay what an ended instruction moved, and return the rest of its reserved funds.
 
     The returned funds are never refused, whatever the payer's limits and restrictions are.
     """
-    resolved, instruction = ending.outcome, ending.outcome.transaction
+    outcome = resolution.outcome
+    instruction = outcome.transaction
     payer_id = instruction.account
     payer = require_present(
         working_set.accounts[payer_id], "the payer of a pending instruction does not exist"
     )
     payer.ended += 1
     working_set.changed_accounts[payer_id] = payer
-    for asset, amount_minor in ending.reserved:
+    for asset, amount_minor in resolution.reserved:
         working_set.add_balance(payer_id, asset, amount_minor)
         working_set.controls.reserve(payer_id, asset, -amount_minor)
-    legs = instruction.legs if isinstance(instruction, Instruction) and resolved.moved else ()
-    for leg, moved_minor in zip(legs, resolved.moved, strict=True):
+    legs = instruction.legs if isinstance(instruction, Instruction) and outcome.moved else ()
+    for leg, moved_minor in zip(legs, outcome.moved, strict=True):
         if moved_minor:
             working_set.add_balance(payer_id, leg.asset, -moved_minor)
             deliver_credit(working_set, Credit(payer_id, leg.creditor, leg.asset, moved_minor))
-    return resolved
+    return outcome

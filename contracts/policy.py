@@ -40,11 +40,10 @@ def change_policy(working_set: WorkingSet, transaction: ChangePolicy, sender: Ac
     with UNKNOWN_ASSET, UNKNOWN_RULE and STALE. The rest is as in `governance.apply_change`.
     """
     bank = sender.participant if transaction.for_bank else None
-    error = (
-        _find_bank_change_error(working_set, transaction, sender)
-        if transaction.for_bank
-        else find_authority_error(working_set, transaction)
-    )
+    if transaction.for_bank:
+        error = _find_bank_change_error(working_set, transaction, sender)
+    else:
+        error = find_authority_error(working_set, transaction)
     for limit_set in transaction.limit_sets:
         error = error or _find_limit_set_error(working_set, transaction, bank, limit_set)
     if error is not None:
@@ -60,27 +59,29 @@ def change_policy(working_set: WorkingSet, transaction: ChangePolicy, sender: Ac
             role_record = RoleRecord(1, role.holder, 0, *provenance)
             working_set.written_records[bank_role_key(bank, role.role)] = ROLE.encode(role_record)
         working_set.queues.stopped_accounts_cache.clear()
+    _apply_limit_sets(working_set, transaction, bank)
+    return outcomes.SETTLED
+
+
+def _apply_limit_sets(working_set: WorkingSet, transaction: ChangePolicy, bank: int | None) -> None:
+    """Store a validated change's limit sets, and start the log and counters that they need."""
     for limit_set in transaction.limit_sets:
-        stored = StoredLimitSet(
+        stored_set = StoredLimitSet(
             limit_set.rows,
             working_set.height,
             working_set.time_ms,
             transaction.account,
             transaction.id,
         )
-        _write_limit_set(working_set, bank, limit_set, stored)
-    if any(
-        MEASURES[row.measure].incoming
-        for limit_set in transaction.limit_sets
-        for row in limit_set.rows
-    ):
+        _write_limit_set(working_set, bank, limit_set, stored_set)
+    rows = (row for limit_set in transaction.limit_sets for row in limit_set.rows)
+    if any(MEASURES[row.measure].incoming for row in rows):
         start_log(working_set)
     working_set.controls.invalidate()
     for limit_set in transaction.limit_sets:
         if limit_set.holder != NO_ACCOUNT:
             # This starts the customer's counters now, so that its other accounts feed them.
             working_set.controls.get_or_create_profile(limit_set.holder, limit_set.asset)
-    return outcomes.SETTLED
 
 
 def _find_bank_change_error(
@@ -88,23 +89,18 @@ def _find_bank_change_error(
 ) -> RejectReason | None:
     """Check a bank's change. Its root account assigns its roles, and its reviewers set its rows."""
     bank = sender.participant
-    if not may_decide(working_set, transaction.account, sender) or (
-        transaction.roles and sender.serial != ROOT_SERIAL
-    ):
+    sender_id = transaction.account
+    if not may_decide(working_set, sender_id, sender):
         return RejectReason.NOT_PERMITTED
-    holders = [
-        limit_set.holder for limit_set in transaction.limit_sets if limit_set.holder != NO_ACCOUNT
-    ]
-    if not all(
-        may_manage(working_set, transaction.account, sender, holder_id) for holder_id in holders
-    ):
+    if transaction.roles and sender.serial != ROOT_SERIAL:
         return RejectReason.NOT_PERMITTED
+    for limit_set in transaction.limit_sets:
+        holder_id = limit_set.holder
+        if holder_id != NO_ACCOUNT and not may_manage(working_set, sender_id, sender, holder_id):
+            return RejectReason.NOT_PERMITTED
     author = get_limit_author(working_set, bank)
-    if (
-        transaction.limit_sets
-        and author is not None
-        and not is_endorsed(working_set, transaction, author)
-    ):
+    endorser = author if transaction.limit_sets else None
+    if endorser is not None and not is_endorsed(working_set, transaction, endorser):
         return RejectReason.ENDORSEMENT_MISSING
     for role in transaction.roles:
         if role.role not in working_set.level.bank_roles:
@@ -112,8 +108,8 @@ def _find_bank_change_error(
         holder = working_set.accounts[role.holder]
         if role.holder != NO_ACCOUNT and (holder is None or holder.participant != bank):
             return RejectReason.UNKNOWN_HOLDER
-        current = decode_record(ROLE, working_set.record(bank_role_key(bank, role.role)))
-        if role.replaces != setting_digest(current):
+        role_record = decode_record(ROLE, working_set.record(bank_role_key(bank, role.role)))
+        if role.replaces != setting_digest(role_record):
             return RejectReason.STALE
     return None
 
@@ -121,19 +117,17 @@ def _find_bank_change_error(
 def _find_limit_set_error(
     working_set: WorkingSet, transaction: ChangePolicy, bank: int | None, limit_set: LimitSet
 ) -> RejectReason | None:
-    if working_set.assets[limit_set.asset] is None and all(
-        asset.code != limit_set.asset for asset in transaction.assets
-    ):
+    is_new_asset = any(asset.code == limit_set.asset for asset in transaction.assets)
+    if working_set.assets[limit_set.asset] is None and not is_new_asset:
         return RejectReason.UNKNOWN_ASSET
     if any(find_row_error(row, working_set.level.measures) for row in limit_set.rows):
         return RejectReason.UNKNOWN_RULE
     if limit_set.holder == NO_ACCOUNT:
-        current = _read_policy(working_set, bank, limit_set.asset).tiers[limit_set.tier]
+        current_set = _read_policy(working_set, bank, limit_set.asset).tiers[limit_set.tier]
     else:
-        current = working_set.controls.get_account_state(limit_set.holder).get_limit_set(
-            limit_set.asset
-        )
-    return None if limit_set.replaces == limit_set_digest(current) else RejectReason.STALE
+        account_state = working_set.controls.get_account_state(limit_set.holder)
+        current_set = account_state.get_limit_set(limit_set.asset)
+    return None if limit_set.replaces == limit_set_digest(current_set) else RejectReason.STALE
 
 
 def _read_policy(working_set: WorkingSet, bank: int | None, asset: str) -> PolicyRecord:
@@ -170,13 +164,15 @@ def link_customer(working_set: WorkingSet, transaction: LinkCustomer, sender: Ac
     if any(state.customer not in (b"", transaction.customer) for state in states.values()):
         return rejected_decision(RejectReason.ALREADY_LINKED)
     customer = controls.get_customer_state(sender.participant, transaction.customer)
-    unlinked = [holder_id for holder_id in transaction.holders if not states[holder_id].customer]
-    if len(customer.members) + len(unlinked) > bounds.CUSTOMER_ACCOUNTS_MAX:
+    unlinked_ids = [
+        holder_id for holder_id in transaction.holders if not states[holder_id].customer
+    ]
+    if len(customer.members) + len(unlinked_ids) > bounds.CUSTOMER_ACCOUNTS_MAX:
         return rejected_decision(RejectReason.TOO_MANY_ACCOUNTS)
-    counters = sum(states[holder_id].count_counters() for holder_id in unlinked)
-    if working_set.level.cost > 1 and counters > bounds.LINKED_COUNTERS_MAX:
+    counter_count = sum(states[holder_id].count_counters() for holder_id in unlinked_ids)
+    if working_set.level.cost > 1 and counter_count > bounds.LINKED_COUNTERS_MAX:
         return rejected_decision(RejectReason.TOO_MANY_COUNTERS)
-    for holder_id in unlinked:
+    for holder_id in unlinked_ids:
         holder = require_present(
             working_set.accounts[holder_id], "an account to link does not exist"
         )

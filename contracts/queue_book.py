@@ -49,13 +49,12 @@ class BankQueue:
         """The payments that this block has added, less those that it has removed."""
         self._lanes: list[OrderedDict[bytes, QueueEntry]] = [OrderedDict() for _ in Priority]
         self._counts_by_debtor: Counter[bytes] = Counter([entry.debtor for entry in entries])
-        self._due_counts: Counter[tuple[bytes, int]] = Counter(
-            [
-                (queued.debtor, queued.priority)
-                for queued in entries
-                if queued.priority and self._is_due(queued)
-            ]
-        )
+        due_keys = [
+            (entry.debtor, entry.priority)
+            for entry in entries
+            if entry.priority and self._is_due(entry)
+        ]
+        self._due_counts: Counter[tuple[bytes, int]] = Counter(due_keys)
         """The number of urgent and of high payments that can settle now, by debtor."""
         for entry in entries:
             self._lanes[entry.priority][entry.debtor + entry.id] = entry
@@ -124,7 +123,7 @@ class QueueBook:
     def __init__(self, parent_record: Callable[[bytes], bytes | None], time_ms: int) -> None:
         self._read = parent_record
         self._time_ms = time_ms
-        self._stored: dict[tuple[int, str], tuple[QueueEntry, ...]] = {}
+        self._parent_entries: dict[tuple[int, str], tuple[QueueEntry, ...]] = {}
         self._open_queues: dict[tuple[int, str], BankQueue] = {}
         self.changed: dict[str, set[int]] = {}
         """The banks whose queue has changed, by asset code."""
@@ -142,10 +141,12 @@ class QueueBook:
         key = bank, asset
         if key in self._open_queues:
             return self._open_queues[key].entries()
-        if key not in self._stored:
+        if key not in self._parent_entries:
             value = self._read(queue_key(bank, asset))
-            self._stored[key] = () if value is None else QUEUE_RECORD.decode_trusted(value).entries
-        return self._stored[key]
+            self._parent_entries[key] = (
+                () if value is None else QUEUE_RECORD.decode_trusted(value).entries
+            )
+        return self._parent_entries[key]
 
     def get_queue(self, bank: int, asset: str) -> BankQueue:
         """Return a queue that the caller does not change."""
@@ -196,14 +197,14 @@ class QueueBook:
     def _parent_counts(self) -> Counter[int | bytes]:
         """The number of queued payments in all assets before the block, by bank and by account."""
         assets_record = self._read(QUEUED_ASSETS_KEY)
-        counts = Counter[int | bytes]()
-        for asset in (
-            () if assets_record is None else QUEUED_ASSETS.decode_trusted(assets_record).assets
-        ):
-            value = require_present(
+        counts: Counter[int | bytes] = Counter()
+        if assets_record is None:
+            return counts
+        for asset in QUEUED_ASSETS.decode_trusted(assets_record).assets:
+            schedule = require_present(
                 self._read(netting_key(asset)), "a queued asset has no schedule"
             )
-            for row in decode_netting_record(value).debtors:
+            for row in decode_netting_record(schedule).debtors:
                 counts[row.bank] += row.payments
                 counts[row.account] += row.payments
         return counts

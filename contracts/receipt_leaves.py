@@ -64,29 +64,31 @@ def _encode_leaves_v1(
     lane = block.lane
     height = block.height
     encode = OUTCOME.encode
-    kinds = NUMBER_BY_KIND
+    kind_numbers = NUMBER_BY_KIND
     # A tuple in `Outcome` field order encodes to the same bytes and is twice as fast to build.
     outcomes = [
         encode(
             (
-                1,
+                1,  # version
                 lane,
                 height,
                 index,
                 _CAUSE,
-                checked.body_id,
-                checked.digest,
-                kinds[type(checked.transaction)],
-                checked.transaction.account,
-                checked.transaction.id,
+                checked_tx.body_id,
+                checked_tx.digest,
+                kind_numbers[type(checked_tx.transaction)],
+                checked_tx.transaction.account,
+                checked_tx.transaction.id,
                 decision.status,
-                True,
+                True,  # final
                 decision.reason,
                 decision.findings,
                 decision.opened,
             )
         )
-        for index, (checked, decision) in enumerate(zip(block.transactions, decisions, strict=True))
+        for index, (checked_tx, decision) in enumerate(
+            zip(block.transactions, decisions, strict=True)
+        )
     ]
     return Leaves(outcomes, ())
 
@@ -100,40 +102,38 @@ def _encode_leaves_v2(
     lane = block.lane
     height = block.height
     encode = OUTCOME.encode
-    kinds = NUMBER_BY_KIND
+    kind_numbers = NUMBER_BY_KIND
     findings = _encode_findings(block, decisions, accounts)
-    hashes = commitments_to(findings)
+    commitments = commitments_to(findings)
     outcomes = []
-    for index, (checked, decision) in enumerate(zip(block.transactions, decisions, strict=True)):
-        transaction = checked.transaction
-        moved: tuple[int, ...] = ()
+    for index, (checked_tx, decision) in enumerate(zip(block.transactions, decisions, strict=True)):
+        transaction = checked_tx.transaction
+        moved_amounts: tuple[int, ...] = ()
         if decision.status == _SETTLED and isinstance(transaction, _MONEY_MOVING_TYPES):
-            moved = (transaction.amount_minor,)
+            moved_amounts = (transaction.amount_minor,)
         elif decision.status == _SETTLED and isinstance(transaction, Instruction):
-            moved = transaction.own_amounts
-        outcomes.append(
-            encode(
-                (
-                    2,
-                    lane,
-                    height,
-                    index,
-                    _CAUSE,
-                    checked.body_id,
-                    checked.digest,
-                    kinds[type(transaction)],
-                    transaction.account,
-                    transaction.id,
-                    decision.status,
-                    decision.status < _FIRST_INTERIM_STATUS,
-                    decision.reason,
-                    (),
-                    decision.opened,
-                    moved,
-                    hashes[index] if findings[index] else b"",
-                )
-            )
+            moved_amounts = transaction.own_amounts
+        # A tuple in `Outcome2` field order encodes to the same bytes and is faster to build.
+        fields = (
+            2,  # version
+            lane,
+            height,
+            index,
+            _CAUSE,
+            checked_tx.body_id,
+            checked_tx.digest,
+            kind_numbers[type(transaction)],
+            transaction.account,
+            transaction.id,
+            decision.status,
+            decision.status < _FIRST_INTERIM_STATUS,  # final
+            decision.reason,
+            (),  # findings, which only the commitment below represents
+            decision.opened,
+            moved_amounts,
+            commitments[index] if findings[index] else b"",
         )
+        outcomes.append(encode(fields))
     return Leaves(outcomes, findings)
 
 
@@ -141,7 +141,7 @@ _MONEY_MOVING_TYPES: Final = (Transfer, Issue, Payment, Seize, Redeem)
 _FIRST_INTERIM_STATUS: Final = min(INTERIM_STATUSES)
 
 
-def encode_resolved_leaves(block: BlockInput, resolved: Sequence[ResolvedPayment]) -> list[bytes]:
+def encode_resolved_leaves(block: BlockInput, payments: Sequence[ResolvedPayment]) -> list[bytes]:
     """Encode the outcomes of the held payments that this block resolved.
 
     These leaves follow the leaves of the block's own transactions.
@@ -166,7 +166,7 @@ def encode_resolved_leaves(block: BlockInput, resolved: Sequence[ResolvedPayment
                 moved_minor=payment.moved,
             )
         )
-        for index, payment in enumerate(resolved, start=first_index)
+        for index, payment in enumerate(payments, start=first_index)
     ]
 
 
@@ -176,41 +176,38 @@ def _encode_findings(
     """Encode each transaction's AML check results with a secret salt, so that they cannot be
     guessed from their hash. The result is empty for a transaction that no AML rule checked.
     """
-    seeds = [
-        require_present(
-            accounts[checked.transaction.account],
-            "a transaction has AML findings, but its account does not exist",
-        ).seed
-        + checked.digest
-        if decision.findings
-        else b""
-        for checked, decision in zip(block.transactions, decisions, strict=True)
-    ]
-    measures, one_payment, encode = _MEASURES, _ONE_PAYMENT, SHOWN_FINDINGS.encode
-    return [
-        encode(
+    seeds = [b""] * len(decisions)
+    for index, (checked_tx, decision) in enumerate(zip(block.transactions, decisions, strict=True)):
+        if decision.findings:
+            sender = require_present(
+                accounts[checked_tx.transaction.account],
+                "a transaction has AML findings, but its account does not exist",
+            )
+            seeds[index] = sender.seed + checked_tx.digest
+
+    # Local names are faster in the loop.
+    measures = _MEASURES
+    one_payment = _ONE_PAYMENT
+    encode = SHOWN_FINDINGS.encode
+    encoded_findings = []
+    for salt, decision in zip(blinds_for(seeds), decisions, strict=True):
+        if not decision.findings:
+            encoded_findings.append(b"")
+            continue
+        rows = [
             (
-                1,
-                blind,
-                [
-                    (
-                        finding.rule,
-                        finding.version,
-                        finding.outcome,
-                        *measures.get(finding.rule, one_payment),
-                        finding.observed_minor,
-                        finding.threshold_minor,
-                        finding.headroom_minor,
-                    )
-                    for finding in decision.findings
-                ]
-                + [*decision.row_findings],
-            ),
-        )
-        if decision.findings
-        else b""
-        for blind, decision in zip(blinds_for(seeds), decisions, strict=True)
-    ]
+                finding.rule,
+                finding.version,
+                finding.outcome,
+                *measures.get(finding.rule, one_payment),
+                finding.observed_minor,
+                finding.threshold_minor,
+                finding.headroom_minor,
+            )
+            for finding in decision.findings
+        ]
+        encoded_findings.append(encode((1, salt, [*rows, *decision.row_findings])))
+    return encoded_findings
 
 
 LEAF_ENCODERS: Final[dict[int, Callable[[BlockInput, Sequence[Decision], Accounts], Leaves]]] = {

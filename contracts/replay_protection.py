@@ -106,22 +106,23 @@ def build_replay_entries(
     milliseconds.
     """
     window_ms = block.parameters.window_ms
-    consumed: defaultdict[int, list[bytes]] = defaultdict(list)
-    rejected: list[bytes] = []
-    for checked, decision in zip(block.transactions, decisions, strict=True):
+    parts_by_window: defaultdict[int, list[bytes]] = defaultdict(list)
+    rejected_hashes: list[bytes] = []
+    for checked_tx, decision in zip(block.transactions, decisions, strict=True):
         flag = decision.flag
         if flag in _WITHOUT_ID:
-            rejected.append(checked.body_id)
-        pieces = consumed[checked.transaction.valid_until_ms // window_ms]
-        pieces += (checked.key, checked.digest, flag, checked.body_id)
-    entries = {number * window_ms: b"".join(pieces) for number, pieces in consumed.items()}
-    return entries, rejected
+            rejected_hashes.append(checked_tx.body_id)
+        window_number = checked_tx.transaction.valid_until_ms // window_ms
+        parts = parts_by_window[window_number]
+        parts += (checked_tx.key, checked_tx.digest, flag, checked_tx.body_id)
+    entries = {number * window_ms: b"".join(parts) for number, parts in parts_by_window.items()}
+    return entries, rejected_hashes
 
 
 def update_window_records(
     state: StateReader,
     block: BlockInput,
-    consumed: Mapping[int, bytes],
+    new_entries: Mapping[int, bytes],
     entries_max: int,
     held_expiry: HeldPaymentExpiry,
 ) -> tuple[dict[bytes, bytes], list[bytes]]:
@@ -130,40 +131,39 @@ def update_window_records(
 
     The records cover expiry windows with new entries, windows that the block closes, and the
     `WindowsMark` that tracks closing progress. The processed entries are those hashed to close a
-    window, in window order. `consumed` holds the block's entries as returned by
+    window, in window order. `new_entries` holds the block's entries as returned by
     `build_replay_entries`. `entries_max` limits how many entries the block hashes; 0 closes no
     window.
     """
-    mark = require_present(
+    progress = require_present(
         decode_record(WINDOWS_MARK, state.record(WINDOWS_KEY)),
         "the expiry window progress record is missing",
     )
     current_ms = window_start(block.time_ms, block.parameters.window_ms)
     records = {}
-    for start_ms, entries in consumed.items():
+    for start_ms, entries in new_entries.items():
         if start_ms < current_ms:
             fail_invariant(
                 "a transaction was ordered into a closed expiry window", start_ms=start_ms
             )
         key = window_key(start_ms)
         window = decode_record(OPEN_WINDOW, state.record(key)) or OpenWindow(0, 0, ZERO)
-        records[key] = OPEN_WINDOW.encode(
-            OpenWindow(
-                window.count + len(entries) // ENTRY_BYTES,
-                window.blocks + 1,
-                extend_running_hash(window.running, entries),
-            )
+        updated_window = OpenWindow(
+            window.count + len(entries) // ENTRY_BYTES,
+            window.blocks + 1,
+            extend_running_hash(window.running, entries),
         )
-    closer = _WindowCloser(state, block, mark, entries_max, held_expiry)
+        records[key] = OPEN_WINDOW.encode(updated_window)
+    closer = _WindowCloser(state, block, progress, entries_max, held_expiry)
     if entries_max:
         closer.close_windows()
     records.update(closer.records)
-    newest_ms = max(mark.newest_ms, *consumed) if consumed else mark.newest_ms
-    new_mark = WindowsMark(
+    newest_ms = max(progress.newest_ms, *new_entries) if new_entries else progress.newest_ms
+    new_progress = WindowsMark(
         1, closer.oldest_ms, current_ms, newest_ms, closer.peaks.size, closer.peaks.to_bytes()
     )
-    if new_mark != mark:
-        records[WINDOWS_KEY] = WINDOWS_MARK.encode(new_mark)
+    if new_progress != progress:
+        records[WINDOWS_KEY] = WINDOWS_MARK.encode(new_progress)
     return records, closer.hashed_entries
 
 
@@ -197,9 +197,8 @@ class _WindowCloser:
         self._is_held = held_expiry.is_still_held
         # Resolved payments reduce the budget, so a block has at most twice as many outcomes as its
         # transaction limit.
-        self._expiries_left = -(
-            -max(0, entries_max - held_expiry.decided_count) // TRANSACTIONS_PER_EXPIRY
-        )
+        outcomes_left = max(0, entries_max - held_expiry.decided_count)
+        self._expiries_left = -(-outcomes_left // TRANSACTIONS_PER_EXPIRY)  # rounds up
 
     def close_windows(self) -> None:
         """Compute the final Merkle roots of past expiry windows (groups of transactions with
@@ -228,8 +227,9 @@ class _WindowCloser:
         # Re-read the last entry already hashed, to check the order across blocks as well.
         overlap = min(start, 1)
         leaves = self._state.read_window_entries(self.oldest_ms, start - overlap, end)
+        expected_count = end - start + overlap
         invariant(
-            len(leaves) == end - start + overlap and all(map(_is_entry, map(len, leaves))),
+            len(leaves) == expected_count and all(map(_is_entry_length, map(len, leaves))),
             "the stored entries of an expiry window do not match its entry count",
             start_ms=self.oldest_ms,
         )
@@ -257,10 +257,9 @@ class _WindowCloser:
         Payments that are already resolved do not count. Otherwise closing would fall behind when
         many payments go through manual review.
         """
-        for index in [
-            index for index, entry in enumerate(entries) if entry[ENTRY_PREFIX_BYTES] == _WAITS
-        ]:
-            if self._is_held(entries[index]):
+        for index, entry in enumerate(entries):
+            was_held = entry[ENTRY_PREFIX_BYTES] == _HELD_FLAG
+            if was_held and self._is_held(entry):
                 if not self._expiries_left:
                     return entries[:index]
                 self._expiries_left -= 1
@@ -268,7 +267,7 @@ class _WindowCloser:
 
 
 _WITHOUT_ID: Final = (BYTES_ONLY, ID_TAKEN)
-_WAITS: Final = WAITS[0]
+_HELD_FLAG: Final = WAITS[0]
 _ATTEST: Final = NUMBER_BY_KIND[Attest]
 
-_is_entry = ENTRY_BYTES.__eq__
+_is_entry_length = ENTRY_BYTES.__eq__

@@ -58,16 +58,28 @@ def resolve_instruction(working_set: WorkingSet, resolution: Resolve, sender: Ac
     if not record.state:
         return _reject_already_ended(resolution, record)
     pending_payment = pending.decode_pending(key, record)
-    asset = pending_payment.instruction.own_legs[0].asset
+    instruction = pending_payment.instruction
+    asset = instruction.own_legs[0].asset
+    if resolution.asset != asset:
+        return outcomes.PAYMENT_DIFFERS
     is_capture = resolution.action == ResolveAction.CAPTURE
-    if resolution.asset != asset or not (
-        is_capture
-        or resolution.amount_minor == pending_payment.instruction.totals_by_asset()[asset]
-    ):
+    if not is_capture and resolution.amount_minor != instruction.totals_by_asset()[asset]:
         return outcomes.PAYMENT_DIFFERS
     if record.until_ms < working_set.time_ms:
         return _resolve_overdue(working_set, resolution, pending_payment)
-    if is_capture:
+    return _apply_action(working_set, resolution, sender, payer, pending_payment)
+
+
+def _apply_action(
+    working_set: WorkingSet,
+    resolution: Resolve,
+    sender: Account,
+    payer: Account,
+    pending_payment: Pending,
+) -> Decision:
+    """Capture, release or reject a pending instruction, once the resolution is authorized."""
+    record = pending_payment.record
+    if resolution.action == ResolveAction.CAPTURE:
         return _capture_authorization(working_set, resolution, pending_payment)
     is_bank_void = resolution.action == ResolveAction.DENY and record.state == PendingState.CAPTURE
     if is_bank_void and is_suspended(working_set, sender.participant):
@@ -80,10 +92,9 @@ def resolve_instruction(working_set: WorkingSet, resolution: Resolve, sender: Ac
     if resolution.action == ResolveAction.CANCEL and record.state == PendingState.CAPTURE:
         return rejected_decision(RejectReason.NOT_CANCELLABLE)
     cause, reason = _REJECTION_BY_ACTION[resolution.action]
-    is_queued = record.state == PendingState.QUEUED
-    pending.reject(
-        working_set, pending_payment, cause, RejectReason.REVOKED if is_queued else reason
-    )
+    if record.state == PendingState.QUEUED:
+        reason = RejectReason.REVOKED
+    pending.reject(working_set, pending_payment, cause, reason)
     return outcomes.SETTLED
 
 
@@ -94,24 +105,22 @@ def _may_resolve(
     payer: Account,
     record: PendingRecord,
 ) -> bool:
+    """Return whether the sender may apply this action to a pending instruction."""
     if resolution.action in _CAPTURER_ACTIONS:
         return resolution.account == record.capturer
     if resolution.action == ResolveAction.CANCEL:
         return resolution.account == resolution.payer
     assets = dict(record.reserved)
-    if resolution.action == ResolveAction.DENY and may_recall(
-        working_set, resolution.account, resolution.payer, assets
-    ):
+    is_denial = resolution.action == ResolveAction.DENY
+    if is_denial and may_recall(working_set, resolution.account, resolution.payer, assets):
         return True
-    if sender.participant != payer.participant or not may_decide(
-        working_set, resolution.account, sender
-    ):
+    is_same_bank = sender.participant == payer.participant
+    if not (is_same_bank and may_decide(working_set, resolution.account, sender)):
         return False
-    # A reviewer or root account must not take back its own authorization.
-    is_authorization = record.state == PendingState.CAPTURE
-    return not (
-        is_authorization and is_same_customer(working_set, resolution.account, resolution.payer)
-    )
+    if record.state == PendingState.CAPTURE:
+        # A reviewer or root account must not take back its own authorization.
+        return not is_same_customer(working_set, resolution.account, resolution.payer)
+    return True
 
 
 def _reject_already_ended(resolution: Resolve, marker: PendingRecord) -> Decision:
@@ -145,12 +154,14 @@ def _capture_authorization(
     stop_reason = find_pending_stop_reason(working_set, pending_payment.instruction)
     if stop_reason is RejectReason.BUSINESS_DAY_CLOSED:  # the payer's queue is confidential
         return rejected_decision(stop_reason)
-    moved = (resolution.amount_minor,)
+    amounts = (resolution.amount_minor,)
     credit = Credit(leg.debtor, leg.creditor, leg.asset, resolution.amount_minor)
-    is_stopped = stop_reason is not None or pending.is_stopped(working_set, pending_payment, moved)
+    is_stopped = stop_reason is not None or pending.is_stopped(
+        working_set, pending_payment, amounts
+    )
     if not working_set.controls.admit_credits([credit], resolution.payment, is_stopped):
         return outcomes.DECLINED
-    pending.settle(working_set, pending_payment, Cause.POSTED, moved)
+    pending.settle(working_set, pending_payment, Cause.POSTED, amounts)
     return outcomes.SETTLED
 
 
@@ -169,9 +180,11 @@ def _release_instruction(
     if record.state != PendingState.REVIEW:
         return _NOT_PENDING
     key = find_approval_key(working_set, instruction.account, payer, record.digest)
-    stored = decode_record(APPROVAL_RECORD, working_set.record(key))
-    earlier = () if stored is None else (stored.approval,)
-    result = approve_release(working_set, resolution, sender, instruction, record.reserved, earlier)
+    approval_record = decode_record(APPROVAL_RECORD, working_set.record(key))
+    earlier_approvals = () if approval_record is None else (approval_record.approval,)
+    result = approve_release(
+        working_set, resolution, sender, instruction, record.reserved, earlier_approvals
+    )
     if isinstance(result, Decision):
         return result
     if isinstance(result, FirstApproval):
@@ -189,13 +202,14 @@ def complete_release(working_set: WorkingSet, pending_payment: Pending) -> None:
     payer = require_present(
         working_set.accounts[instruction.account], "a held payment has no payer"
     )
-    moved = instruction.own_amounts
+    amounts = instruction.own_amounts
     incoming_credits = pending.legs_to_credits(instruction.legs)
     if not is_authorized(working_set, instruction, payer):
         pending.reject(working_set, pending_payment, Cause.RELEASED, RejectReason.KEYS_REPLACED)
-    elif pending.is_stopped(
-        working_set, pending_payment, moved
-    ) or not working_set.controls.admit_credits(incoming_credits, pending_payment.record.digest):
+        return
+    is_stopped = pending.is_stopped(working_set, pending_payment, amounts)
+    digest = pending_payment.record.digest
+    if is_stopped or not working_set.controls.admit_credits(incoming_credits, digest):
         pending.reject(working_set, pending_payment, Cause.RELEASED, RejectReason.DECLINED)
     else:
-        pending.settle(working_set, pending_payment, Cause.RELEASED, moved)
+        pending.settle(working_set, pending_payment, Cause.RELEASED, amounts)

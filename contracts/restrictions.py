@@ -54,9 +54,8 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
     UNKNOWN_ASSET, NO_RESTRICTION and TOO_MANY_RESTRICTIONS.
     """
     holder = _authorize_target(working_set, transaction, sender)
-    is_attester = isinstance(holder, Decision) and _may_attester_restrict(
-        working_set, transaction, sender
-    )
+    is_refused = isinstance(holder, Decision)
+    is_attester = is_refused and _may_attester_restrict(working_set, transaction, sender)
     if is_attester:
         holder = working_set.accounts[transaction.holder] or holder
     if isinstance(holder, Decision):
@@ -66,11 +65,11 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
         if not state.customer:
             return rejected_decision(RejectReason.NO_CUSTOMER)
         state = working_set.controls.get_customer_state(holder.participant, state.customer)
-    if is_attester and any(
-        entry.account != transaction.account
-        for entry in state.find_restrictions(False, transaction.reference)
-    ):
-        return outcomes.NOT_PERMITTED
+    if is_attester:
+        # An attester may change only the restrictions that it placed itself.
+        entries = state.find_restrictions(by_authority=False, reference=transaction.reference)
+        if any(entry.account != transaction.account for entry in entries):
+            return outcomes.NOT_PERMITTED
     if transaction.asset and working_set.assets[transaction.asset] is None:
         return outcomes.UNKNOWN_ASSET
     changes = plan_restriction_changes(
@@ -79,10 +78,10 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
     if not changes:
         return rejected_decision(RejectReason.NO_RESTRICTION)
     # A bank's plain restriction always fits, so screening hits cannot prevent a freeze.
-    always_fits = transaction.reference == ZERO and not state.find_restrictions(False, ZERO)
-    if changes[-1].before is None and not (
-        always_fits or state.can_add_restriction(transaction.by_authority)
-    ):
+    is_plain = transaction.reference == ZERO
+    always_fits = is_plain and not state.find_restrictions(by_authority=False, reference=ZERO)
+    adds_entry = changes[-1].before is None
+    if adds_entry and not (always_fits or state.can_add_restriction(transaction.by_authority)):
         return rejected_decision(RejectReason.TOO_MANY_RESTRICTIONS)
     for change in changes:
         state.replace_restriction(*change)
@@ -120,8 +119,8 @@ def _authorize_target(
     adds_flags = isinstance(transaction, Restrict) and transaction.add
     if holder is None or (holder.serial == ROOT_SERIAL and adds_flags):
         return outcomes.NOT_PERMITTED
-    permitted = may_manage(working_set, transaction.account, sender, transaction.holder)
-    return holder if permitted else outcomes.NOT_PERMITTED
+    is_permitted = may_manage(working_set, transaction.account, sender, transaction.holder)
+    return holder if is_permitted else outcomes.NOT_PERMITTED
 
 
 def block_screening_hit(
@@ -139,10 +138,10 @@ def block_screening_hit(
     )
     if change is None:
         return
-    previous, updated = change
-    if updated.flags & STOPS_DEBITS and is_suspended(working_set, profile.bank):
+    old_restriction, new_restriction = change
+    if new_restriction.flags & STOPS_DEBITS and is_suspended(working_set, profile.bank):
         return  # the suspension already stops new payments, so this would only stop captures
-    profile.own.replace_restriction(previous, updated)
+    profile.own.replace_restriction(old_restriction, new_restriction)
     working_set.controls.invalidate()
 
 
@@ -155,9 +154,9 @@ def may_recall(
     asset than the payer has available. It cannot take back a payment of its own account. Links
     to customers are ignored, because the bank that hosts the authority could add one.
     """
-    if not working_set.level.binding_orders or sender_id != get_role_holder(
-        working_set, FREEZE_AUTHORITY
-    ):
+    if not working_set.level.binding_orders:
+        return False
+    if sender_id != get_role_holder(working_set, FREEZE_AUTHORITY):
         return False
     sender = require_present(working_set.accounts[sender_id], "the freeze authority has no account")
     if sender_id == payer_id or is_suspended(working_set, sender.participant):
@@ -165,12 +164,11 @@ def may_recall(
     payer = require_present(
         working_set.accounts[payer_id], "the payer of a pending payment does not exist"
     )
-    return any(
-        _is_under_order(
-            working_set.controls.get_or_create_profile(payer_id, asset), payer.balance(asset)
-        )
-        for asset in assets
-    )
+    for asset in assets:
+        profile = working_set.controls.get_or_create_profile(payer_id, asset)
+        if _is_under_order(profile, payer.balance(asset)):
+            return True
+    return False
 
 
 def seize_funds(working_set: WorkingSet, seizure: Seize, sender: Account) -> Decision:
@@ -189,36 +187,42 @@ def seize_funds(working_set: WorkingSet, seizure: Seize, sender: Account) -> Dec
     may_cosign = _may_cosign(working_set, seizure, sender)
     if not has_two_approvals(working_set, seizure, trusts_keys=trusts_keys, may_cosign=may_cosign):
         return rejected_decision(RejectReason.ENDORSEMENT_MISSING)
-    asset, creditor = seizure.asset, working_set.accounts[seizure.creditor]
+
+    asset = seizure.asset
+    creditor = working_set.accounts[seizure.creditor]
     if working_set.assets[asset] is None:
         return outcomes.UNKNOWN_ASSET
-    if creditor is None or creditor is holder:
-        return outcomes.UNKNOWN_CREDITOR if creditor is None else outcomes.SAME_ACCOUNT
-    if reason := find_inactive_reason(
-        working_set, creditor.participant, ignored=BankFlag.SUSPENDED
-    ):
+    if creditor is None:
+        return outcomes.UNKNOWN_CREDITOR
+    if creditor is holder:
+        return outcomes.SAME_ACCOUNT
+    reason = find_inactive_reason(working_set, creditor.participant, ignored=BankFlag.SUSPENDED)
+    if reason:
         return rejected_decision(reason)
+    return _execute_seizure(working_set, seizure, holder)
+
+
+def _execute_seizure(working_set: WorkingSet, seizure: Seize, holder: Account) -> Decision:
+    """Move the funds of an approved seizure, if a restriction and the balance cover them."""
+    asset = seizure.asset
     profile = working_set.controls.get_or_create_profile(seizure.holder, asset)
     states = filter(None, (profile.own, profile.customer))
     restricted_state = next((state for state in states if covers_seizure(state, seizure)), None)
     if restricted_state is None:
         return rejected_decision(RejectReason.NO_RESTRICTION)
-    spare_minor = holder.balance(asset) - seizure.amount_minor
-    if spare_minor < 0:
+    remaining_minor = holder.balance(asset) - seizure.amount_minor
+    if remaining_minor < 0:
         return rejected_decision(RejectReason.INSUFFICIENT_FUNDS)
-    error = (
-        None
-        if seizure.by_authority
-        else _find_bank_seizure_error(working_set, seizure, profile, spare_minor)
-    )
-    if error is not None:
-        return rejected_decision(error)
+    if not seizure.by_authority:
+        error = _find_bank_seizure_error(working_set, seizure, profile, remaining_minor)
+        if error is not None:
+            return rejected_decision(error)
     if working_set.level.binding_orders and not seizure.by_authority:
         credit = Credit(seizure.holder, seizure.creditor, asset, seizure.amount_minor)
-        if not working_set.controls.admit_seized_funds(
-            credit, working_set.used_ids[seizure.account + seizure.id]
-        ):
+        digest = working_set.used_ids[seizure.account + seizure.id]
+        if not working_set.controls.admit_seized_funds(credit, digest):
             return rejected_decision(RejectReason.SEIZURE_OVER_LIMIT)
+
     if (change := plan_seizure_deduction(restricted_state, seizure)) is not None:
         restricted_state.replace_restriction(*change)
         working_set.controls.invalidate()
@@ -253,12 +257,10 @@ def _may_cosign(working_set: WorkingSet, seizure: Seize, sender: Account) -> boo
         if is_governor(working_set, seizure.cosigner):
             return True
         root_id = account_id(working_set.chain, ParticipantId(sender.participant), ROOT_SERIAL)
-        root = Signer(
-            root_id, require_present(working_set.accounts[root_id], "a bank has no root").keys
-        )
-        is_governor_involved = is_governor(working_set, root_id) or is_governor(
-            working_set, seizure.account
-        )
+        root_account = require_present(working_set.accounts[root_id], "a bank has no root")
+        root = Signer(root_id, root_account.keys)
+        is_root_governor = is_governor(working_set, root_id)
+        is_governor_involved = is_root_governor or is_governor(working_set, seizure.account)
         if not is_governor_involved and is_same_person(working_set, root, get_signer(seizure)):
             return False
     is_colleague = cosigner.participant == sender.participant
@@ -266,14 +268,14 @@ def _may_cosign(working_set: WorkingSet, seizure: Seize, sender: Account) -> boo
 
 
 def _find_bank_seizure_error(
-    working_set: WorkingSet, transaction: Seize, profile: Profile, spare_minor: int
+    working_set: WorkingSet, transaction: Seize, profile: Profile, remaining_minor: int
 ) -> RejectReason | None:
     target = working_set.controls.profiles[transaction.creditor, transaction.asset]
     if target is None or target.bank != profile.bank or not target.flags & STOPS_DEBITS:
         return RejectReason.NOT_A_BLOCKED_ACCOUNT
     if working_set.level.binding_orders and target.customer is not None:
         return RejectReason.NOT_A_BLOCKED_ACCOUNT
-    if _is_under_order(profile, spare_minor):
+    if _is_under_order(profile, remaining_minor):
         return RejectReason.UNDER_ORDER
     refuses_credits = any(order.flags & STOPS_CREDITS for order in _list_authority_orders(target))
     return RejectReason.UNDER_ORDER if refuses_credits else None

@@ -115,21 +115,20 @@ def approve_release(
     if is_same_person(working_set, reviewer, payer):
         return outcomes.OWN_PAYMENT
     appointment = get_appointment(working_set, sender.participant)
-    if appointment is None or not any(
-        appointment.requires_dual_approval(*amount) for amount in amounts
-    ):
+    if appointment is None:
         return None
-    first_approval = next(
-        (
-            approval
-            for approval in earlier_approvals
-            if _is_approval_valid(working_set, approval, payer)
-        ),
-        None,
+    if not any(appointment.requires_dual_approval(asset, amount) for asset, amount in amounts):
+        return None
+    valid_approvals = (
+        approval
+        for approval in earlier_approvals
+        if _is_approval_valid(working_set, approval, payer)
     )
+    first_approval = next(valid_approvals, None)
     if first_approval is None:
         return FirstApproval(transaction.account, tuple(reviewer.keys))
-    if is_same_person(working_set, Signer(first_approval.account, first_approval.keys), reviewer):
+    first_reviewer = Signer(first_approval.account, first_approval.keys)
+    if is_same_person(working_set, first_reviewer, reviewer):
         return outcomes.SECOND_PERSON
     return None
 
@@ -146,9 +145,8 @@ def _is_approval_valid(working_set: WorkingSet, approval: FirstApproval, payer: 
         working_set.accounts[approval.account],
         "the account that gave the first approval no longer exists",
     )
-    has_valid_keys = len(approval.keys) == account.threshold and set(approval.keys) <= set(
-        account.keys
-    )
+    are_keys_current = set(approval.keys) <= set(account.keys)
+    has_valid_keys = are_keys_current and len(approval.keys) == account.threshold
     return has_valid_keys and may_decide(working_set, approval.account, account)
 
 

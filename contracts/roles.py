@@ -80,14 +80,14 @@ def get_limit_author(working_set: WorkingSet, bank: int | None) -> bytes | None:
     return required_author(role, outgoing, working_set.time_ms)
 
 
-def is_bank_own_account(working_set: WorkingSet, name: bytes) -> bool:
+def is_bank_own_account(working_set: WorkingSet, holder_id: bytes) -> bool:
     """Return whether an existing account is its bank's root account or settlement account."""
     account = require_present(
-        working_set.accounts[name], "the role of a missing account was looked up"
+        working_set.accounts[holder_id], "the role of a missing account was looked up"
     )
     if account.serial == ROOT_SERIAL:
         return True
-    return name == get_bank_role_holder(working_set, account.participant, SETTLEMENT_ACCOUNT)
+    return holder_id == get_bank_role_holder(working_set, account.participant, SETTLEMENT_ACCOUNT)
 
 
 def is_governor(working_set: WorkingSet, account: bytes) -> bool:

@@ -45,14 +45,13 @@ def set_signing_limits(
     if any(working_set.assets[limit.asset] is None for limit in transaction.limits):
         return outcomes.UNKNOWN_ASSET
     key = signing_limits_key(transaction.account)
-    totals = {
-        asset: usage.hourly_totals
-        for asset, usage in decode_usages(_read_limits(working_set, transaction.account)).items()
-    }
+    old_usages = decode_usages(_read_limits(working_set, transaction.account))
+    totals = {asset: usage.hourly_totals for asset, usage in old_usages.items()}
     usages = tuple(LimitUsage(limit, totals.get(limit.asset, ())) for limit in transaction.limits)
     if usages:
         digest = working_set.used_ids[transaction.account + transaction.id]
-        record = SigningLimitsRecord(1, usages, _SALT.hash(sender.seed + digest)[:16])
+        salt = _SALT.hash(sender.seed + digest)[:16]
+        record = SigningLimitsRecord(1, usages, salt)
         working_set.written_records[key] = SIGNING_LIMITS.encode(record)
     else:
         working_set.delete(key)
@@ -72,16 +71,16 @@ def is_authorized(
         return True
     if not has_single_signer(sender, transaction.witnesses):
         return False
-    value = _read_limits(working_set, transaction.account)
-    return find_signing_limit_error(value, transaction, time_ms) is None
+    limits_record = _read_limits(working_set, transaction.account)
+    return find_signing_limit_error(limits_record, transaction, time_ms) is None
 
 
 def count_single_signer_debit(working_set: WorkingSet, transaction: Transaction) -> None:
     """Add an accepted debit that one key signed to its sender's 24-hour totals."""
-    value = require_present(
+    raw_record = require_present(
         _read_limits(working_set, transaction.account), "one key signed without signing limits"
     )
-    record = SIGNING_LIMITS.decode_trusted(value)
+    record = SIGNING_LIMITS.decode_trusted(raw_record)
     totals = debit_totals(transaction)
     usages = tuple(
         usage.with_debit(totals[usage.limit.asset], working_set.time_ms)
@@ -89,9 +88,8 @@ def count_single_signer_debit(working_set: WorkingSet, transaction: Transaction)
         else usage
         for usage in record.usages
     )
-    working_set.written_records[signing_limits_key(transaction.account)] = SIGNING_LIMITS.encode(
-        replace(record, usages=usages)
-    )
+    key = signing_limits_key(transaction.account)
+    working_set.written_records[key] = SIGNING_LIMITS.encode(replace(record, usages=usages))
 
 
 def has_signing_limits(working_set: WorkingSet, account_id: bytes) -> bool:

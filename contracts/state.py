@@ -154,10 +154,11 @@ class Account(Struct, array_like=True, tag=1, gc=False):
         It excludes `seed`, the random salt of the account's leaf in the state tree.
         """
         if self.began:
-            return _encode((1, *astuple(self)[:-1]))
+            fields_without_seed = astuple(self)[:-1]
+            return _encode((1, *fields_without_seed))
         return _encode(
             (
-                1,
+                1,  # format version
                 self.participant,
                 self.serial,
                 self.tier,
@@ -178,9 +179,10 @@ class Account(Struct, array_like=True, tag=1, gc=False):
             raise Refused(RejectReason.OVERSIZED, bytes=len(value), bytes_max=ACCOUNT.bytes_max)
         record = ACCOUNT.decode_trusted(value)
         for entries in (record.balances, record.sent):
-            if len(entries) > 1 and any(
+            is_out_of_order = len(entries) > 1 and any(
                 previous[0] >= current[0] for previous, current in pairwise(entries)
-            ):
+            )
+            if is_out_of_order:
                 raise Refused(
                     RejectReason.NON_CANONICAL, "asset codes must be unique and in ascending order"
                 )
@@ -545,7 +547,7 @@ class WorkingSet:
         self.previously_used_ids = state.find_used_ids(
             {checked.key for checked in block.transactions}, since_ms
         )
-        """Like `taken`, for keys that earlier blocks used and that are still reserved. Read once
+        """Like `used_ids`, for keys that earlier blocks used and that are still reserved. Read once
         per block.
         """
         self.assets = WorkingAssets(state)
@@ -573,12 +575,12 @@ class WorkingSet:
             (before[account_id], account) for account_id, account in self.changed_accounts.items()
         ]
 
-    def add_account(self, name: AccountId, account: Account) -> None:
-        """Add a new account with the id `name`."""
-        if self.accounts[name] is not None:
-            fail_invariant("the ledger assigned the same account id twice", account=name)
-        self.accounts[name] = self.changed_accounts[name] = account
-        self.rekeyed.append(name)
+    def add_account(self, account_id: AccountId, account: Account) -> None:
+        """Add a new account with the id `account_id`."""
+        if self.accounts[account_id] is not None:
+            fail_invariant("the ledger assigned the same account id twice", account=account_id)
+        self.accounts[account_id] = self.changed_accounts[account_id] = account
+        self.rekeyed.append(account_id)
 
     def add_balance(self, account_id: bytes, asset: str, change_minor: int) -> None:
         """Increase or decrease an existing account's balance, and its customer's total with it."""
@@ -632,17 +634,17 @@ class WorkingSet:
         """Return the encoded state records that the block changed, except for accounts and replay
         protection records.
         """
-        changed: dict[bytes, bytes | None] = {
+        records: dict[bytes, bytes | None] = {
             asset_key(code): ASSET.encode(require_present(self.assets[code], code))
             for code in self.issued
         }
         for participant_id, participant in self.participants.items():
-            changed[participant_key(participant_id)] = PARTICIPANT.encode(participant)
+            records[participant_key(participant_id)] = PARTICIPANT.encode(participant)
         if self.membership is not None:
-            changed[MEMBERS_KEY] = MEMBERSHIP.encode(self.membership)
-        changed.update(self.written_records)
-        changed.update(self.controls.changed_records())
-        return changed
+            records[MEMBERS_KEY] = MEMBERSHIP.encode(self.membership)
+        records.update(self.written_records)
+        records.update(self.controls.changed_records())
+        return records
 
 
 def decode_record(codec: Codec[T], value: bytes | None) -> T | None:

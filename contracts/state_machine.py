@@ -182,24 +182,26 @@ def check_block(state: StateReader, block: BlockInput) -> RejectReason | None:
     TOO_FAR_DEADLINE, ALREADY_ORDERED and NOT_AT_THIS_LEVEL. A protocol upgrade block can also fail
     with RAISE_NOT_ALONE or with any reason that rejects the upgrade.
     """
-    transactions, parameters = block.transactions, block.parameters
-    count = len(transactions)
-    kinds = {type(checked.transaction) for checked in transactions}
+    transactions = block.transactions
+    parameters = block.parameters
+    tx_count = len(transactions)
+    kinds = {type(checked_tx.transaction) for checked_tx in transactions}
     if RaiseLevel in kinds:
-        return RejectReason.RAISE_NOT_ALONE if count > 1 else _find_upgrade_error(state, block)
-    if not kinds <= _CONTRACTS_BY_LEVEL[read_level(state).number].keys():
+        return RejectReason.RAISE_NOT_ALONE if tx_count > 1 else _find_upgrade_error(state, block)
+    allowed_kinds = _CONTRACTS_BY_LEVEL[read_level(state).number].keys()
+    if not kinds <= allowed_kinds:
         return RejectReason.NOT_AT_THIS_LEVEL
-    if count > parameters.block_transactions_max:
+    if tx_count > parameters.block_transactions_max:
         return RejectReason.BLOCK_TOO_LARGE
     # A block with a single transaction is exempt, or an expensive transaction could never be
     # ordered.
-    work = total_transaction_cost([checked.transaction for checked in transactions])
-    if count > 1 and work > parameters.block_work_max:
+    cost = total_transaction_cost([checked_tx.transaction for checked_tx in transactions])
+    if tx_count > 1 and cost > parameters.block_work_max:
         return RejectReason.BLOCK_TOO_LARGE
-    if len({checked.digest for checked in transactions}) != count:
+    if len({checked_tx.digest for checked_tx in transactions}) != tx_count:
         return RejectReason.ALREADY_ORDERED
-    body_ids = {checked.body_id for checked in transactions}
-    if len(body_ids) != count:
+    body_ids = {checked_tx.body_id for checked_tx in transactions}
+    if len(body_ids) != tx_count:
         return RejectReason.ALREADY_ORDERED
     return _find_ordering_error(state, block, body_ids)
 
@@ -224,11 +226,11 @@ def _find_ordering_error(
     validity_ms = block.parameters.max_validity_ms
     earliest_ms, latest_ms = get_valid_deadline_range(time_ms, validity_ms)
     since_ms = id_reuse_cutoff_ms(time_ms, block.parameters)
-    used_ids = state.find_used_ids({checked.key for checked in block.transactions}, since_ms)
-    rejected = state.find_rejected_without_id(body_ids)
-    has_duplicates = bool(used_ids or rejected)
-    for checked in block.transactions:
-        transaction = checked.transaction
+    used_ids = state.find_used_ids({checked_tx.key for checked_tx in block.transactions}, since_ms)
+    rejected_hashes = state.find_rejected_without_id(body_ids)
+    has_duplicates = bool(used_ids or rejected_hashes)
+    for checked_tx in block.transactions:
+        transaction = checked_tx.transaction
         if transaction.chain != chain:
             return RejectReason.WRONG_CHAIN
         if transaction.lane != lane:
@@ -236,7 +238,8 @@ def _find_ordering_error(
         if not earliest_ms <= transaction.valid_until_ms <= latest_ms:
             return find_deadline_error(transaction.valid_until_ms, time_ms, validity_ms)
         if has_duplicates and (
-            used_ids.get(checked.key) == checked.digest or checked.body_id in rejected
+            used_ids.get(checked_tx.key) == checked_tx.digest
+            or checked_tx.body_id in rejected_hashes
         ):
             return RejectReason.ALREADY_ORDERED
     return None
@@ -253,43 +256,49 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     """
     working_set = WorkingSet(state, block, get_assessment)
     entries_max = block.parameters.block_transactions_max
-    level, contracts = working_set.level, _CONTRACTS_BY_LEVEL[working_set.level.number]
+    level = working_set.level
+    contracts = _CONTRACTS_BY_LEVEL[level.number]
     if len(block.transactions) == 1 and type(block.transactions[0].transaction) is RaiseLevel:
         # An upgrade block runs no other logic of the current level and has a version 1 receipt.
         if level.lapses:
             entries_max = 0
-        level, contracts = LEVELS[1], _UPGRADE_CONTRACTS
-    if level.cost == 1:
+        level = LEVELS[1]
+        contracts = _UPGRADE_CONTRACTS
+    if level.cost == 1:  # execution is not metered
         decisions = [
             _execute_transaction(working_set, checked, contracts) for checked in block.transactions
         ]
     else:
         decisions = _execute_within_budget(working_set, block, contracts)
         block = replace(block, transactions=block.transactions[: len(decisions)])
-    consumed, rejected = build_replay_entries(block, decisions)
+
+    # Expire what is overdue, run netting, and move the funds of the payments that have ended.
+    replay_entries, rejected_hashes = build_replay_entries(block, decisions)
     held_expiry = HeldPaymentExpiry(
         len(working_set.ended_payments), partial(is_still_held, working_set)
     )
-    windows, expired_entries = update_window_records(
-        state, block, consumed, entries_max, held_expiry
+    window_records, expired_entries = update_window_records(
+        state, block, replay_entries, entries_max, held_expiry
     )
     if level.lapses:
         expire_entries(working_set, expired_entries)
     if level.controls:
         expire_overdue_payments(working_set, entries_max, transaction_budget(block.parameters))
-    resolved = settle_resolved_payments(working_set)
+    ended_payments = settle_resolved_payments(working_set)
     passes = run_passes(working_set, block) if level.queues else []
     if level.cost > 1:
         charge_ended_payments(working_set)
-    resolved += settle_resolved_payments(working_set, len(resolved))
+    ended_payments += settle_resolved_payments(working_set, len(ended_payments))
     if level.changes_banks:
         check_leaving_accounts(working_set)
-    incoming = extend_log(working_set) if level.controls and (decisions or resolved) else b""
+
+    log_batch = extend_log(working_set) if level.controls and (decisions or ended_payments) else b""
     records = working_set.changed_records()
     working_set.controls.close()
-    records.update(windows)
+    records.update(window_records)
     leaves = LEAF_ENCODERS[level.leaf](block, decisions, working_set.accounts)
-    leaves.outcomes.extend(encode_resolved_leaves(block, resolved))
+    leaves.outcomes.extend(encode_resolved_leaves(block, ended_payments))
+    membership = working_set.membership
     result = BlockResult(
         accounts=working_set.changed_accounts,
         records=records,
@@ -297,15 +306,13 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         findings=leaves.findings,
         reasons=[decision.reason for decision in decisions],
         taken=working_set.used_ids,
-        rejected_without_id=rejected,
-        consumed=consumed,
-        next_members=None
-        if working_set.membership is None
-        else working_set.membership.to_epoch_members(),
+        rejected_without_id=rejected_hashes,
+        consumed=replay_entries,
+        next_members=None if membership is None else membership.to_epoch_members(),
         rekeyed=tuple(working_set.rekeyed),
-        ended=tuple(resolved),
+        ended=tuple(ended_payments),
         passes=tuple(passes),
-        incoming=incoming,
+        incoming=log_batch,
         work=0 if level.cost == 1 else working_set.meter.work,
     )
     _check_result(state, block, result, working_set, level, decisions)
@@ -322,19 +329,16 @@ def _check_result(
 ) -> None:
     """Raise `InvariantError` if a block that ran under `level` has broken an invariant."""
     records = result.records
-    check_records(
-        records, decode_level(records[LEVEL_KEY]) if LEVEL_KEY in records else working_set.level
-    )
-    interim = [
+    next_level = decode_level(records[LEVEL_KEY]) if LEVEL_KEY in records else working_set.level
+    check_records(records, next_level)
+    interim_digests = [
         block.transactions[index].digest
         for index, decision in enumerate(decisions)
         if decision.status >= _INTERIM
     ]
-    check_supply(
-        working_set.account_changes(),
-        working_set.issued,
-        check_pending_outcomes(state, result, interim),
-    )
+    account_changes = working_set.account_changes()
+    reserved_changes = check_pending_outcomes(state, result, interim_digests)
+    check_supply(account_changes, working_set.issued, reserved_changes)
     check_consumed_once(result, len(block.transactions))
     if level.controls:
         check_reserved_totals(state, result)
@@ -351,9 +355,9 @@ def _execute_within_budget(
     meter = working_set.meter
     budget = transaction_budget(block.parameters)
     decisions = []
-    for checked in block.transactions:
-        transaction = checked.transaction
-        decision = _execute_transaction(working_set, checked, contracts)
+    for checked_tx in block.transactions:
+        transaction = checked_tx.transaction
+        decision = _execute_transaction(working_set, checked_tx, contracts)
         decisions.append(decision)
         if type(transaction) in PLAIN_PAYMENTS and not decision.reason:
             meter.work += WORK_TRANSACTION + WORK_SIGNATURE * len(transaction.witnesses)
@@ -365,23 +369,25 @@ def _execute_within_budget(
 
 
 def _execute_transaction(
-    working_set: WorkingSet, checked: CheckedTransaction, contracts: _Contracts
+    working_set: WorkingSet, checked_tx: CheckedTransaction, contracts: _Contracts
 ) -> Decision:
     """Execute one transaction and return its result.
 
     The transaction uses up its id if the account's keys signed it and the id is unused.
     """
-    transaction = checked.transaction
+    transaction = checked_tx.transaction
     payer = working_set.accounts[transaction.account]
     if payer is None:
         return outcomes.UNKNOWN_ACCOUNT
     is_below_threshold = not meets_threshold(payer, transaction.witnesses)
     if is_below_threshold and not is_authorized(working_set, transaction, payer):
         return outcomes.WRONG_KEYS
-    key, used_ids = checked.key, working_set.used_ids
+    key = checked_tx.key
+    used_ids = working_set.used_ids
     if key in used_ids or key in working_set.previously_used_ids:
         return outcomes.ID_TAKEN
     if payer.began and working_set.level.instructions:
+        # A pending instruction also keeps its id in use.
         record_key = pending_key(payer.participant, transaction.account, transaction.id)
         if (
             working_set.record(record_key) is not None
@@ -389,13 +395,13 @@ def _execute_transaction(
         ):
             return outcomes.ID_TAKEN
     if is_below_threshold:
-        return _execute_under_signing_limit(working_set, checked, payer, contracts)
-    used_ids[key] = checked.digest
+        return _execute_under_signing_limit(working_set, checked_tx, payer, contracts)
+    used_ids[key] = checked_tx.digest
     return contracts[type(transaction)](working_set, transaction, payer)
 
 
 def _execute_under_signing_limit(
-    working_set: WorkingSet, checked: CheckedTransaction, payer: Account, contracts: _Contracts
+    working_set: WorkingSet, checked_tx: CheckedTransaction, payer: Account, contracts: _Contracts
 ) -> Decision:
     """Execute a debit that one key of a multi-signature account signed.
 
@@ -403,11 +409,12 @@ def _execute_under_signing_limit(
     is reported as a duplicate. A debit over a limit leaves its id unused, because any party can
     strip a signature from a fully signed payment.
     """
-    transaction = checked.transaction
+    transaction = checked_tx.transaction
     if not is_authorized(working_set, transaction, payer, working_set.time_ms):
         return outcomes.WRONG_KEYS
-    working_set.used_ids[checked.key] = checked.digest
+    working_set.used_ids[checked_tx.key] = checked_tx.digest
     decision = contracts[type(transaction)](working_set, transaction, payer)
-    if not decision.reason or decision.status >= _INTERIM:
+    is_settled_or_pending = not decision.reason or decision.status >= _INTERIM
+    if is_settled_or_pending:
         count_single_signer_debit(working_set, transaction)
     return decision

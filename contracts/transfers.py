@@ -57,8 +57,10 @@ def pay(working_set: WorkingSet, transaction: Transfer | Payment, debtor: Accoun
     findings whenever the AML rules ran. From level 4 on, this function is a shortcut for payments
     that nothing stops, and passes the others to `_pay_under_controls`.
     """
-    payer_id, code, amount_minor = transaction.account, transaction.asset, transaction.amount_minor
-    if working_set.assets[code] is None:
+    payer_id = transaction.account
+    asset = transaction.asset
+    amount_minor = transaction.amount_minor
+    if working_set.assets[asset] is None:
         return outcomes.UNKNOWN_ASSET
     if transaction.creditor == payer_id:
         return outcomes.SAME_ACCOUNT
@@ -66,29 +68,35 @@ def pay(working_set: WorkingSet, transaction: Transfer | Payment, debtor: Accoun
     if creditor is None:
         return outcomes.UNKNOWN_CREDITOR
     if working_set.level.binding_business_day and debtor.participant != creditor.participant:
-        stopped_accounts = working_set.queues.stopped_accounts_cache.get((debtor.participant, code))
-        may_be_stopped = stopped_accounts is None or payer_id in stopped_accounts
-        if may_be_stopped and (stop_reason := find_plain_stop_reason(working_set, transaction)):
-            return rejected_decision(stop_reason)
+        stopped_accounts = working_set.queues.stopped_accounts_cache.get(
+            (debtor.participant, asset)
+        )
+        if stopped_accounts is None or payer_id in stopped_accounts:
+            stop_reason = find_plain_stop_reason(working_set, transaction)
+            if stop_reason:
+                return rejected_decision(stop_reason)
 
-    hour, is_checked = working_set.hour, False
-    window = debtor.window(code) or Window(hour, 0, 0)
+    hour = working_set.hour
+    window = debtor.window(asset) or Window(hour, 0, 0)
     sent_minor = window.sent_minor(hour)
+    has_controls = False
     if working_set.level.controls:
-        unchecked = working_set.controls.unchecked[code]
-        if (deferred_minor := unchecked[payer_id]) is None:
-            deferred_minor = working_set.controls.deferred_minor(payer_id, code)
-            is_checked = True
+        # This cache has None for each account whose payments must be checked or counted.
+        deferred_cache = working_set.controls.unchecked[asset]
+        deferred_minor = deferred_cache[payer_id]
+        if deferred_minor is None:
+            deferred_minor = working_set.controls.deferred_minor(payer_id, asset)
+            has_controls = True
         else:
-            is_checked = unchecked[transaction.creditor] is None
+            has_controls = deferred_cache[transaction.creditor] is None
         sent_minor += deferred_minor
-    limits = working_set.rules.get((code, debtor.tier), NO_LIMITS)
+    limits = working_set.rules.get((asset, debtor.tier), NO_LIMITS)
     findings, reason = working_set.evaluate_aml(limits, amount_minor, sent_minor)
     if limits.score is not None and type(transaction) is Payment:
         findings, reason = apply_fraud_score(
             working_set, transaction, limits.score, limits.people, findings, reason
         )
-    balance_minor = debtor.balance(code)
+    balance_minor = debtor.balance(asset)
     if reason is not None or balance_minor < amount_minor:
         if working_set.level.controls:
             return _pay_under_controls(working_set, transaction, debtor)
@@ -98,18 +106,18 @@ def pay(working_set: WorkingSet, transaction: Transfer | Payment, debtor: Accoun
             RejectReason.INSUFFICIENT_FUNDS if reason is None else reason, findings
         )
     row_findings: Sequence[RowFinding] = ()
-    if is_checked:
+    if has_controls:
         digest = working_set.used_ids[payer_id + transaction.id]
-        rows = working_set.controls.count_if_clear(
-            payer_id, transaction.creditor, code, amount_minor, digest
+        payer_findings = working_set.controls.count_if_clear(
+            payer_id, transaction.creditor, asset, amount_minor, digest
         )
-        if rows is None:
+        if payer_findings is None:
             return _pay_under_controls(working_set, transaction, debtor)
-        row_findings = rows
+        row_findings = payer_findings
 
-    debtor.set_balance(code, balance_minor - amount_minor)
-    debtor.set_window(code, window.with_payment(hour, amount_minor))
-    creditor.set_balance(code, creditor.balance(code) + amount_minor)
+    debtor.set_balance(asset, balance_minor - amount_minor)
+    debtor.set_window(asset, window.with_payment(hour, amount_minor))
+    creditor.set_balance(asset, creditor.balance(asset) + amount_minor)
     working_set.changed_accounts[payer_id] = debtor
     working_set.changed_accounts[transaction.creditor] = creditor
     return Decision(_SETTLED, 0, findings, b"", TOOK_ID, row_findings)
@@ -119,21 +127,23 @@ def _pay_under_controls(
     working_set: WorkingSet, transaction: Transfer | Payment, debtor: Account
 ) -> Decision:
     """Execute a payment with the general checks of level 4 and later."""
-    payer_id, code, amount_minor = transaction.account, transaction.asset, transaction.amount_minor
+    payer_id = transaction.account
+    asset = transaction.asset
+    amount_minor = transaction.amount_minor
     digest = working_set.used_ids[payer_id + transaction.id]
     may_hold = type(transaction) is Payment
     attempt = Attempt(amount_minor, 1, transaction.creditor, digest)
-    clearance = check_debit(working_set, transaction, debtor, code, attempt, may_hold)
-    credit = Credit(payer_id, transaction.creditor, code, amount_minor)
+    clearance = check_debit(working_set, transaction, debtor, asset, attempt, may_hold)
+    credit = Credit(payer_id, transaction.creditor, asset, amount_minor)
     reason = clearance.get_reject_reason(may_hold)
     if reason is not None:
         decision = rejected_decision(reason)
     elif clearance.action == HOLD and isinstance(transaction, Payment):
         decision = hold_payment(working_set, transaction, debtor)
         if decision.status == Status.HELD:
-            working_set.controls.get_or_create_profile(payer_id, code).count_held_payment(attempt)
+            working_set.controls.get_or_create_profile(payer_id, asset).count_held_payment(attempt)
     elif working_set.controls.admit_credits((credit,), digest):
-        debit_immediately(working_set, payer_id, debtor, code, attempt)
+        debit_immediately(working_set, payer_id, debtor, asset, attempt)
         deliver_credit(working_set, credit)
         decision = outcomes.SETTLED
     else:

@@ -104,13 +104,13 @@ def _has_enough_ready(working_set: WorkingSet, upgrade: RaiseLevel, membership: 
     members = MemberSet.of(membership.to_epoch_members(), working_set.engine)
     if len(upgrade.ready) < ready_count_required(members):
         return False
-    for ready in upgrade.ready:
-        key = members.vote_keys.get(ready.member)
-        if key is None or not is_readiness_valid(ready.until_ms, working_set.time_ms):
+    for statement in upgrade.ready:
+        key = members.vote_keys.get(statement.member)
+        if key is None or not is_readiness_valid(statement.until_ms, working_set.time_ms):
             return False
         message = ready_message(
-            upgrade.chain, upgrade.lane, upgrade.level, upgrade.meaning, ready.until_ms
+            upgrade.chain, upgrade.lane, upgrade.level, upgrade.meaning, statement.until_ms
         )
-        if not verify_vote(key, message, ready.signature):
+        if not verify_vote(key, message, statement.signature):
             return False
     return True

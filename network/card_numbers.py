@@ -97,16 +97,15 @@ def _find_card_spans(text: str) -> Iterator[tuple[int, int]]:
     """Yield the start and end offsets of each card number in `text`."""
     previous_end = 0
     for match in _CARD.finditer(text):
-        if match.start() < previous_end:
+        start = match.start()
+        if start < previous_end:
             continue
         for group in (2, 1):
             end = match.end(group)
-            if end > 0 and _is_card_number(_extract_digits(text[match.start() : end])):
-                if not _is_inside_other_identifier(text, match.start()) and not _is_siret(
-                    text, match
-                ):
+            if end > 0 and _is_card_number(_extract_digits(text[start:end])):
+                if not (_is_inside_other_identifier(text, start) or _is_siret(text, match)):
                     previous_end = end
-                    yield match.start(), end
+                    yield start, end
                 break
 
 
@@ -159,11 +158,12 @@ def _find_mod97_end(match: re.Match[str]) -> int:
     ISO 7064 MOD 97-10 check digits.
     """
     for end in range(match.end(), match.start() + 14, -1):
+        next_char = match.string[end : end + 1]
+        if next_char.isalnum():
+            continue
+        # ISO 7064 MOD 97-10: move the first four characters to the end, and read A-Z as 10-35.
         text = match.string[match.start() : end].replace(" ", "")
-        is_at_boundary = not match.string[end : end + 1].isalnum()
-        if (
-            is_at_boundary
-            and int("".join(str(int(char, 36)) for char in text[4:] + text[:4])) % 97 == 1
-        ):
+        digits = "".join(str(int(char, 36)) for char in text[4:] + text[:4])
+        if int(digits) % 97 == 1:
             return end
     return 0

@@ -97,14 +97,17 @@ def group_limits(limits: Iterable[Limit]) -> ActiveRules:
     reviews: dict[tuple[str, int], ReviewLimit] = {}
     scores: dict[tuple[str, int], ScoreLimit] = {}
     for limit in limits:
+        key = (limit.asset, limit.tier)
         if limit.rule == R01:
-            caps[limit.asset, limit.tier] = PaymentCap(limit.version, limit.limit_minor)
+            caps[key] = PaymentCap(limit.version, limit.limit_minor)
         elif limit.rule == R02:
-            reviews[limit.asset, limit.tier] = ReviewLimit(limit.version, limit.limit_minor)
+            reviews[key] = ReviewLimit(limit.version, limit.limit_minor)
         elif limit.rule == R04:
-            totals[limit.asset, limit.tier] = RollingTotal(limit.version, limit.limit_minor)
-        elif limit.rule == R28 and (score_rule := ScoreRule.of(limit.limit_minor)) is not None:
-            scores[limit.asset, limit.tier] = ScoreLimit(limit.version, score_rule)
+            totals[key] = RollingTotal(limit.version, limit.limit_minor)
+        elif limit.rule == R28:
+            score_rule = ScoreRule.of(limit.limit_minor)
+            if score_rule is not None:
+                scores[key] = ScoreLimit(limit.version, score_rule)
     return {
         key: Limits(caps.get(key), totals.get(key), reviews.get(key), scores.get(key))
         for key in sorted(caps.keys() | totals.keys() | reviews.keys() | scores.keys())

@@ -118,19 +118,19 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
 
     def encode_or_none(self) -> bytes | None:
         """Return the record at the end of the block, or None if it is empty."""
+        # Clamp each counter to the maximum amount, and drop the assets that have no counters.
         for _, flows in self.counters:
             is_unused = True
-            for tally in flows:
-                if tally is not None:
+            for counter in flows:
+                if counter is not None:
                     is_unused = False
-                    if tally.amount_minor > AMOUNT_MINOR_MAX:
-                        tally.amount_minor = AMOUNT_MINOR_MAX
+                    if counter.amount_minor > AMOUNT_MINOR_MAX:
+                        counter.amount_minor = AMOUNT_MINOR_MAX
             if is_unused:
-                self.counters = tuple(
-                    [counter for counter in self.counters if counter[1] is not flows]
-                )
-        value: bytes = _encode(self)
-        return None if value == _EMPTY else value
+                remaining_entries = [entry for entry in self.counters if entry[1] is not flows]
+                self.counters = tuple(remaining_entries)
+        record: bytes = _encode(self)
+        return None if record == _EMPTY else record
 
 
 decode_state: Final[Callable[[bytes], ControlState]] = msgpack.Decoder(ControlState).decode
@@ -145,15 +145,17 @@ def start_rings(flows: Flows, flow: int, ring_bits: int, time_ms: int) -> Rollin
     A ring keeps counting after its limit row is removed. Otherwise a short change of tier would
     reset a total.
     """
-    tally = flows[flow]
-    if tally is None:
-        tally = flows[flow] = RollingCounter(time_ms // SLOT_MS)
-    elif tally.slot < time_ms // SLOT_MS:
-        tally.advance(time_ms)
-    tally.start(ring_bits, time_ms)
-    if flow == SENT and (held := flows[HELD]) is not None:
-        held.start(ring_bits, time_ms)
-    return tally
+    counter = flows[flow]
+    if counter is None:
+        counter = flows[flow] = RollingCounter(time_ms // SLOT_MS)
+    elif counter.slot < time_ms // SLOT_MS:
+        counter.advance(time_ms)
+    counter.start(ring_bits, time_ms)
+    if flow == SENT:
+        held_counter = flows[HELD]
+        if held_counter is not None:
+            held_counter.start(ring_bits, time_ms)
+    return counter
 
 
 def _adjust_amount(amounts: _Amounts, asset: str, change_minor: int) -> _Amounts:

@@ -122,14 +122,14 @@ class Controls:
         self._assess = assess
         self._read = parent_record or ledger.record
         self._states: dict[bytes, ControlState] = {}
-        self._stored: dict[bytes, bytes | None] = {}
+        self._original_records: dict[bytes, bytes | None] = {}
         """The records in `_states` as they were before the block."""
         self._policies: dict[str, dict[int, Policy]] = _LazyDict(self._build_policy_cache)
-        self._promised: defaultdict[bytes, dict[str, int]] = defaultdict(dict)
+        self._pending_credits: defaultdict[bytes, dict[str, int]] = defaultdict(dict)
         """The credits that were admitted but are not in a balance yet, by account and asset."""
-        self._internal: defaultdict[tuple[bytes, str], int] = defaultdict(int)
-        """The part of `_promised` that another account of the same customer pays. The customer's
-        total leaves it out, because it still includes the payer's funds.
+        self._internal_credits: defaultdict[tuple[bytes, str], int] = defaultdict(int)
+        """The part of `_pending_credits` that another account of the same customer pays.
+        The customer's total leaves it out, because it still includes the payer's funds.
         """
 
     def invalidate(self) -> None:
@@ -192,14 +192,14 @@ class Controls:
         account_state.customer = pseudonym
         customer.add_member(name, account_state, self.time_ms)
         self.meter.work += WORK_COUNTER * account_state.count_counters()
-        for asset in {*assets, *self._promised[name]}:
+        for asset in {*assets, *self._pending_credits[name]}:
             customer.add_holdings(asset, self.account_holdings(name, asset))
         self.invalidate()
 
     def account_holdings(self, account_id: bytes, asset: str) -> int:
         """Return an account's available, reserved and promised funds in minor units."""
         reserved_minor = dict(self.get_account_state(account_id).reserved).get(asset, 0)
-        promised_minor = self._promised[account_id].get(asset, 0)
+        promised_minor = self._pending_credits[account_id].get(asset, 0)
         return self._get_account(account_id).balance(asset) + reserved_minor + promised_minor
 
     def customer_holdings(self, customer: ControlState, asset: str) -> int:
@@ -234,7 +234,7 @@ class Controls:
         if is_payer_stopped and not self.checks_every_payee_bank:
             return False
         reports: list[tuple[Profile, Credit, IncomingFinding]] = []
-        counted: list[Credit] = []
+        counted_credits: list[Credit] = []
         refusing_banks: list[int] = []
         for credit, profile in self._load_payee_profiles(incoming_credits):
             if profile is not None and (
@@ -249,9 +249,9 @@ class Controls:
                     break
             else:
                 self._count_credit(credit, 1)
-                counted.append(credit)
+                counted_credits.append(credit)
         if refusing_banks or is_payer_stopped:
-            for credit in counted:
+            for credit in counted_credits:
                 self._count_credit(credit, -1)
             return False
         for report in reports:
@@ -284,9 +284,8 @@ class Controls:
         payer = self.profiles[debtor, asset]
         findings: Sequence[RowFinding] = ()
         if payer is not None:
-            result = payer.evaluate_rules(
-                payer.rules.outgoing, Attempt(amount_minor, 1, creditor, digest)
-            )
+            attempt = Attempt(amount_minor, 1, creditor, digest)
+            result = payer.evaluate_rules(payer.rules.outgoing, attempt)
             if payer.flags or result.action >= HOLD:
                 return None
             findings = result.findings
@@ -313,18 +312,21 @@ class Controls:
 
         `admit_credits` then accepts any of the others, in the same order.
         """
-        refused_indexes, accepted = [], []
+        refused_indexes = []
+        accepted_credits = []
         for index, (credit, profile) in enumerate(self._load_payee_profiles(incoming_credits)):
             attempt = Attempt(credit.amount_minor, 1, credit.debtor, ZERO)
-            if profile is not None and (
+            is_refused = profile is not None and (
                 profile.flags & STOPS_CREDITS
                 or profile.evaluate_rules(profile.rules.incoming, attempt).action == REJECT
-            ):
+            )
+            if is_refused:
                 refused_indexes.append(index)
             else:
                 self._count_credit(credit, 1)
-                accepted.append(credit)
-        for credit in accepted:
+                accepted_credits.append(credit)
+        # Each credit was counted only so that the later ones are checked against it.
+        for credit in accepted_credits:
             self._count_credit(credit, -1)
         return refused_indexes
 
@@ -334,7 +336,7 @@ class Controls:
 
     def changed_records(self) -> dict[bytes, bytes | None]:
         """Return the controls records that the block changed. None means deleted."""
-        stored = self._stored
+        stored = self._original_records
         return {
             key: value
             for key, state in self._states.items()
@@ -363,13 +365,17 @@ class Controls:
         digest: bytes,
         reports: list[tuple[Profile, Credit, IncomingFinding]],
     ) -> bool:
+        """Return whether a payee's rules allow a credit.
+
+        A rejection is recorded at once. Other findings are appended to `reports`.
+        """
         attempt = Attempt(credit.amount_minor, 1, credit.debtor, digest)
-        verdict = profile.evaluate_rules(rules, attempt)
-        if not verdict.action:
+        result = profile.evaluate_rules(rules, attempt)
+        if not result.action:
             return True
         payment_fields = self._ledger.height, digest, credit.asset
-        for rule, _, outcome, _, window_s, observed, threshold, _ in verdict.findings:
-            if outcome == verdict.action:
+        for rule, _, outcome, _, window_s, observed, threshold, _ in result.findings:
+            if outcome == result.action:
                 finding = IncomingFinding(
                     *payment_fields, rule, outcome, window_s, observed, threshold
                 )
@@ -392,15 +398,15 @@ class Controls:
 
     def _adjust_promised(self, credit: Credit, change_minor: int) -> None:
         account_id, asset = credit.creditor, credit.asset
-        promised = self._promised[account_id]
+        promised = self._pending_credits[account_id]
         promised[asset] = promised.get(asset, 0) + change_minor
         customer = self._find_customer_state(account_id)
         if customer is None:
             return
         if credit.debtor in customer.members:
             # The lower bound applies if the accounts were linked after the credit was admitted.
-            internal_minor = max(change_minor, -self._internal[account_id, asset])
-            self._internal[account_id, asset] += internal_minor
+            internal_minor = max(change_minor, -self._internal_credits[account_id, asset])
+            self._internal_credits[account_id, asset] += internal_minor
             change_minor -= internal_minor
         customer.add_holdings(asset, change_minor)
 
@@ -420,7 +426,7 @@ class Controls:
     def _load_state(self, key: bytes) -> ControlState:
         state = self._states.get(key)
         if state is None:
-            stored = self._stored[key] = self._read(key)
+            stored = self._original_records[key] = self._read(key)
             state = self._states[key] = ControlState() if stored is None else self._decode(stored)
         return state
 
@@ -450,20 +456,24 @@ class Controls:
         return 0 if stored is None else self._decode(stored).unchecked_minor(asset, self.time_ms)
 
     def _build_profile(self, cache_key: tuple[bytes, str]) -> Profile | None:
+        """Combine an account's rules and counters for one asset. Return None if it has none."""
         account_id, asset = cache_key
         account = self._ledger.accounts[account_id] or self._get_account(account_id)
-        bank, key = account.participant, CONTROLS + account_id + account.seed
+        bank = account.participant
+        record_key = CONTROLS + account_id + account.seed
         policy = self._policies[asset][bank]
-        rules = policy.tiers[account.tier]
-        needs_profile = rules.rules or bank in self.bank_flags
-        if not needs_profile and key not in self._states and self._read(key) is None:
+        rule_set = policy.tiers[account.tier]
+        needs_profile = rule_set.rules or bank in self.bank_flags
+        if not needs_profile and record_key not in self._states and self._read(record_key) is None:
             return None
-        account_state = self._load_state(key)
+        account_state = self._load_state(record_key)
         if account_state.limits:
-            rules = rules.with_rows(Source.ACCOUNT, account_state.get_limit_set(asset))
-        customer, rings = None, rules.rings
+            rule_set = rule_set.with_rows(Source.ACCOUNT, account_state.get_limit_set(asset))
+        customer = None
+        rings = rule_set.rings
         if account_state.customer:
             customer = self.get_customer_state(bank, account_state.customer)
             rings = rings + policy.customer_rings
-        self.meter.work += WORK_PROFILE + len(rules.rules) * bool(account_state.limits)
-        return Profile(self, (bank, account_id, asset), account_state, customer, rules, rings)
+        own_rules_cost = len(rule_set.rules) if account_state.limits else 0
+        self.meter.work += WORK_PROFILE + own_rules_cost
+        return Profile(self, (bank, account_id, asset), account_state, customer, rule_set, rings)

@@ -115,9 +115,10 @@ class RollingCounter(Struct, array_like=True, gc=False):
                 rings[position] = other_ring
             elif other_ring is not None:
                 ring.since_ms = max(ring.since_ms, other_ring.since_ms)
-                for bucket in zip(
+                buckets = zip(
                     other_ring.indexes, other_ring.amounts_minor, other_ring.payments, strict=True
-                ):
+                )
+                for bucket in buckets:
                     ring.add(*bucket)
         self.ring_bits |= other.ring_bits
         self._store_rings(rings, time_ms)
@@ -168,16 +169,23 @@ class RollingCounter(Struct, array_like=True, gc=False):
 
     def _store_rings(self, rings: _Rings, time_ms: int) -> None:
         """Replace the counter's contents with `rings`, as of `time_ms`."""
-        earlier: list[int] = []
+        period_totals: list[int] = []
         for span in SPANS.values():
             ring = rings[span.ring]
             if ring is None:
-                earlier += 0, 0
+                period_totals += (0, 0)
                 continue
-            first = bisect_right(ring.indexes, time_ms // span.bucket_ms - span.buckets)
-            total_minor = min(sum(ring.amounts_minor[first:]), AMOUNT_MINOR_MAX)
-            earlier += total_minor, sum(ring.payments[first:])
-            if first and span is _RING_SPANS[span.ring]:
-                del ring.indexes[:first], ring.amounts_minor[:first], ring.payments[:first]
-        self.slot, self.amount_minor, self.payments = time_ms // SLOT_MS, 0, 0
-        self.earlier, self.rings = tuple(earlier), Raw(_encode(rings))
+            last_expired_bucket = time_ms // span.bucket_ms - span.buckets
+            expired_count = bisect_right(ring.indexes, last_expired_bucket)
+            total_minor = min(sum(ring.amounts_minor[expired_count:]), AMOUNT_MINOR_MAX)
+            payment_count = sum(ring.payments[expired_count:])
+            period_totals += (total_minor, payment_count)
+            if expired_count and span is _RING_SPANS[span.ring]:
+                del ring.indexes[:expired_count]
+                del ring.amounts_minor[:expired_count]
+                del ring.payments[:expired_count]
+        self.slot = time_ms // SLOT_MS
+        self.amount_minor = 0
+        self.payments = 0
+        self.earlier = tuple(period_totals)
+        self.rings = Raw(_encode(rings))

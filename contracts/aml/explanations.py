@@ -58,9 +58,9 @@ def explain_finding(finding: Finding) -> str:
     """Describe an AML finding in one sentence: rule, version, observed value, limit and
     headroom.
     """
-    name = f"R{finding.rule:02d}"
+    rule_code = f"R{finding.rule:02d}"
     if finding.version == MISSING_VERSION:
-        return f"{name}: no limit is set for this asset and tier, so payments are not allowed."
+        return f"{rule_code}: no limit is set for this asset and tier, so payments are not allowed."
     if finding.rule == R28:
         observation = (
             "no fraud score"
@@ -68,11 +68,11 @@ def explain_finding(finding: Finding) -> str:
             else f"a fraud score of {finding.observed_minor}"
         )
         return (
-            f"{name} version {finding.version} observed {observation} against a threshold of "
+            f"{rule_code} version {finding.version} observed {observation} against a threshold of "
             f"{finding.threshold_minor} basis points: {RuleOutcome(finding.outcome).name}."
         )
     return (
-        f"{name} version {finding.version} observed {finding.observed_minor} against a limit "
+        f"{rule_code} version {finding.version} observed {finding.observed_minor} against a limit "
         f"of {finding.threshold_minor} minor units "
         f"({_RULE_SUBJECTS.get(finding.rule, 'see the catalogue')}): "
         f"{RuleOutcome(finding.outcome).name}, headroom {finding.headroom_minor}."

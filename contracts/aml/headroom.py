@@ -40,7 +40,9 @@ def compute_headroom(
     limits = rules.get((asset, tier), NO_LIMITS)
     sent_minor = 0 if window is None else window.sent_minor(hours_since_epoch(time_ms))
     sent_minor += deferred_minor
-    cap = None if limits.cap is None else limits.cap.limit_minor
-    limit = None if limits.rolling is None else limits.rolling.limit_minor
-    headroom_minor = 0 if cap is None or limit is None else max(0, min(cap, limit - sent_minor))
-    return Headroom(asset, cap, limit, sent_minor, headroom_minor)
+    cap_minor = None if limits.cap is None else limits.cap.limit_minor
+    limit_minor = None if limits.rolling is None else limits.rolling.limit_minor
+    headroom_minor = 0
+    if cap_minor is not None and limit_minor is not None:
+        headroom_minor = max(0, min(cap_minor, limit_minor - sent_minor))
+    return Headroom(asset, cap_minor, limit_minor, sent_minor, headroom_minor)

@@ -111,25 +111,21 @@ def get_limit_status(controls: Controls, account_id: bytes, assets: Iterable[str
     for asset in sorted(assets):
         profile = controls.get_or_create_profile(account_id, asset)
         bank = profile.bank
-        rows += (
-            _build_row_status(profile, rule)
-            for rule in profile.rules.outgoing + profile.rules.incoming
-        )
+        rules = profile.rules.outgoing + profile.rules.incoming
+        rows.extend(_build_row_status(profile, rule) for rule in rules)
     account_state = controls.get_account_state(account_id)
-    customer_state = (
-        controls.get_customer_state(bank, account_state.customer)
-        if account_state.customer and bank is not None
-        else None
+    customer_state = None
+    if account_state.customer and bank is not None:
+        customer_state = controls.get_customer_state(bank, account_state.customer)
+    confidential_status = ConfidentialStatus(
+        customer=account_state.customer,
+        customer_accounts=() if customer_state is None else customer_state.members,
+        restrictions=account_state.restrictions,
+        customer_restrictions=() if customer_state is None else customer_state.restrictions,
+        incoming=account_state.incoming,
+        incoming_total=account_state.incoming_total,
     )
-    confidential = ConfidentialStatus(
-        account_state.customer,
-        () if customer_state is None else customer_state.members,
-        account_state.restrictions,
-        () if customer_state is None else customer_state.restrictions,
-        account_state.incoming,
-        account_state.incoming_total,
-    )
-    return LimitStatus(tuple(rows), account_state.reserved, confidential)
+    return LimitStatus(tuple(rows), account_state.reserved, confidential_status)
 
 
 def _build_row_status(profile: Profile, rule: Rule) -> RowStatus:

@@ -84,7 +84,7 @@ class Profile:
     """One account's controls in one asset during a block. Implements `definition.Inputs`."""
 
     __slots__ = (
-        "_around",
+        "_context",
         "_slot",
         "asset",
         "bank",
@@ -112,11 +112,15 @@ class Profile:
         This starts those of `rings` that are new. The counters of sent and received payments
         advance on first use, because most accounts use one side in a block.
         """
-        self._around = context
+        self._context = context
         self.bank, self.name, self.asset = location
-        self.own, self.customer, self.rules = account_state, customer, rules
+        self.own = account_state
+        self.customer = customer
+        self.rules = rules
         self.flags = self.blocked_minor = 0
-        asset, restrictions, time_ms = self.asset, account_state.restrictions, context.time_ms
+        asset = self.asset
+        restrictions = account_state.restrictions
+        time_ms = context.time_ms
         self._slot = time_ms // SLOT_MS
         self.scopes: tuple[Flows, ...] = (account_state.flows(asset),)
         """The account's counters, and then its customer's if it has one."""
@@ -125,7 +129,8 @@ class Profile:
             restrictions += customer.restrictions
         for restriction in restrictions:
             self.flags |= restriction.flags
-            self.blocked_minor += restriction.amount_minor if restriction.asset == asset else 0
+            if restriction.asset == asset:
+                self.blocked_minor += restriction.amount_minor
         self.own_flags = self.flags
         """The restrictions of the account and its customer. `flags` adds the bank's status."""
         if self.bank in context.bank_flags:
@@ -133,9 +138,10 @@ class Profile:
         for flows in self.scopes:
             if flows[HELD] or flows[DEFERRED]:
                 _expire_pending(flows, time_ms)
+        # Start any counters that the rules need and that do not exist yet.
         for scope, flow, ring_bits in rings:
-            tally = self.scopes[scope][flow]
-            if tally is None or ring_bits & ~tally.ring_bits:
+            counter = self.scopes[scope][flow]
+            if counter is None or ring_bits & ~counter.ring_bits:
                 start_rings(self.scopes[scope], flow, ring_bits, time_ms)
                 context.meter.work += WORK_COUNTER
 
@@ -146,39 +152,44 @@ class Profile:
         if an input is missing.
         """
         flows = self.scopes[rule.scope]
-        if not rule.window_s or (tally := flows[rule.flow]) is None:
+        counter = flows[rule.flow] if rule.window_s else None
+        if counter is None:
             return rule.measure.observe(self, rule.row, rule.source is _NETWORK, attempt)
-        if tally.slot < self._slot:
-            tally.advance(self._around.time_ms)
+        if counter.slot < self._slot:
+            counter.advance(self._context.time_ms)
         if rule.counts_payments:
-            total = tally.earlier[rule.column] + tally.payments + attempt.legs
+            total = counter.earlier[rule.column] + counter.payments + attempt.legs
         else:
-            total = tally.earlier[rule.column] + tally.amount_minor + attempt.amount_minor
-        if (held := flows[HELD]) is not None and rule.counts_held:
-            total += held.earlier[rule.column]
-            total += held.payments if rule.counts_payments else held.amount_minor
+            total = counter.earlier[rule.column] + counter.amount_minor + attempt.amount_minor
+        held_counter = flows[HELD]
+        if held_counter is not None and rule.counts_held:
+            total += held_counter.earlier[rule.column]
+            total += held_counter.payments if rule.counts_payments else held_counter.amount_minor
         return total
 
     def evaluate_rules(self, rules: tuple[Rule, ...], attempt: Attempt) -> RowVerdict:
         """Evaluate one side's rules. A finding's headroom assumes that the payment settles."""
         findings: list[RowFinding] = []
-        verdict = RowVerdict(findings)
-        self._around.meter.work += len(rules)
+        result = RowVerdict(findings)
+        self._context.meter.work += len(rules)
         for rule in rules:
             row = rule.row
             observed = self.observe(rule, attempt)
             if observed is None:
-                observed, outcome, headroom = MISSING, row.if_missing, 0
+                observed = MISSING
+                outcome = row.if_missing
+                headroom = 0
             elif observed <= rule.allowed_max:
-                outcome, headroom = ALLOW, row.threshold - observed
+                outcome = ALLOW
+                headroom = row.threshold - observed
             else:
                 observed = min(observed, AMOUNT_MINOR_MAX)
                 outcome = row.action
                 headroom = 0
-                verdict.visible |= row.visible
-                verdict.blocks_amount |= rule.measure.blocks_amount and outcome == REJECT
-            if outcome > verdict.action:
-                verdict.action = outcome
+                result.visible |= row.visible
+                result.blocks_amount |= rule.measure.blocks_amount and outcome == REJECT
+            if outcome > result.action:
+                result.action = outcome
             findings.append(
                 (
                     rule.number,
@@ -191,13 +202,13 @@ class Profile:
                     headroom,
                 )
             )
-        return verdict
+        return result
 
     def can_receive_freely(self, attempt: Attempt) -> bool:
         """Return whether an incoming payment meets no restriction and triggers no row."""
         if self.flags:
             return False
-        self._around.meter.work += len(self.rules.incoming) // 2
+        self._context.meter.work += len(self.rules.incoming) // 2
         for rule in self.rules.incoming:
             observed = self.observe(rule, attempt)
             if observed is None or observed > rule.allowed_max:
@@ -206,30 +217,30 @@ class Profile:
 
     def holdings(self, row: LimitRow, attempt: Attempt) -> tuple[int, bool]:
         """See `Inputs.holdings`."""
-        context, customer, payer = self._around, self.customer, attempt.counterparty
+        context, customer, payer = self._context, self.customer, attempt.counterparty
         if customer is None or not row.per_customer:
             return context.account_holdings(self.name, self.asset), payer == self.name
         return context.customer_holdings(customer, self.asset), payer in customer.members
 
     def assessment(self, digest: bytes, for_network: bool) -> Assessment:
         """See `Inputs.assessment`."""
-        return self._around.assessment(self.bank, digest, for_network)
+        return self._context.assessment(self.bank, digest, for_network)
 
     def deferred_minor(self) -> int:
         """Return the reserved and queued payments of the last day, which count towards rule R04."""
         tally = self.scopes[ACCOUNT][DEFERRED]
-        return 0 if tally is None else tally.daily_total_minor(self._around.time_ms)
+        return 0 if tally is None else tally.daily_total_minor(self._context.time_ms)
 
     # -- Counting ----------------------------------------------------------------------------------
 
     def count_payment(self, flow: int, amount_minor: int, payments: int) -> None:
         """Add to a flow's counters. Negative values take back what was just added."""
         for flows in self.scopes:
-            if (tally := flows[flow]) is not None:
-                if tally.slot < self._slot:
-                    tally.advance(self._around.time_ms)
-                tally.amount_minor += amount_minor
-                tally.payments += payments
+            if (counter := flows[flow]) is not None:
+                if counter.slot < self._slot:
+                    counter.advance(self._context.time_ms)
+                counter.amount_minor += amount_minor
+                counter.payments += payments
 
     def count_sent(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits."""
@@ -239,7 +250,7 @@ class Profile:
         """Count an outgoing payment that has passed its limits, and is reserved or queued."""
         self.count_sent(attempt)
         _add_attempt(
-            start_rings(self.scopes[ACCOUNT], DEFERRED, _DAY_RING, self._around.time_ms), attempt
+            start_rings(self.scopes[ACCOUNT], DEFERRED, _DAY_RING, self._context.time_ms), attempt
         )
 
     def count_held_payment(self, attempt: Attempt) -> None:
@@ -247,13 +258,13 @@ class Profile:
         for flows in self.scopes:
             if (sent := flows[SENT]) is not None:
                 _add_attempt(
-                    start_rings(flows, HELD, sent.ring_bits, self._around.time_ms), attempt
+                    start_rings(flows, HELD, sent.ring_bits, self._context.time_ms), attempt
                 )
 
 
-def _add_attempt(tally: RollingCounter, attempt: Attempt) -> None:
-    tally.amount_minor += attempt.amount_minor
-    tally.payments += attempt.legs
+def _add_attempt(counter: RollingCounter, attempt: Attempt) -> None:
+    counter.amount_minor += attempt.amount_minor
+    counter.payments += attempt.legs
 
 
 def _expire_pending(flows: Flows, time_ms: int) -> None:

@@ -32,31 +32,35 @@ class RestrictionChange(NamedTuple):
 
 
 def plan_restriction_changes(
-    state: ControlState, restrict: Restrict, height: int, *, per_asset: bool
+    state: ControlState, tx: Restrict, height: int, *, per_asset: bool
 ) -> list[RestrictionChange]:
     """Return the changes that add and lift flags under the transaction's reference.
 
     A blocked amount replaces the one in the same asset. Lifting the flag frees every asset.
     """
-    entries = state.find_restrictions(restrict.by_authority, restrict.reference)
-    main = _find_main_entry(entries)
-    blocking = main
-    if per_asset and restrict.asset:
+    entries = state.find_restrictions(tx.by_authority, tx.reference)
+    main_entry = _find_main_entry(entries)
+    blocking_entry = main_entry
+    if per_asset and tx.asset:
         by_asset = {entry.asset: entry for entry in entries}
-        blocking = by_asset.get(restrict.asset) or by_asset.get("")
-    empty = replace(_UNRESTRICTED, by_authority=restrict.by_authority, reference=restrict.reference)
+        blocking_entry = by_asset.get(tx.asset) or by_asset.get("")
+    blank_entry = replace(_UNRESTRICTED, by_authority=tx.by_authority, reference=tx.reference)
     changes = []
-    for previous in (*entries, None):
-        updated = previous or empty
-        added = restrict.add & ~_BLOCK if previous is main else 0
-        added |= restrict.add & _BLOCK if previous is blocking else 0
-        if not (added or updated.flags & restrict.lift):
+    # The final None stands for a new entry, which takes the flags that no existing entry does.
+    for old_entry in (*entries, None):
+        new_entry = old_entry or blank_entry
+        added_flags = 0
+        if old_entry is main_entry:
+            added_flags |= tx.add & ~_BLOCK
+        if old_entry is blocking_entry:
+            added_flags |= tx.add & _BLOCK
+        if not (added_flags or new_entry.flags & tx.lift):
             continue
-        if (added | restrict.lift) & _BLOCK:
-            updated = replace(updated, asset=restrict.asset, amount_minor=restrict.amount_minor)
-        flags = (updated.flags | added) & ~restrict.lift
-        updated = replace(updated, flags=flags, height=height, account=restrict.account)
-        changes.append(RestrictionChange(previous, updated))
+        if (added_flags | tx.lift) & _BLOCK:
+            new_entry = replace(new_entry, asset=tx.asset, amount_minor=tx.amount_minor)
+        flags = (new_entry.flags | added_flags) & ~tx.lift
+        new_entry = replace(new_entry, flags=flags, height=height, account=tx.account)
+        changes.append(RestrictionChange(old_entry, new_entry))
     return changes
 
 
@@ -86,33 +90,28 @@ def plan_screening_block(
     """
     block_key = attempt.counterparty, asset
     candidates = () if is_pooled else state.restrictions
-    previous = next(
-        (
-            restriction
-            for restriction in candidates
-            if (restriction.creditor, restriction.asset) == block_key
-        ),
-        None,
-    )
-    blocked_minor = 0 if previous is None else previous.amount_minor
+    matches = (entry for entry in candidates if (entry.creditor, entry.asset) == block_key)
+    old_entry = next(matches, None)
+    blocked_minor = 0 if old_entry is None else old_entry.amount_minor
     amount_minor = min(attempt.amount_minor, blocked_minor + free_minor)
     if amount_minor <= blocked_minor:
         return None
-    entries = state.find_restrictions(False, attempt.digest)
+    entries = state.find_restrictions(by_authority=False, reference=attempt.digest)
     is_reference_used = any(entry.asset == asset or not per_asset for entry in entries)
-    if previous is not None:
-        updated = replace(previous, amount_minor=amount_minor)
-    elif state.can_add_restriction(False) and not is_reference_used:
-        updated = Restriction(
+    if old_entry is not None:
+        new_entry = replace(old_entry, amount_minor=amount_minor)
+    elif state.can_add_restriction(by_authority=False) and not is_reference_used:
+        new_entry = Restriction(
             False, attempt.digest, _BLOCK, asset, amount_minor, 0, b"", attempt.counterparty
         )
     elif is_pooled:
         return None
     else:
-        previous = _find_main_entry(state.find_restrictions(False, ZERO))
-        base = previous or _UNRESTRICTED
-        updated = replace(base, flags=base.flags | int(RestrictionFlag.NO_DEBITS))
-    return RestrictionChange(previous, replace(updated, height=height))
+        # No separate block can be added, so stop all debits instead.
+        old_entry = _find_main_entry(state.find_restrictions(by_authority=False, reference=ZERO))
+        base_entry = old_entry or _UNRESTRICTED
+        new_entry = replace(base_entry, flags=base_entry.flags | int(RestrictionFlag.NO_DEBITS))
+    return RestrictionChange(old_entry, replace(new_entry, height=height))
 
 
 def covers_seizure(state: ControlState, seizure: Seize) -> bool:

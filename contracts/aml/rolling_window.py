@@ -63,24 +63,24 @@ class Window(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, g
         A payment from before the most recent hour is counted in the most recent hour.
         """
         if hour <= self.hour:
-            current = self.current_minor + amount_minor
-            if current > AMOUNT_MINOR_MAX:
-                current = AMOUNT_MINOR_MAX
-            return Window(self.hour, current, self.earlier_minor, self.earlier)
-        oldest = hour - BUCKETS + 1
+            current_minor = self.current_minor + amount_minor
+            if current_minor > AMOUNT_MINOR_MAX:
+                current_minor = AMOUNT_MINOR_MAX
+            return Window(self.hour, current_minor, self.earlier_minor, self.earlier)
+        oldest_hour = hour - BUCKETS + 1
         buckets = (*self.earlier, (self.hour, self.current_minor))
-        earlier = tuple(bucket for bucket in buckets if bucket[0] >= oldest)
-        return Window(hour, amount_minor, _saturated_sum(earlier), earlier)
+        earlier_buckets = tuple(bucket for bucket in buckets if bucket[0] >= oldest_hour)
+        return Window(hour, amount_minor, _saturated_sum(earlier_buckets), earlier_buckets)
 
     def check(self) -> None:
         """Raise `Refused(NON_CANONICAL)` if the window's buckets or cached total are
         inconsistent.
         """
         hours = [hour for hour, _ in self.earlier]
-        oldest = self.hour - BUCKETS + 1
-        if hours != sorted(set(hours)) or (
-            hours and not oldest <= hours[0] <= hours[-1] < self.hour
-        ):
+        oldest_hour = self.hour - BUCKETS + 1
+        is_ascending = hours == sorted(set(hours))
+        is_in_window = not hours or oldest_hour <= hours[0] <= hours[-1] < self.hour
+        if not (is_ascending and is_in_window):
             raise Refused(
                 RejectReason.NON_CANONICAL,
                 "invalid anti-money-laundering record: its hourly payment totals are not in "

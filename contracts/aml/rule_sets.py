@@ -104,16 +104,17 @@ def build_policy(network: bytes | None, bank: bytes | None) -> Policy:
 
 
 def _build_rule(source: Source, row: LimitRow, height: int) -> Rule:
+    """Precompute the values that are needed to evaluate a limit row."""
     measure = MEASURES[row.measure]
     scope = CUSTOMER if row.per_customer else ACCOUNT
     number = encode_rule_number(source, row)
-    allowed_max = row.threshold - measure.trips_at_threshold
-    fields = row, measure, source, number, height, int(measure.unit), allowed_max, scope
+    allowed_max = row.threshold - 1 if measure.trips_at_threshold else row.threshold
+    common_fields = row, measure, source, number, height, int(measure.unit), allowed_max, scope
     if not row.period or measure.flow is None:
-        return Rule(*fields)
+        return Rule(*common_fields)
     counts_payments = measure.unit is Unit.COUNT
     return Rule(
-        *fields,
+        *common_fields,
         window_s=SPANS[row.period].seconds,
         flow=int(measure.flow),
         column=get_column_index(row.period, counts_payments),

@@ -89,14 +89,21 @@ class LimitSimulation:
         return tier if (asset, tier) in self._tested_tiers else None
 
     def replay_payment(
-        self, payer: bytes, asset: str, tier: int, amount_minor: int, hour: int, reason: int
+        self,
+        payer: bytes,
+        asset: str,
+        tier: int,
+        amount_minor: int,
+        hour: int,
+        original_reason: int,
     ) -> tuple[Verdict, RejectReason | None]:
         """Replay one payment and return how its outcome changes and the new rejection reason, if
         any.
 
-        `reason` is the number of the original rejection reason, or 0 if the payment settled.
+        `original_reason` is the number of the original rejection reason, or 0 if the
+        payment settled.
         """
-        if reason and reason not in AML_REJECT_REASONS:
+        if original_reason and original_reason not in AML_REJECT_REASONS:
             return Verdict.SAME, None
         key = payer, asset
         window = self._windows.get(key) or Window(hour, 0, 0)
@@ -104,8 +111,10 @@ class LimitSimulation:
         _, new_reason = evaluate(limits, amount_minor, window.sent_minor(hour))
         if new_reason is None:
             self._windows[key] = window.with_payment(hour, amount_minor)
-            return (Verdict.PASSES if reason else Verdict.SAME), None
-        return (Verdict.SAME if reason else Verdict.REFUSED), new_reason
+            verdict = Verdict.PASSES if original_reason else Verdict.SAME
+        else:
+            verdict = Verdict.SAME if original_reason else Verdict.REFUSED
+        return verdict, new_reason
 
 
 class PastPayment(NamedTuple):
@@ -162,7 +171,8 @@ class RowSimulation:
         A later set replaces an earlier one. Only `accounts` have controls. `customers` maps linked
         accounts to their pseudonyms.
         """
-        self.accounts, self.time_ms = accounts, 0
+        self.accounts = accounts
+        self.time_ms = 0
         self._records: dict[bytes, bytes | None] = {}
         self._assessments = NOT_ASSESSED, NOT_ASSESSED
         self._controls = _ReplayedControls(self, self._assess)
@@ -175,51 +185,51 @@ class RowSimulation:
         return self._records.get(key)
 
     def apply(self, payment: PastPayment) -> RowResult:
-        """Judge a payment, and count it unless the rows reject it."""
+        """Evaluate a payment against the limit rows, and count it unless they reject it."""
         self._advance_time(payment.time_ms)
-        controls, sent = self._controls, payment.sent
-        is_simulated = sent and sent[0].debtor in self.accounts
-        profile = controls.profiles[sent[0].debtor, sent[0].asset] if is_simulated else None
+        legs = payment.sent
+        profile = None
+        if legs and legs[0].debtor in self.accounts:
+            profile = self._controls.profiles[legs[0].debtor, legs[0].asset]
         if profile is None:
             return self._apply_incoming(payment.received)
-        attempt = Attempt(sum(leg.amount_minor for leg in sent), len(sent), sent[0].creditor, b"")
+        attempt = Attempt(sum(leg.amount_minor for leg in legs), len(legs), legs[0].creditor, b"")
         self._assessments = payment.assessments
-        verdict = profile.evaluate_rules(profile.rules.outgoing, attempt)
-        result = _select_most_severe(verdict.findings, profile.name, payment.unanswered)
-        if result.action == HOLD and payment.may_wait:
+        evaluation = profile.evaluate_rules(profile.rules.outgoing, attempt)
+        payer_result = _select_most_severe(evaluation.findings, profile.name, payment.unanswered)
+        if payer_result.action == HOLD and payment.may_wait:
             profile.count_held_payment(attempt)
-        if result.action >= HOLD:
-            return result
-        received = self._apply_incoming(payment.received)
-        if received.action != REJECT:
+        if payer_result.action >= HOLD:
+            return payer_result
+        payee_result = self._apply_incoming(payment.received)
+        if payee_result.action != REJECT:
             profile.count_sent(attempt)
-        return max(result, received, key=lambda candidate: candidate.action)._replace(
-            skipped=result.skipped
-        )
+        worst_result = max(payer_result, payee_result, key=lambda candidate: candidate.action)
+        return worst_result._replace(skipped=payer_result.skipped)
 
     def _assess(self, _bank: int, _digest: bytes, for_network: bool) -> Assessment:
         return self._assessments[for_network]
 
     def _apply_incoming(self, legs: Sequence[Credit]) -> RowResult:
+        """Apply the simulated payees' rows to a payment, and return the first new finding."""
         controls = self._controls
-        known_credits = [leg for leg in legs if leg.creditor in self.accounts]
-        profiles = filter(
-            None, (controls.profiles[leg.creditor, leg.asset] for leg in known_credits)
-        )
-        finding_counts = [(profile, profile.own.incoming_total) for profile in profiles]
-        if controls.admit_credits(known_credits, bytes(32)):
-            for leg in known_credits:
+        simulated_legs = [leg for leg in legs if leg.creditor in self.accounts]
+        profiles = (controls.profiles[leg.creditor, leg.asset] for leg in simulated_legs)
+        finding_counts = [
+            (profile, profile.own.incoming_total) for profile in profiles if profile is not None
+        ]
+        if controls.admit_credits(simulated_legs, bytes(32)):
+            for leg in simulated_legs:
                 controls.mark_delivered(leg)
-        for profile, total in finding_counts:
-            if profile.own.incoming_total > total:
-                last = profile.own.incoming[-1]
+        for profile, previous_count in finding_counts:
+            if profile.own.incoming_total > previous_count:
+                finding = profile.own.incoming[-1]
                 unit = next(
-                    rule.unit for rule in profile.rules.incoming if rule.number == last.rule
+                    rule.unit for rule in profile.rules.incoming if rule.number == finding.rule
                 )
-                measurement = unit, last.window_s, last.observed, last.threshold, 0
-                return RowResult(
-                    last.outcome, profile.name, Finding2(last.rule, 0, last.outcome, *measurement)
-                )
+                measurement = unit, finding.window_s, finding.observed, finding.threshold, 0
+                full_finding = Finding2(finding.rule, 0, finding.outcome, *measurement)
+                return RowResult(finding.outcome, profile.name, full_finding)
         return RowResult()
 
     def _advance_time(self, time_ms: int) -> None:
@@ -248,12 +258,12 @@ def _select_most_severe(
 ) -> RowResult:
     """Return the most severe of a payer's findings, leaving out those with an unknown input."""
     result = RowResult()
-    skipped = set[str]()
+    skipped_measures = set[str]()
     for fields in findings:
         finding = Finding2(*fields)
         rule = decode_rule_number(finding.rule) if finding.observed == MISSING else None
         if rule is not None and rule.measure.attested and rule.measure.number not in unanswered:
-            skipped.add(rule.measure.name)
+            skipped_measures.add(rule.measure.name)
         elif finding.outcome > result.action:
             result = RowResult(finding.outcome, account, finding)
-    return result._replace(skipped=frozenset(skipped))
+    return result._replace(skipped=frozenset(skipped_measures))

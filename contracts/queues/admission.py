@@ -35,12 +35,12 @@ def find_timing_error(working_set: WorkingSet, instruction: Instruction) -> Reje
     if not is_bank_own_account(working_set, instruction.account):
         is_timed = instruction.earliest_ms > working_set.time_ms
         return RejectReason.NOT_A_SETTLEMENT_ACCOUNT if is_timed else None
+    due_ms = max(working_set.time_ms, instruction.earliest_ms)
+    is_interbank = not instruction.options & InstructionOption.FOR_CUSTOMER
     for asset in instruction.totals_by_asset():
-        phase = working_set.queues.calendar(asset).phase_at(
-            max(working_set.time_ms, instruction.earliest_ms)
-        )
-        is_interbank = not instruction.options & InstructionOption.FOR_CUSTOMER
-        if phase in _CUTOFF_REASONS and not (is_interbank and phase is Phase.AFTER_CUSTOMER_CUTOFF):
+        phase = working_set.queues.calendar(asset).phase_at(due_ms)
+        is_exempt = is_interbank and phase is Phase.AFTER_CUSTOMER_CUTOFF
+        if phase in _CUTOFF_REASONS and not is_exempt:
             return _CUTOFF_REASONS[phase]
     return None
 
@@ -75,9 +75,8 @@ def enqueue(
     (leg,) = instruction.legs
     if not working_set.queues.has_capacity(debtor.participant, leg.asset, instruction.account):
         return rejected_decision(RejectReason.QUEUE_FULL)
-    working_set.controls.get_or_create_profile(instruction.account, leg.asset).count_deferred(
-        attempt
-    )
+    profile = working_set.controls.get_or_create_profile(instruction.account, leg.asset)
+    profile.count_deferred(attempt)
     pending.store_pending(working_set, instruction, debtor, PendingState.QUEUED, reason)
     entry = QueueEntry(
         debtor=instruction.account,

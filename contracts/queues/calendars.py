@@ -36,14 +36,11 @@ def set_calendar(working_set: WorkingSet, transaction: SetCalendar, sender: Acco
         return outcomes.UNKNOWN_ASSET
     if not (is_issuer_root(sender, asset) or is_governor(working_set, transaction.account)):
         return outcomes.NOT_PERMITTED
-    current = working_set.queues.calendar(transaction.asset)
-    if transaction.replaces != calendar_digest(current):
+    calendar = working_set.queues.calendar(transaction.asset)
+    if transaction.replaces != calendar_digest(calendar):
         return outcomes.STALE
-    return _store_calendar(
-        working_set,
-        transaction,
-        apply_calendar_days(current, transaction.days, working_set.time_ms),
-    )
+    new_calendar = apply_calendar_days(calendar, transaction.days, working_set.time_ms)
+    return _store_calendar(working_set, transaction, new_calendar)
 
 
 def extend_day(working_set: WorkingSet, transaction: ExtendDay, sender: Account) -> Decision:
@@ -60,14 +57,14 @@ def extend_day(working_set: WorkingSet, transaction: ExtendDay, sender: Account)
         return outcomes.NOT_PERMITTED
     can_appoint = is_issuer_root(sender, asset) or is_governor(working_set, transaction.account)
     may_cosign = _is_operator(working_set, transaction.cosigner, asset.issuer)
-    if not has_two_approvals(
+    is_approved = has_two_approvals(
         working_set, transaction, trusts_keys=can_appoint, may_cosign=may_cosign
-    ):
-        return rejected_decision(RejectReason.ENDORSEMENT_MISSING)
-    current = working_set.queues.calendar(transaction.asset)
-    return _store_calendar(
-        working_set, transaction, apply_day_extension(current, transaction, working_set.time_ms)
     )
+    if not is_approved:
+        return rejected_decision(RejectReason.ENDORSEMENT_MISSING)
+    calendar = working_set.queues.calendar(transaction.asset)
+    new_calendar = apply_day_extension(calendar, transaction, working_set.time_ms)
+    return _store_calendar(working_set, transaction, new_calendar)
 
 
 def _is_operator(working_set: WorkingSet, account_id: bytes, issuer: int) -> bool:

@@ -24,6 +24,11 @@ class BankSelection(NamedTuple):
     """Whether the bank with the highest number is among them."""
 
 
+def ceil_div(dividend: int, divisor: int) -> int:
+    """Divide two integers and round up, without using floating point."""
+    return -(-dividend // divisor)
+
+
 def select_banks_to_read(
     depths: Mapping[int, int], next_bank: int, steps_max: int
 ) -> BankSelection:
@@ -31,47 +36,54 @@ def select_banks_to_read(
 
     `depths` has the number of queued payments of each bank.
     """
-    ordered = sorted(depths)
-    start = bisect_left(ordered, next_bank)
+    all_banks = sorted(depths)
+    start = bisect_left(all_banks, next_bank)
     banks: list[int] = []
     steps = 0
-    for bank in ordered[start:] + ordered[:start]:
+    for bank in all_banks[start:] + all_banks[:start]:
         cost = _BANK_STEPS + depths[bank] // _ENTRIES_PER_STEP
         if banks and steps + cost > steps_max:
-            return BankSelection(banks, steps, bank, ordered[-1] in banks)
+            return BankSelection(banks, steps, next_bank=bank, ends_round=all_banks[-1] in banks)
         banks.append(bank)
         steps += cost
-    return BankSelection(ordered, steps, 0, True)
+    return BankSelection(all_banks, steps, next_bank=0, ends_round=True)
 
 
 def allocate_candidates(
-    queues: Sequence[Sequence[T]], candidates_max: int, round_: int, is_ordered: Callable[[T], bool]
+    queues: Sequence[Sequence[T]],
+    candidates_max: int,
+    round_number: int,
+    is_ordered: Callable[[T], bool],
 ) -> tuple[list[T], int]:
     """Return an equal share of each debtor's due payments. What a short queue leaves is shared too.
 
     Also returns how many rounds it takes until every payment has been a candidate.
     """
-    count = len(queues)
-    if 0 < candidates_max < count:
+    debtor_count = len(queues)
+    if 0 < candidates_max < debtor_count:
         # Not every debtor can have a candidate, so they take turns.
-        turn = sorted((round_ * candidates_max + index) % count for index in range(candidates_max))
-        return [queues[index][0] for index in turn], -(-count // candidates_max)
-    shares: list[Sequence[T]] = [()] * count
-    rounds, remaining = 1, candidates_max
-    by_length = sorted(
-        range(count), key=lambda index: (len(queues[index]), (index - round_) % count)
+        start = round_number * candidates_max
+        debtors = sorted((start + offset) % debtor_count for offset in range(candidates_max))
+        return [queues[debtor][0] for debtor in debtors], ceil_div(debtor_count, candidates_max)
+    shares: list[Sequence[T]] = [()] * debtor_count
+    rounds = 1
+    candidates_left = candidates_max
+    shortest_first = sorted(
+        range(debtor_count),
+        key=lambda index: (len(queues[index]), (index - round_number) % debtor_count),
     )
-    for served, index in enumerate(by_length):
+    for served_count, index in enumerate(shortest_first):
+        share_size = candidates_left // (debtor_count - served_count)
         shares[index], rounds_needed = _take_share(
-            queues[index], remaining // (count - served), round_, is_ordered
+            queues[index], share_size, round_number, is_ordered
         )
-        remaining -= len(shares[index])
+        candidates_left -= len(shares[index])
         rounds = max(rounds, rounds_needed)
     return [entry for share in shares for entry in share], rounds
 
 
 def _take_share(
-    queue: Sequence[T], share: int, round_: int, is_ordered: Callable[[T], bool]
+    queue: Sequence[T], share: int, round_number: int, is_ordered: Callable[[T], bool]
 ) -> tuple[Sequence[T], int]:
     """Return `share` payments: the front, and up to half from a window that moves each round.
 
@@ -80,10 +92,12 @@ def _take_share(
     """
     if len(queue) <= share:
         return queue, 1
-    width = (1 << share.bit_length()) // 4
-    front = share - width
-    if not width or is_ordered(queue[front]):
+    # The largest power of two that is at most half of the share, or 0 if there is none.
+    window_size = (1 << share.bit_length()) // 4
+    front_size = share - window_size
+    if not window_size or is_ordered(queue[front_size]):
         return queue[:share], 2
-    windows = -(-(len(queue) - front) // width)
-    start = min(front + round_ % windows * width, len(queue) - width)
-    return [*queue[:front], *queue[start : start + width]], windows
+    window_count = ceil_div(len(queue) - front_size, window_size)
+    window_index = round_number % window_count
+    start = min(front_size + window_index * window_size, len(queue) - window_size)
+    return [*queue[:front_size], *queue[start : start + window_size]], window_count

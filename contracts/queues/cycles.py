@@ -41,8 +41,12 @@ class CycleSearch:
     """A search among the payments that can settle without another one of their debtor."""
 
     def __init__(self, funds: list[int], payments: Sequence[Obligation], queues: Queues) -> None:
-        """The caller updates `funds` whenever it settles payments."""
-        self._funds, self._payments = funds, payments
+        """Index the payments between debtors as graph edges, each sorted by ascending amount.
+
+        The caller updates `funds` whenever it settles payments.
+        """
+        self._funds = funds
+        self._payments = payments
         self._queues = {
             debtor: queue[:1] if queue and payments[queue[0]].is_ordered else queue
             for debtor, queue in queues.items()
@@ -52,11 +56,13 @@ class CycleSearch:
         self.steps = INDEX_STEPS * sum(map(len, self._queues.values()))
         for debtor, queue in self._queues.items():
             edges = self._edges[debtor]
-            descending = sorted(queue, key=lambda index: -payments[index].amount_minor)
-            for position in reversed(descending):
+            largest_first = sorted(queue, key=lambda index: -payments[index].amount_minor)
+            for position in reversed(largest_first):
                 _, creditor, amount_minor, _ = payments[position]
                 if creditor in queues:
-                    edge = edges.get(creditor) or edges.setdefault(creditor, _Edge(debtor, [], []))
+                    edge = edges.get(creditor)
+                    if edge is None:
+                        edge = edges[creditor] = _Edge(debtor, [], [])
                     edge.amounts.append(amount_minor)
                     edge.positions.append(position)
 
@@ -95,20 +101,21 @@ class CycleSearch:
         funds = self._funds
         start = lengths.index(min(lengths))
         route = route[start:] + route[:start]
-        first, *others = route
+        first_edge, *other_edges = route
         self.steps += lengths[start]
         for index in reversed(range(lengths[start])):
-            indexes, received_minor = [index], first.amounts[index]
-            for debtor, amounts, _ in others:
-                affordable = bisect_right(amounts, funds[debtor] + received_minor)
-                if not affordable:
+            indexes = [index]
+            received_minor = first_edge.amounts[index]
+            for debtor, amounts, _ in other_edges:
+                affordable_count = bisect_right(amounts, funds[debtor] + received_minor)
+                if not affordable_count:
                     return  # smaller payments would not help either
-                indexes.append(affordable - 1)
-                received_minor = amounts[affordable - 1]
-            if first.amounts[index] <= funds[first.debtor] + received_minor:
+                indexes.append(affordable_count - 1)
+                received_minor = amounts[affordable_count - 1]
+            if first_edge.amounts[index] <= funds[first_edge.debtor] + received_minor:
                 yield [
-                    self._take_payment(*edge_and_index)
-                    for edge_and_index in zip(route, indexes, strict=True)
+                    self._take_payment(edge, payment_index)
+                    for edge, payment_index in zip(route, indexes, strict=True)
                 ]
 
     def _take_payment(self, edge: _Edge, index: int) -> int:

@@ -76,7 +76,8 @@ class GroupPass(QueuePass):
         outcomes_max: int,
     ) -> None:
         super().__init__(working_set, asset, outcomes_max)
-        self._debtors, self._steps_max = debtors, steps_max
+        self._debtors = debtors
+        self._steps_max = steps_max
         self._queue_depths: Counter[int] = Counter()
         for row in debtors:
             self._queue_depths[row.bank] += row.payments
@@ -93,7 +94,7 @@ class GroupPass(QueuePass):
         """The debtors that a credit can help, including those with a blocked amount."""
         self._unchecked_entries: list[QueueEntry] = []
         """The payments that are overdue, or whose debtor has new keys."""
-        self._settling: dict[int, Pending] = {}
+        self._payments_to_settle: dict[int, Pending] = {}
         self.banks_rewritten: set[int] = set()
         self.banks_read: set[int] = set()
         self.served: dict[bytes, QueuedDebtor2] = {}
@@ -105,7 +106,7 @@ class GroupPass(QueuePass):
 
     @property
     def settled_count(self) -> int:
-        return len(self._settling)
+        return len(self._payments_to_settle)
 
     def run_netting(
         self, budget: PassBudget, due_ms: int, waiting_debtors: Sequence[int], number: int
@@ -119,7 +120,8 @@ class GroupPass(QueuePass):
         view = QueueView(self._debtors, read_queue, budget.reading_steps)
         view.select([self._debtors[debtor] for debtor in waiting_debtors])
         self.steps += view.steps
-        self.banks_read, self.is_final = view.banks, view.is_complete
+        self.banks_read = view.banks
+        self.is_final = view.is_complete
         self._load_payments(due_ms)
         first_debtor = waiting_debtors[0]
         eligible_debtors = [
@@ -127,15 +129,16 @@ class GroupPass(QueuePass):
             for debtor in waiting_debtors
             if debtor == first_debtor or view.covers_cycles(self._debtors[debtor].bank)
         ]
-        rounds = self._serve_groups(budget, eligible_debtors)
-        for position, payment in sorted(self._settling.items()):
-            moved = (self._entries[position].amount_minor,)
-            pending.settle(self._working, payment, Cause.FUNDED, moved)
+        turns_by_debtor = self._serve_groups(budget, eligible_debtors)
+        for position, payment in sorted(self._payments_to_settle.items()):
+            moved_amounts = (self._entries[position].amount_minor,)
+            pending.settle(self._working, payment, Cause.FUNDED, moved_amounts)
         unchecked_debtors = {entry.debtor for entry in self._unchecked_entries}
-        for debtor, turns in rounds.items():
+        for debtor, turns in turns_by_debtor.items():
             row = self._debtors[debtor]
             windows = view.windows if debtor == first_debtor else 0
-            turns = max(turns, windows + 1, _RECHECK_TURNS * (row.account in unchecked_debtors))
+            recheck_turns = _RECHECK_TURNS if row.account in unchecked_debtors else 0
+            turns = max(turns, windows + 1, recheck_turns)
             self.served[row.account] = replace(
                 row,
                 last_pass=number,
@@ -148,6 +151,7 @@ class GroupPass(QueuePass):
     # -- Reading -----------------------------------------------------------------------------------
 
     def _load_payments(self, due_ms: int) -> None:
+        """Load the due payments of the selected banks, as input for the netting algorithm."""
         queues = {
             debtor: self._load_queue(debtor, due_ms)
             for debtor, row in enumerate(self._debtors)
@@ -164,44 +168,43 @@ class GroupPass(QueuePass):
             debtor_indexes[account]: self._count_rules(account) for account in restricted_payees
         }
         min_refused_amounts = self._find_refused_amounts(restricted_payees)
-        self._payments = [
-            Obligation(
-                debtor_indexes[entry.debtor],
-                outside_payee
-                if min_refused_amounts
-                and 0 < min_refused_amounts.get(entry.creditor, 0) <= entry.amount_minor
-                else debtor_indexes.get(entry.creditor, outside_payee),
-                entry.amount_minor,
-                entry.priority > 0,
+        self._payments = []
+        for entry in self._entries:
+            creditor = debtor_indexes.get(entry.creditor, outside_payee)
+            if min_refused_amounts:
+                refused_minor = min_refused_amounts.get(entry.creditor, 0)
+                if 0 < refused_minor <= entry.amount_minor:
+                    creditor = outside_payee  # a refused credit cannot fund the payee's payments
+            is_ordered = entry.priority > 0
+            self._payments.append(
+                Obligation(debtor_indexes[entry.debtor], creditor, entry.amount_minor, is_ordered)
             )
-            for entry in self._entries
-        ]
 
     def _load_queue(self, debtor: int, due_ms: int) -> list[QueueEntry]:
-        """Note a debtor's funds, and return its payments that can settle."""
-        working_set, row = self._working, self._debtors[debtor]
+        """Record a debtor's funds, and return its payments that can settle."""
+        working_set = self._working
+        row = self._debtors[debtor]
         account = self._get_account(row.account)
         now_ms = working_set.time_ms
-        keys = key_fingerprint(account)
-        due = []
-        is_interrupted = False
+        fingerprint = key_fingerprint(account)
+        due_entries = []
+        is_blocked = False
         for entry in working_set.queues.get_entries(row.bank, self._asset):
             if entry.debtor != row.account:
                 continue
             if entry.settle_by_ms < now_ms:
                 self._unchecked_entries.append(entry)
-            elif entry.keys != keys:
+            elif entry.keys != fingerprint:
                 self._unchecked_entries.append(entry)
-                is_interrupted = True  # later payments must not overtake this one
-            elif entry.from_ms <= due_ms and not is_interrupted:
-                due.append(entry)
-        if is_debit_stopped(
-            working_set, row.account, self._asset, account.balance(self._asset), False
-        ):
+                is_blocked = True  # later payments must not overtake this one
+            elif entry.from_ms <= due_ms and not is_blocked:
+                due_entries.append(entry)
+        balance_minor = account.balance(self._asset)
+        if is_debit_stopped(working_set, row.account, self._asset, balance_minor, reviewed=False):
             self._waiting_for_funds.add(row.account)
             return []
         self._funds[debtor] = self._spendable_minor(row.account)
-        return due
+        return due_entries
 
     def _count_rules(self, payee: bytes) -> int:
         """Return the payee's rows for incoming payments. A restriction alone counts as one."""
@@ -235,16 +238,17 @@ class GroupPass(QueuePass):
         """
         queues = drop_unfundable_payments(self._funds, self._payments)
         self._waiting_for_funds.update([self._debtors[debtor].account for debtor in queues])
-        rounds = {debtor: 1 for debtor in eligible_debtors if debtor not in queues}
+        turns_by_debtor = {debtor: 1 for debtor in eligible_debtors if debtor not in queues}
         ranks = {debtor: rank for rank, debtor in enumerate(eligible_debtors)}
         groups = split_into_groups(self._payments, queues)
         groups.sort(
             key=lambda group: (eligible_debtors[0] not in group, sum(map(len, group.values())))
         )
-        outcomes_max, payee_work = self._outcomes_left, 0
+        outcomes_max = self._outcomes_left
+        payee_work = 0
         for group in groups:
-            order = sorted(group.keys() & ranks.keys(), key=ranks.__getitem__)
-            if not order:
+            debtor_order = sorted(group.keys() & ranks.keys(), key=ranks.__getitem__)
+            if not debtor_order:
                 self.is_final = False
                 continue
             allowance = self._compute_allowance(budget, group)
@@ -253,11 +257,11 @@ class GroupPass(QueuePass):
             fits = allowance.steps <= steps_remaining and allowance.outcomes <= self._outcomes_left
             if fits and payee_work < budget.payee_work:
                 self._payee_work_remaining = budget.payee_work
-                rounds |= self._serve_group(group, order, allowance)
+                turns_by_debtor |= self._serve_group(group, debtor_order, allowance)
                 payee_work += budget.payee_work - self._payee_work_remaining
             else:
                 self.is_final = False
-        return rounds
+        return turns_by_debtor
 
     def _compute_allowance(self, budget: PassBudget, group: Queues) -> Allowance:
         payments = sum(map(len, group.values()))
@@ -270,9 +274,11 @@ class GroupPass(QueuePass):
         )
 
     def _serve_group(
-        self, group: Queues, order: Sequence[int], allowance: Allowance
+        self, group: Queues, debtor_order: Sequence[int], allowance: Allowance
     ) -> Mapping[int, int]:
-        steps_before, outcomes_before = self.steps, self._outcomes_left
+        """Net one group's payments, and return the turns that each served debtor needs."""
+        steps_before = self.steps
+        outcomes_before = self._outcomes_left
         candidates_max = allowance.outcomes
         if candidates_max < sum(map(len, group.values())):
             candidates_max -= min(_CYCLE_OUTCOMES, candidates_max // 8)
@@ -283,32 +289,36 @@ class GroupPass(QueuePass):
             turn,
             lambda position: self._payments[position].is_ordered,
         )
-        loaded = self._load_outside_payees(group, candidates)
-        chosen, certain, is_exact = self._choose_payments(group, loaded, allowance.choosing_steps)
-        self._commit_payments(chosen, certain, group)
-        if is_exact and rounds == 1 and len(loaded) == len(candidates):
-            searched = list(order)
+        loaded_candidates = self._load_outside_payees(group, candidates)
+        selection, funding_payments, is_exact = self._choose_payments(
+            group, loaded_candidates, allowance.choosing_steps
+        )
+        self._commit_payments(selection, funding_payments, group)
+        if is_exact and rounds == 1 and len(loaded_candidates) == len(candidates):
+            served_debtors = list(debtor_order)
         else:
             self.is_final = False
             steps_end = steps_before + allowance.steps
             outcomes_end = outcomes_before - allowance.outcomes
-            searched = self._settle_cycles(group, set(chosen), order, steps_end, outcomes_end)
-        return dict.fromkeys(searched, min(rounds, _ROUNDS_MAX))
+            served_debtors = self._settle_cycles(
+                group, set(selection), debtor_order, steps_end, outcomes_end
+            )
+        return dict.fromkeys(served_debtors, min(rounds, _ROUNDS_MAX))
 
     def _load_outside_payees(self, group: Queues, candidates: Sequence[int]) -> list[int]:
         """Return the candidates, less those whose payee the turn cannot afford to load."""
-        loaded = []
-        interrupted = set()
+        loaded_candidates = []
+        blocked_debtors = set()
         for position in candidates:
             debtor, creditor, _, is_ordered = self._payments[position]
-            if debtor in interrupted:
+            if debtor in blocked_debtors:
                 continue
             if creditor in group or self._payee_work_remaining > 0:
-                loaded.append(position)
+                loaded_candidates.append(position)
                 self._load_payee(group, position)
             elif is_ordered:
-                interrupted.add(debtor)
-        return loaded
+                blocked_debtors.add(debtor)
+        return loaded_candidates
 
     def _load_payee(self, group: Queues, position: int) -> None:
         if self._payments[position].creditor not in group:
@@ -331,103 +341,110 @@ class GroupPass(QueuePass):
         Only a credit that its payee is certain to accept can fund a payment. The payees' limits
         are tested against the chosen set, so a payment that cannot settle never uses them up.
         """
-        certain = {
+        funding_payments = {
             candidate for candidate in candidates if self._payments[candidate].creditor in group
         }
         if self._payee_rules.keys().isdisjoint(group):
-            chosen, is_exact = self._solve_group(group, candidates, certain, steps_max)
-            return chosen, certain, is_exact
+            selection, is_exact = self._solve_group(group, candidates, funding_payments, steps_max)
+            return selection, funding_payments, is_exact
         steps_max = (steps_max - PAYEE_STEPS * len(candidates)) // 2
-        chosen, is_exact = self._solve_group(group, candidates, certain, steps_max)
-        funding = [position for position in chosen if position in certain]
-        self.steps += PAYEE_STEPS * len(funding)
-        if refused := self._find_refused(funding):
-            certain = set(funding) - refused
+        selection, is_exact = self._solve_group(group, candidates, funding_payments, steps_max)
+        selected_funding = [position for position in selection if position in funding_payments]
+        self.steps += PAYEE_STEPS * len(selected_funding)
+        if refused_payments := self._find_refused_payments(selected_funding):
+            funding_payments = set(selected_funding) - refused_payments
             is_exact = False
-            chosen, _ = self._solve_group(group, candidates, certain, steps_max)
-        return chosen, certain, is_exact
+            selection, _ = self._solve_group(group, candidates, funding_payments, steps_max)
+        return selection, funding_payments, is_exact
 
     def _solve_group(
-        self, group: Queues, candidates: Sequence[int], certain: set[int], steps_max: int
+        self, group: Queues, candidates: Sequence[int], funding_payments: set[int], steps_max: int
     ) -> tuple[list[int], bool]:
+        """Run the netting algorithm on a group. Return its selection and whether it is optimal."""
         local_indexes = {debtor: number for number, debtor in enumerate(group)}
+        outside_payee = len(local_indexes)  # one extra account receives all other credits
         payments = []
         for position in candidates:
             debtor, creditor, amount_minor, is_ordered = self._payments[position]
-            payee = local_indexes[creditor] if position in certain else len(local_indexes)
+            payee = local_indexes[creditor] if position in funding_payments else outside_payee
             payments.append(Obligation(local_indexes[debtor], payee, amount_minor, is_ordered))
         funds = [*(self._funds[debtor] for debtor in group), 0]
         overtaking = find_overtaking_payments(self._payments, candidates)
-        choice = netting.choose_payments(funds, payments, steps_max, overtaking)
-        self.steps += choice.steps
-        return [candidates[index] for index in choice.payments], choice.is_final
+        result = netting.choose_payments(funds, payments, steps_max, overtaking)
+        self.steps += result.steps
+        return [candidates[index] for index in result.payments], result.is_final
 
     def _settle_cycles(
         self,
         group: Queues,
-        ended: set[int],
-        order: Sequence[int],
+        ended_payments: set[int],
+        debtor_order: Sequence[int],
         steps_end: int,
         outcomes_end: int,
     ) -> list[int]:
         """Settle the cycles of as many debtors as the allowance covers, and return the debtors."""
-        remaining = {
-            debtor: [position for position in queue if position not in ended]
+        remaining_queues = {
+            debtor: [position for position in queue if position not in ended_payments]
             for debtor, queue in group.items()
         }
-        search = CycleSearch(self._funds, self._payments, remaining)
+        search = CycleSearch(self._funds, self._payments, remaining_queues)
         banks = {self._debtors[debtor].bank for debtor in group} - self.banks_rewritten
         steps_end -= estimate_debtor_steps(self._payments, group)
         steps_end -= REWRITE_STEPS * sum([self._queue_depths[bank] for bank in banks])
         self._payee_work_remaining = max(self._payee_work_remaining, 1)
-        searched: list[int] = []
-        outcomes = 0
+        served_debtors: list[int] = []
+        outcome_count = 0
         steps_left = steps_end - self.steps
         outcomes_max = self._outcomes_left - outcomes_end
-        for debtor in order:
-            affordable = (steps_left - search.steps) // OUTCOME_STEPS
-            outcomes_left = min(outcomes_max, affordable) - outcomes
-            if searched and outcomes_left < min(CYCLE_PAYMENTS_MAX, outcomes_max or 1):
+        for debtor in debtor_order:
+            affordable_outcomes = (steps_left - search.steps) // OUTCOME_STEPS
+            outcomes_left = min(outcomes_max, affordable_outcomes) - outcome_count
+            if served_debtors and outcomes_left < min(CYCLE_PAYMENTS_MAX, outcomes_max or 1):
                 break
-            searched.append(debtor)
+            served_debtors.append(debtor)
             for cycle in search.find_cycles(debtor):
-                if len(cycle) > outcomes_left or (
-                    len(cycle) == 1 and self._payee_work_remaining <= 0
-                ):
+                is_single_payment = len(cycle) == 1
+                if len(cycle) > outcomes_left:
                     break
-                outcomes_left = outcomes_left - len(cycle)
-                outcomes = outcomes + len(cycle)
-                if len(cycle) == 1:
+                if is_single_payment and self._payee_work_remaining <= 0:
+                    break
+                outcomes_left -= len(cycle)
+                outcome_count += len(cycle)
+                if is_single_payment:
                     self._load_payee(group, cycle[0])
                     self._commit_payments(cycle, (), group)
-                elif not self._find_refused(cycle):
+                elif not self._find_refused_payments(cycle):
                     self._commit_payments(cycle, cycle, group)
         self.steps += search.steps
-        return searched
+        return served_debtors
 
-    def _find_refused(self, positions: Sequence[int]) -> set[int]:
+    def _find_refused_payments(self, positions: Sequence[int]) -> set[int]:
         due = [self._build_credit(self._entries[position]) for position in positions]
         return {positions[index] for index in self._working.controls.find_refused_credits(due)}
 
     def _commit_payments(
-        self, positions: Sequence[int], certain: Collection[int], group: Queues
+        self, positions: Sequence[int], funding_payments: Collection[int], group: Queues
     ) -> None:
-        """Mark a valid set for settlement. Reject those of it that their payee refuses."""
-        # The certain credits come first, so that no other payment uses up their payees' limits.
-        for position in sorted(positions, key=lambda position: position not in certain):
-            entry, payment = self._entries[position], self._payments[position]
-            stored = self._load_pending(entry)
-            self.steps += self._count_ending_steps(self._debtors[payment.debtor].bank)
-            self.banks_rewritten.add(self._debtors[payment.debtor].bank)
-            if not self._working.controls.admit_credits(
-                [self._build_credit(entry)], stored.record.digest
-            ):
-                invariant(position not in certain, "a payee refused a credit that funds a payment")
-                self._reject(stored, Cause.FUNDED, RejectReason.DECLINED)
+        """Mark a valid set of payments for settlement, and reject any that a payee refuses."""
+        # The funding payments come first, so that no other payment uses up their payees' limits.
+        for position in sorted(positions, key=lambda position: position not in funding_payments):
+            entry = self._entries[position]
+            payment = self._payments[position]
+            pending_payment = self._load_pending(entry)
+            bank = self._debtors[payment.debtor].bank
+            self.steps += self._count_ending_steps(bank)
+            self.banks_rewritten.add(bank)
+            credit = self._build_credit(entry)
+            if not self._working.controls.admit_credits([credit], pending_payment.record.digest):
+                invariant(
+                    position not in funding_payments,
+                    "a payee refused a credit that funds a payment",
+                )
+                self._reject(pending_payment, Cause.FUNDED, RejectReason.DECLINED)
                 self.is_final = False
                 continue
             self._outcomes_left -= 1
-            self._settling[position] = stored
+            self._payments_to_settle[position] = pending_payment
             self._funds[payment.debtor] -= payment.amount_minor
             if payment.creditor in group:
                 self._funds[payment.creditor] += payment.amount_minor
@@ -438,14 +455,17 @@ class GroupPass(QueuePass):
 
     def _recheck_payments(self) -> None:
         """Check overdue and re-keyed payments with the steps that are left, the banks in turn."""
-        by_bank: dict[int, list[QueueEntry]] = {}
+        entries_by_bank: dict[int, list[QueueEntry]] = {}
         for entry in self._unchecked_entries:
-            by_bank.setdefault(self._get_account(entry.debtor).participant, []).append(entry)
-        self.is_final &= not by_bank
-        banks = sorted(by_bank)
+            entries_by_bank.setdefault(self._get_account(entry.debtor).participant, []).append(
+                entry
+            )
+        if entries_by_bank:
+            self.is_final = False
+        banks = sorted(entries_by_bank)
         start = self._working.height % (len(banks) or 1)
         for bank in banks[start:] + banks[:start]:
-            for entry in by_bank[bank]:
+            for entry in entries_by_bank[bank]:
                 if not self._try_charge_ending(bank, entry):
                     return
                 self._recheck_payment(entry)
@@ -468,9 +488,8 @@ class GroupPass(QueuePass):
                 payment = self._load_pending(entry)
                 if payment.record.height <= spared_height:
                     self._outcomes_left -= 1
-                    queues.get_queue_for_update(bank, self._asset).update(
-                        replace(entry, from_ms=close_ms)
-                    )
+                    queue = queues.get_queue_for_update(bank, self._asset)
+                    queue.update(replace(entry, from_ms=close_ms))
                 else:
                     self._reject(payment, Cause.DAY_CLOSED, RejectReason.UNSETTLED_AT_CLOSE)
 

@@ -32,7 +32,7 @@ def _find_unfunded_exits(
     """Return the payments that leave a strongly connected component which cannot afford them."""
     payees, payers = _build_graphs(payments, queues)
     ceilings = list(funds)
-    unfunded = set()
+    unfunded_positions = set()
     for component in map(set, _find_components(payees, payers, sorted(queues))):
         ceiling_minor = sum([ceilings[debtor] for debtor in component])
         for debtor in component:
@@ -41,40 +41,45 @@ def _find_unfunded_exits(
                 if creditor in component:
                     continue
                 if amount_minor > ceiling_minor:
-                    unfunded.add(position)
+                    unfunded_positions.add(position)
                 else:
                     ceilings[creditor] += amount_minor
-    return unfunded
+    return unfunded_positions
 
 
 def _drop_above_ceilings(
     funds: Sequence[int], payments: Sequence[Obligation], unfunded: Container[int]
 ) -> Queues:
-    """Dropping a payment lowers its creditor's ceiling, which can drop further payments."""
+    """Drop the payments that exceed their debtor's ceiling: its funds plus all incoming payments.
+
+    Dropping a payment lowers its creditor's ceiling, which can drop further payments.
+    """
     ceilings = list(funds)
     ordered_totals = [0] * len(funds)
-    needs: dict[int, list[tuple[int, int]]] = {}
-    blocked: set[int] = set()
+    needs: dict[int, list[tuple[int, int]]] = {}  # by debtor: (required funds, payment position)
+    blocked_debtors: set[int] = set()
     for position, (debtor, creditor, amount_minor, is_ordered) in enumerate(payments):
-        if position in unfunded or debtor in blocked:
+        if position in unfunded or debtor in blocked_debtors:
             if is_ordered:
-                blocked.add(debtor)
+                blocked_debtors.add(debtor)
             continue
         ceilings[creditor] += amount_minor
-        needs.setdefault(debtor, []).append((ordered_totals[debtor] + amount_minor, position))
+        required_minor = ordered_totals[debtor] + amount_minor
+        needs.setdefault(debtor, []).append((required_minor, position))
         if is_ordered:
             ordered_totals[debtor] += amount_minor
     for debtor_needs in needs.values():
         debtor_needs.sort()
-    unchecked = set(needs)
-    while unchecked:  # the result is the same in any order
-        debtor = unchecked.pop()
+    debtors_to_check = set(needs)
+    while debtors_to_check:  # the result is the same in any order
+        debtor = debtors_to_check.pop()
         debtor_needs = needs[debtor]
         while debtor_needs and debtor_needs[-1][0] > ceilings[debtor]:
-            _, creditor, amount_minor, _ = payments[debtor_needs.pop()[1]]
+            _, dropped_position = debtor_needs.pop()
+            _, creditor, amount_minor, _ = payments[dropped_position]
             ceilings[creditor] -= amount_minor
             if creditor in needs:
-                unchecked.add(creditor)
+                debtors_to_check.add(creditor)
     return {
         debtor: sorted([position for _, position in debtor_needs])
         for debtor, debtor_needs in needs.items()
@@ -92,11 +97,11 @@ def split_into_groups(payments: Sequence[Obligation], queues: Queues) -> list[Qu
     payees, payers = _build_graphs(payments, queues)
     neighbours = {debtor: [*payees[debtor], *payers[debtor]] for debtor in queues}
     groups = []
-    for connected in _search_depth_first(neighbours, sorted(queues)):
-        if sum([len(queues[debtor]) for debtor in connected]) <= SEARCH_PAYMENTS_MAX:
-            groups.append(connected)
+    for component in _search_depth_first(neighbours, sorted(queues)):
+        if sum([len(queues[debtor]) for debtor in component]) <= SEARCH_PAYMENTS_MAX:
+            groups.append(component)
         else:
-            groups += _find_components(payees, payers, connected)
+            groups += _find_components(payees, payers, component)
     return [{debtor: queues[debtor] for debtor in sorted(group)} for group in groups]
 
 
@@ -111,7 +116,7 @@ def find_overtaking_payments(payments: Sequence[Obligation], candidates: Sequenc
     return {
         index
         for index, position in enumerate(candidates)
-        if position
+        if position > 0
         and position - 1 not in candidates
         and payments[position - 1].debtor == payments[position].debtor
     }
@@ -145,14 +150,16 @@ def _search_depth_first(graph: _Graph, roots: Iterable[int]) -> list[list[int]]:
             continue
         visited.add(root)
         tree = []
-        path = [(root, iter(graph[root]))]
-        while path:
-            for successor in path[-1][1]:
+        stack = [(root, iter(graph[root]))]
+        while stack:
+            node, successors = stack[-1]
+            for successor in successors:
                 if successor not in visited:
                     visited.add(successor)
-                    path.append((successor, iter(graph[successor])))
+                    stack.append((successor, iter(graph[successor])))
                     break
             else:
-                tree.append(path.pop()[0])
+                stack.pop()
+                tree.append(node)
         trees.append(tree)
     return trees

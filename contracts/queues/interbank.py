@@ -64,6 +64,7 @@ def _find_stop_reason(
     payment: Transfer | Payment | Instruction,
     late_reasons: Mapping[Phase, RejectReason],
 ) -> RejectReason | None:
+    """Return why the business day or a queue stops one of a payment's interbank legs, or None."""
     if not working_set.level.binding_business_day:
         return None
     priority = Priority.NORMAL if isinstance(payment, Transfer) else payment.priority
@@ -79,9 +80,8 @@ def _find_stop_reason(
             return reason
         if is_suspended(working_set, bank):  # its queue cannot move, and must not block a capture
             continue
-        is_blocked = is_blocked or working_set.queues.must_wait(
-            bank, leg.asset, leg.debtor, priority
-        )
+        if not is_blocked:
+            is_blocked = working_set.queues.must_wait(bank, leg.asset, leg.debtor, priority)
     return RejectReason.BLOCKED_BY_QUEUE if is_blocked else None
 
 
@@ -94,11 +94,13 @@ def _find_stopped_accounts(working_set: WorkingSet, bank: int, asset: str) -> fr
     accounts = queues.stopped_accounts_cache.get((bank, asset))
     if accounts is None:
         is_late = queues.get_phase(asset) in _ENTRY_STOP_REASONS
-        root = account_id(working_set.chain, ParticipantId(bank), ROOT_SERIAL)
-        holder = get_bank_role_holder(working_set, bank, SETTLEMENT_ACCOUNT) or root
+        root_account = account_id(working_set.chain, ParticipantId(bank), ROOT_SERIAL)
+        settlement_account = (
+            get_bank_role_holder(working_set, bank, SETTLEMENT_ACCOUNT) or root_account
+        )
         accounts = queues.stopped_accounts_cache[bank, asset] = frozenset(
             account
-            for account in (root, holder)
+            for account in (root_account, settlement_account)
             if is_late or queues.may_block(bank, asset, account)
         )
     return accounts

@@ -23,15 +23,13 @@ def manage_queue(working_set: WorkingSet, transaction: ManageQueue, sender: Acco
         record is None
         or (record.state, record.digest) != (PendingState.QUEUED, transaction.payment)
         or record.until_ms < working_set.time_ms
-        or not (
-            transaction.account == transaction.payer
-            or may_decide(working_set, transaction.account, sender)
-        )
     ):
         return rejected_decision(RejectReason.NOT_PENDING)
-    queue = working_set.queues.get_queue_for_update(
-        bank, pending.decode_pending(key, record).instruction.legs[0].asset
-    )
+    is_payer = transaction.account == transaction.payer
+    if not (is_payer or may_decide(working_set, transaction.account, sender)):
+        return rejected_decision(RejectReason.NOT_PENDING)
+    asset = pending.decode_pending(key, record).instruction.legs[0].asset
+    queue = working_set.queues.get_queue_for_update(bank, asset)
     entry = queue.get(transaction.payer, transaction.payment_id)
     if transaction.action == QueueAction.SET_PRIORITY:
         if transaction.priority == entry.priority:

@@ -71,13 +71,14 @@ def choose_payments(
     They are not at the front of their queue, so stage 1 stops at them.
     """
     net_positions = list(funds)
-    released = _settle_queue_heads(net_positions, payments, overtaking)
-    remaining = _filter_fundable(
-        net_positions, payments, [index for index in range(len(payments)) if index not in released]
-    )
-    solver = _Solver(net_positions, payments, remaining, steps_max - 3 * len(payments))
+    settled_indexes = _settle_queue_heads(net_positions, payments, overtaking)
+    unsettled_indexes = [index for index in range(len(payments)) if index not in settled_indexes]
+    candidates = _filter_fundable(net_positions, payments, unsettled_indexes)
+    preparation_steps = 3 * len(payments)
+    solver = _Solver(net_positions, payments, candidates, steps_max - preparation_steps)
     is_final = solver.solve()
-    return NettingResult(sorted(released | solver.best), steps_max - solver.steps_left, is_final)
+    steps_used = steps_max - solver.steps_left
+    return NettingResult(sorted(settled_indexes | solver.best), steps_used, is_final)
 
 
 def _group_by_debtor(
@@ -103,24 +104,26 @@ def _compute_net_positions(
 def _settle_queue_heads(
     net_positions: list[int], payments: Sequence[Obligation], overtaking: Container[int]
 ) -> set[int]:
-    """Settle payments one by one, strictly in queue order, and update `net`."""
+    """Settle payments one by one, strictly in queue order, and update `net_positions`."""
     queues = {
         account: deque(indexes)
         for account, indexes in _group_by_debtor(payments, range(len(payments))).items()
     }
-    released = set()
+    settled_indexes = set()
     credited_accounts = deque(queues)
     while credited_accounts:
-        queue = queues.get(debtor := credited_accounts.popleft())
+        debtor = credited_accounts.popleft()
+        queue = queues.get(debtor)
         while queue and payments[queue[0]].amount_minor <= net_positions[debtor]:
             if queue[0] in overtaking:
                 break
-            released.add(index := queue.popleft())
+            index = queue.popleft()
+            settled_indexes.add(index)
             _, creditor, amount_minor, _ = payments[index]
             net_positions[debtor] -= amount_minor
             net_positions[creditor] += amount_minor
             credited_accounts.append(creditor)
-    return released
+    return settled_indexes
 
 
 def _filter_fundable(
@@ -128,16 +131,16 @@ def _filter_fundable(
 ) -> list[int]:
     """Leave out the payments that their debtor could not pay even if it received everything."""
     funds_ceiling = list(funds)
-    fundable = []
+    fundable_indexes = []
     for index in indexes:
         funds_ceiling[payments[index].creditor] += payments[index].amount_minor
     for index in indexes:
         debtor, _, amount_minor, is_ordered = payments[index]
         if amount_minor <= funds_ceiling[debtor]:
-            fundable.append(index)
+            fundable_indexes.append(index)
         if is_ordered:
             funds_ceiling[debtor] -= amount_minor
-    return fundable
+    return fundable_indexes
 
 
 def _drop_latest_until_funded(
@@ -156,7 +159,8 @@ def _drop_latest_until_funded(
             _, creditor, amount_minor, _ = payments[queues[debtor].pop()]
             net_positions[debtor] += amount_minor
             net_positions[creditor] -= amount_minor
-            if -amount_minor <= net_positions[creditor] < 0:
+            has_become_short = -amount_minor <= net_positions[creditor] < 0
+            if has_become_short:
                 short_debtors.append(creditor)
     return {index for queue in queues.values() for index in queue}, net_positions
 
@@ -186,7 +190,10 @@ class _LocalSearch:
     def __init__(
         self, funds: list[int], payments: Sequence[Obligation], indexes: list[int]
     ) -> None:
-        """`indexes` must list the payments by descending amount."""
+        """Start from all payments, and drop those that safely reduce a shortfall.
+
+        `indexes` must list the payments by descending amount.
+        """
         self._payments = payments
         self.net = net_positions = _compute_net_positions(funds, payments, indexes)
         self._ordered_payments = _group_by_debtor(
@@ -222,53 +229,65 @@ class _LocalSearch:
         Each move is chosen from the `width` payments whose amount is nearest to the shortfall.
         It minimizes the sum of the two accounts' shortfalls, each raised to `power` (1 or 2).
         """
-        net_positions, moves = self.net, 0
+        net_positions = self.net
+        move_count = 0
         shortfalls = [
-            (position, account) for account, position in enumerate(net_positions) if position < 0
+            (net_position, account)
+            for account, net_position in enumerate(net_positions)
+            if net_position < 0
         ]
         heapify(shortfalls)
         while shortfalls:
-            position, account = heappop(shortfalls)
-            if position != net_positions[account]:
-                continue
-            if moves == moves_max:
+            net_position, account = heappop(shortfalls)
+            if net_position != net_positions[account]:
+                continue  # a stale heap entry
+            if move_count == moves_max:
                 return None
-            moves += 1
-            amount_minor, _, other = self._apply_best_move(account, width, power)
+            move_count += 1
+            amount_minor, _, counterparty = self._apply_best_move(account, width, power)
             net_positions[account] += amount_minor
-            net_positions[other] -= amount_minor
-            for affected in (account, other):
-                if net_positions[affected] < 0:
-                    heappush(shortfalls, (net_positions[affected], affected))
-        return moves
+            net_positions[counterparty] -= amount_minor
+            for party in (account, counterparty):
+                if net_positions[party] < 0:
+                    heappush(shortfalls, (net_positions[party], party))
+        return move_count
 
     def _apply_best_move(self, account: int, width: int, power: int) -> _Move:
-        net_positions, shortfall = self.net, -self.net[account]
+        """Reduce an account's shortfall by dropping an outgoing payment or restoring an incoming
+        one. Only `width` payments of each kind, with amounts near the shortfall, are compared.
+        """
+        net_positions = self.net
+        shortfall = -net_positions[account]
         options = []
         for is_drop, moves in enumerate((self._dropped[account], self._outgoing[account])):
             # Of equal payments, drop the latest and restore the first.
             order_sign = -1 if is_drop else 1
-            first = max(0, min(bisect_left(moves, (shortfall,)) - width // 2, len(moves) - width))
+            closest_slot = bisect_left(moves, (shortfall,))
+            start = max(0, min(closest_slot - width // 2, len(moves) - width))
             options += [
                 (
-                    _compute_shortfall_change(shortfall, net_positions[other], amount, power),
+                    _compute_shortfall_change(shortfall, net_positions[party], amount, power),
                     is_drop,
                     amount,
                     order_sign * index,
                     slot,
                 )
-                for slot, (amount, index, other) in enumerate(moves[first : first + width], first)
-                if is_drop or self._may_restore(index, other)
+                for slot, (amount, index, party) in enumerate(moves[start : start + width], start)
+                if is_drop or self._may_restore(index, party)
             ]
         if not options:
             self._blocked_debtors.add(account)
-            payment = self._payments[index := self._ordered_payments[account].pop()]
+            index = self._ordered_payments[account].pop()
+            payment = self._payments[index]
             return payment.amount_minor, index, payment.creditor
         _, is_drop, _, _, slot = min(options)
-        sides = self._dropped, self._outgoing
-        amount_minor, index, other = move = sides[is_drop][account].pop(slot)
-        insort(sides[not is_drop][other], (amount_minor, index, account))
-        self._restore_counts[index] += not is_drop
+        source = self._outgoing if is_drop else self._dropped
+        destination = self._dropped if is_drop else self._outgoing
+        move = source[account].pop(slot)
+        amount_minor, index, party = move
+        insort(destination[party], (amount_minor, index, account))
+        if not is_drop:
+            self._restore_counts[index] += 1
         self._last_moved = index
         return move
 
@@ -291,26 +310,30 @@ class _Solver:
 
     def solve(self) -> bool:
         """Set `best`, and return whether it is known to be the most valuable set."""
-        count = len(self._indexes)
-        self.steps_left -= _SETUP_STEPS * count
-        in_order = _drop_latest_until_funded(self._funds, self._payments, self._indexes)
-        self._update_best(in_order[0])
-        if len(self.best) == count:
+        payment_count = len(self._indexes)
+        self.steps_left -= _SETUP_STEPS * payment_count
+        fifo_selection, fifo_positions = _drop_latest_until_funded(
+            self._funds, self._payments, self._indexes
+        )
+        self._update_best(fifo_selection)
+        if len(self.best) == payment_count:
             return True
-        by_size = sorted(self._indexes, key=lambda index: self._payments[index].amount_minor)[::-1]
+        largest_first = sorted(self._indexes, key=lambda index: self._payments[index].amount_minor)
+        largest_first.reverse()
         for width, power in _ATTEMPTS:
-            setup_steps = _SETUP_STEPS * count + len(self._funds)
+            setup_steps = _SETUP_STEPS * payment_count + len(self._funds)
             move_steps = _MOVE_STEPS + width // 2
-            moves_max = min(3 * count, (self.steps_left - setup_steps) * 2 // 3 // move_steps)
+            search_steps = (self.steps_left - setup_steps) * 2 // 3
+            moves_max = min(3 * payment_count, search_steps // move_steps)
             if moves_max <= 0:
                 break
-            search = _LocalSearch(self._funds, self._payments, by_size)
+            search = _LocalSearch(self._funds, self._payments, largest_first)
             moves = search.cover_shortfalls(width, power, moves_max)
             self.steps_left -= setup_steps + move_steps * (moves_max if moves is None else moves)
             if moves is not None:
                 self._refill_and_update_best(search.get_kept_payments(), search.net)
-        self._refill_and_update_best(*in_order)
-        if count > SEARCH_PAYMENTS_MAX:
+        self._refill_and_update_best(fifo_selection, fifo_positions)
+        if payment_count > SEARCH_PAYMENTS_MAX:
             return False
         net_positions = _compute_net_positions(self._funds, self._payments, self._indexes)
         return self._branch_and_bound(
@@ -329,32 +352,35 @@ class _Solver:
         self._refill(selected, net_positions)
         self._update_best(selected)
 
-    def _refill(self, selected: set[int], net_positions: list[int]) -> None:
+    def _refill(self, selection: set[int], net_positions: list[int]) -> None:
         """Add dropped payments again, in queue order, while they fit and steps are left."""
-        dropped = _group_by_debtor(
-            self._payments, [index for index in self._indexes if index not in selected]
+        dropped_by_debtor = _group_by_debtor(
+            self._payments, [index for index in self._indexes if index not in selection]
         )
-        credited_accounts = dict.fromkeys(dropped)
+        credited_accounts = dict.fromkeys(dropped_by_debtor)
         while credited_accounts:
-            del credited_accounts[debtor := next(iter(credited_accounts))]
-            cost = 1 + len(dropped[debtor]) // 2
+            debtor = next(iter(credited_accounts))
+            del credited_accounts[debtor]
+            cost = 1 + len(dropped_by_debtor[debtor]) // 2
             if cost > self.steps_left:
                 return
             self.steps_left -= cost
-            for index in dropped[debtor]:
+            for index in dropped_by_debtor[debtor]:
                 _, creditor, amount_minor, is_ordered = self._payments[index]
                 if amount_minor <= net_positions[debtor]:
-                    selected.add(index)
+                    selection.add(index)
                     net_positions[debtor] -= amount_minor
                     net_positions[creditor] += amount_minor
-                    if creditor in dropped:
+                    if creditor in dropped_by_debtor:
                         credited_accounts[creditor] = None
                 elif is_ordered:
                     break
-            dropped[debtor] = [index for index in dropped[debtor] if index not in selected]
+            dropped_by_debtor[debtor] = [
+                index for index in dropped_by_debtor[debtor] if index not in selection
+            ]
 
     def _branch_and_bound(
-        self, selected: set[int], net_positions: list[int], fixed: set[int], value_minor: int
+        self, selection: set[int], net_positions: list[int], fixed: set[int], value_minor: int
     ) -> bool:
         """Try each way to cover the largest shortfall without dropping a `fixed` payment.
 
@@ -369,29 +395,30 @@ class _Solver:
             for account in self._queues
             if net_positions[account] < 0
         ]
-        if value_minor + sum([position for position, _ in shortfalls]) <= self._best_minor:
+        upper_bound_minor = value_minor + sum([position for position, _ in shortfalls])
+        if upper_bound_minor <= self._best_minor:
             return True
         if not shortfalls:
-            self._update_best(selected)
+            self._update_best(selection)
             return True
-        debtor = min(shortfalls)[1]
-        debtor_payments = [index for index in self._queues[debtor] if index in selected]
-        droppable = [
+        _, debtor = min(shortfalls)
+        debtor_payments = [index for index in self._queues[debtor] if index in selection]
+        normal_payments = [
             index for index in debtor_payments if not self._payments[index].is_ordered
-        ] or debtor_payments[-1:]
-        branches = [index for index in reversed(droppable) if index not in fixed]
+        ]
+        drop_candidates = normal_payments or debtor_payments[-1:]
+        branches = [index for index in reversed(drop_candidates) if index not in fixed]
         for index in branches:
             _, creditor, amount_minor, _ = self._payments[index]
-            selected.remove(index)
+            selection.remove(index)
             net_positions[debtor] += amount_minor
             net_positions[creditor] -= amount_minor
-            if not self._branch_and_bound(
-                selected, net_positions, fixed, value_minor - amount_minor
-            ):
+            remaining_minor = value_minor - amount_minor
+            if not self._branch_and_bound(selection, net_positions, fixed, remaining_minor):
                 return False
             net_positions[debtor] -= amount_minor
             net_positions[creditor] += amount_minor
-            selected.add(index)
+            selection.add(index)
             fixed.add(index)
         fixed.difference_update(branches)
         return True

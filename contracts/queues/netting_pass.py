@@ -12,7 +12,11 @@ from tallystick.contracts import pending
 from tallystick.contracts.clearance import is_debit_stopped
 from tallystick.contracts.queues import netting
 from tallystick.contracts.queues.admission import key_fingerprint
-from tallystick.contracts.queues.candidates import allocate_candidates, select_banks_to_read
+from tallystick.contracts.queues.candidates import (
+    allocate_candidates,
+    ceil_div,
+    select_banks_to_read,
+)
 from tallystick.contracts.queues.netting import STEPS_PER_PAYMENT, Obligation
 from tallystick.contracts.queues.queue_pass import QueuePass
 from tallystick.contracts.state import WorkingSet
@@ -43,7 +47,8 @@ class NettingPass(QueuePass):
         outcomes_max: int,
     ) -> None:
         super().__init__(working_set, asset, outcomes_max)
-        self._record, self._steps_max = record, steps_max
+        self._record = record
+        self._steps_max = steps_max
         depths: Counter[int] = Counter()
         for row in record.debtors:
             depths[row.bank] += row.payments
@@ -65,54 +70,65 @@ class NettingPass(QueuePass):
 
     def run_netting(self, due_ms: int) -> None:
         """Settle a set of the payments that were due at `due_ms`."""
-        banks, reserved_outcomes, queues = self.bank_selection.banks, self._outcomes_left // 2, []
+        banks = self.bank_selection.banks
+        reserved_outcomes = self._outcomes_left // 2
+        queues: list[list[QueueEntry]] = []
         for banks_served, bank in enumerate(banks):
             # Without these shares, a bank could use up every pass by changing its keys.
-            self._checks_left = -(
-                (reserved_outcomes - self._outcomes_left) // (len(banks) - banks_served)
-            )
+            spare_outcomes = self._outcomes_left - reserved_outcomes
+            self._checks_left = ceil_div(spare_outcomes, len(banks) - banks_served)
             queues += self._load_due_payments(bank, due_ms)
         steps_left = max(0, self._steps_max - self.steps)
         candidates_max = min(self._outcomes_left, steps_left // (STEPS_PER_PAYMENT + _PAYEE_STEPS))
         entries, rounds = allocate_candidates(
             queues, candidates_max, self._record.round, lambda entry: entry.priority > 0
         )
-        self.rounds = rounds + (not self._reads_all)
-        debtor_indexes = {
-            account_id: index
-            for index, account_id in enumerate(dict.fromkeys(queued.debtor for queued in entries))
-        }
+        self.rounds = rounds if self._reads_all else rounds + 1
+        debtors = dict.fromkeys(payment.debtor for payment in entries)
+        debtor_indexes = {account_id: index for index, account_id in enumerate(debtors)}
+        outside_payee = len(debtor_indexes)  # one extra account receives all other credits
         funds = [*map(self._spendable_minor, debtor_indexes), 0]
-        certain = self._find_certain_credits(entries, debtor_indexes)
+        certain_credits = self._find_certain_credits(entries, debtor_indexes)
         payments = [
             Obligation(
-                debtor_indexes[queued.debtor],
-                debtor_indexes[queued.creditor] if index in certain else len(debtor_indexes),
-                queued.amount_minor,
-                queued.priority > 0,
+                debtor_indexes[payment.debtor],
+                debtor_indexes[payment.creditor] if index in certain_credits else outside_payee,
+                payment.amount_minor,
+                payment.priority > 0,
             )
-            for index, queued in enumerate(entries)
+            for index, payment in enumerate(entries)
         ]
-        choice = netting.choose_payments(funds, payments, steps_left - _PAYEE_STEPS * len(entries))
-        self.steps += choice.steps
-        self.is_final &= choice.is_final and rounds == 1
-        chosen = {index: self._load_pending(entries[index]) for index in choice.payments}
+        result = netting.choose_payments(funds, payments, steps_left - _PAYEE_STEPS * len(entries))
+        self.steps += result.steps
+        self.is_final &= result.is_final and rounds == 1
+        self._commit_payments(entries, result.payments, certain_credits, debtor_indexes)
+
+    def _commit_payments(
+        self,
+        entries: Sequence[QueueEntry],
+        selection: Sequence[int],
+        certain_credits: set[int],
+        debtors: Collection[bytes],
+    ) -> None:
+        """Settle the selected entries, and reject any that a payee refuses."""
+        payments = {index: self._load_pending(entries[index]) for index in selection}
         # The certain credits come first, so that no other payment uses up their payees' limits.
-        for index in sorted(chosen, key=lambda index: index not in certain):
-            entry, digest = entries[index], chosen[index].record.digest
+        for index in sorted(payments, key=lambda index: index not in certain_credits):
+            entry = entries[index]
+            digest = payments[index].record.digest
+            is_certain = index in certain_credits
             if self._working.controls.admit_credits([self._build_credit(entry)], digest):
-                may_release = (
-                    entry.creditor in debtor_indexes or entry.creditor in self._stopped_debtors
-                )
-                self.is_final &= index in certain or not may_release
+                may_release = entry.creditor in debtors or entry.creditor in self._stopped_debtors
+                if may_release and not is_certain:
+                    self.is_final = False
             else:
-                invariant(index not in certain, "a payee refused a credit that netting counted on")
-                self._reject(chosen.pop(index), Cause.FUNDED, RejectReason.DECLINED)
+                invariant(not is_certain, "a payee refused a credit that netting counted on")
+                self._reject(payments.pop(index), Cause.FUNDED, RejectReason.DECLINED)
                 self.is_final = False
-        for index, payment in chosen.items():
+        for index, payment in payments.items():
             pending.settle(self._working, payment, Cause.FUNDED, (entries[index].amount_minor,))
-        self.settled_count = len(chosen)
-        self._outcomes_left -= len(chosen)
+        self.settled_count = len(payments)
+        self._outcomes_left -= len(payments)
 
     def _find_certain_credits(
         self, entries: Sequence[QueueEntry], debtors: Collection[bytes]
@@ -127,10 +143,10 @@ class NettingPass(QueuePass):
         if not any(controls.can_refuse(account_id, self._asset) for account_id in debtors):
             return set(candidates)
         self.steps += _PAYEE_STEPS * len(candidates)
-        refused = controls.find_refused_credits(
+        refused_indexes = controls.find_refused_credits(
             [self._build_credit(entries[index]) for index in candidates]
         )
-        return set(candidates).difference([candidates[index] for index in refused])
+        return set(candidates).difference([candidates[index] for index in refused_indexes])
 
     def reject_leftovers(self, closed_ms: int) -> None:
         """Reject the payments that were due before the close at `closed_ms`."""
@@ -145,27 +161,35 @@ class NettingPass(QueuePass):
 
     def _load_due_payments(self, bank: int, due_ms: int) -> list[list[QueueEntry]]:
         """Return the payments that can settle, for each of a bank's accounts that may pay."""
-        working_set, queues = self._working, []
+        working_set = self._working
+        queues = []
         entries = working_set.queues.get_entries(bank, self._asset)
         now_ms = working_set.time_ms
         for account_id in sorted({entry.debtor for entry in entries}):
-            keys = key_fingerprint(self._get_account(account_id))
-            due = []
-            for entry in [queued for queued in entries if queued.debtor == account_id]:
-                if entry.keys != keys or entry.settle_by_ms < now_ms:
+            fingerprint = key_fingerprint(self._get_account(account_id))
+            due_entries = []
+            for entry in entries:
+                if entry.debtor != account_id:
+                    continue
+                is_overdue = entry.settle_by_ms < now_ms
+                if entry.keys != fingerprint or is_overdue:
                     if not self._checks_left:
                         self.has_backlog = True
-                        if entry.settle_by_ms < now_ms:
+                        if is_overdue:
                             continue
                         break  # later payments must not overtake this one
                     self._checks_left -= 1
                     if not self._recheck_payment(entry):
                         continue
                 if entry.from_ms <= due_ms:
-                    due.append(entry)
+                    due_entries.append(entry)
             balance_minor = self._get_account(account_id).balance(self._asset)
-            if due and is_debit_stopped(working_set, account_id, self._asset, balance_minor, False):
+            if not due_entries:
+                continue
+            if is_debit_stopped(
+                working_set, account_id, self._asset, balance_minor, reviewed=False
+            ):
                 self._stopped_debtors.add(account_id)
-            elif due:
-                queues.append(due)
+            else:
+                queues.append(due_entries)
         return queues

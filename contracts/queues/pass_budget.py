@@ -88,7 +88,9 @@ class PassBudget(NamedTuple):
         group_steps = self.steps - self.reading_steps - self.upkeep_steps
         spare_steps = group_steps - rewriting_steps - searching_steps
         # With payees' rules, the candidates may have to be chosen twice.
-        candidate_steps = _CANDIDATE_STEPS * (2 if payee_rules else 1) + 4 * RULE_WORK * payee_rules
+        selection_runs = 2 if payee_rules else 1
+        rule_steps = 4 * RULE_WORK * payee_rules  # four steps per unit of work
+        candidate_steps = _CANDIDATE_STEPS * selection_runs + rule_steps
         outcomes = min(payments, spare_steps // (OUTCOME_STEPS + candidate_steps))
         choosing_steps = min(self.steps // 4, spare_steps - OUTCOME_STEPS * outcomes)
         return Allowance(outcomes, choosing_steps, searching_steps, rewriting_steps)

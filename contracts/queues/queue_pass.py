@@ -36,9 +36,8 @@ class QueuePass:
         # This takes as long as an outcome, so it uses the same budget.
         self._outcomes_left -= 1
         updated_entry = replace(entry, keys=key_fingerprint(debtor))
-        self._working.queues.get_queue_for_update(debtor.participant, self._asset).update(
-            updated_entry
-        )
+        queue = self._working.queues.get_queue_for_update(debtor.participant, self._asset)
+        queue.update(updated_entry)
         return True
 
     def _reject(self, payment: Pending, cause: Cause, reason: RejectReason) -> None:

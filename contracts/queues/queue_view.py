@@ -24,7 +24,8 @@ class QueueView:
         read_queue: Callable[[int], Sequence[QueueEntry]],
         steps_max: int,
     ) -> None:
-        self._read_queue, self._steps_max = read_queue, steps_max
+        self._read_queue = read_queue
+        self._steps_max = steps_max
         self._banks_by_account = {row.account: row.bank for row in debtors}
         self._costs: Counter[int] = Counter()
         for row in debtors:
@@ -37,21 +38,27 @@ class QueueView:
         self.windows = 0
         """The pairs of sections that the first debtor needs, or 0 if this view is enough."""
 
-    def select(self, waiting: Sequence[QueuedDebtor2]) -> None:
-        """Select the banks for the `waiting` debtors. The first one has precedence."""
-        first = waiting[0]
+    def select(self, debtors: Sequence[QueuedDebtor2]) -> None:
+        """Select the banks to read for the waiting debtors. The first debtor has precedence."""
+        first_debtor = debtors[0]
         if self.is_complete:
-            self.banks, self.steps = set(self._costs), self._costs.total()
+            self.banks = set(self._costs)
+            self.steps = self._costs.total()
             return
-        sections = self._split_into_sections(first.bank)
-        windows = max(1, comb(len(sections), 2))
-        if first.window:
-            pairs = islice(combinations(sections, 2), (first.window - 1) % windows, None)
-            banks = [first.bank, *(bank for section in next(pairs, sections) for bank in section)]
+        sections = self._split_into_sections(first_debtor.bank)
+        window_count = max(1, comb(len(sections), 2))
+        if first_debtor.window:
+            pair_index = (first_debtor.window - 1) % window_count
+            pairs = islice(combinations(sections, 2), pair_index, None)
+            selected_sections = next(pairs, sections)  # fewer than two sections form no pair
+            banks = [
+                first_debtor.bank,
+                *(bank for section in selected_sections for bank in section),
+            ]
             self.banks = {bank for bank in banks if self._try_read_queue(bank)}
         else:
-            self._follow_payments(waiting)
-        self.windows = 0 if self.covers_cycles(first.bank) else windows
+            self._follow_payments(debtors)
+        self.windows = 0 if self.covers_cycles(first_debtor.bank) else window_count
 
     def covers_cycles(self, bank: int) -> bool:
         """Return whether the view has every queue of the bank's pairs and cycles of three."""
@@ -62,21 +69,24 @@ class QueueView:
     def _covers_payees(self, bank: int) -> bool:
         return bank in self.banks and self.banks.issuperset(self._payee_banks[bank])
 
-    def _follow_payments(self, waiting: Iterable[QueuedDebtor2]) -> None:
-        for row in waiting:
-            reached = {row.bank}
-            unread = deque([row.bank])
-            while unread and self._try_read_queue(unread[0]):
-                payee_banks = self._payee_banks[unread.popleft()]
+    def _follow_payments(self, debtors: Iterable[QueuedDebtor2]) -> None:
+        """Add the banks that each debtor's payments reach, breadth first, while steps are left."""
+        for debtor in debtors:
+            reached_banks = {debtor.bank}
+            unread_banks = deque([debtor.bank])
+            while unread_banks and self._try_read_queue(unread_banks[0]):
+                payee_banks = self._payee_banks[unread_banks.popleft()]
                 new_banks = [
-                    bank for bank in payee_banks if not (bank in reached or bank in self.banks)
+                    bank
+                    for bank in payee_banks
+                    if not (bank in reached_banks or bank in self.banks)
                 ]
-                reached.update(new_banks)
-                unread += new_banks
+                reached_banks.update(new_banks)
+                unread_banks += new_banks
             # Only the first debtor gets a turn with a part of what it reaches.
-            if not (unread and self.banks):
-                self.banks |= reached.difference(unread)
-            if unread:
+            if not unread_banks or not self.banks:
+                self.banks |= reached_banks.difference(unread_banks)
+            if unread_banks:
                 return
 
     def _try_read_queue(self, bank: int) -> bool:
@@ -98,7 +108,7 @@ class QueueView:
         """
         steps_max = (self._steps_max - FULL_QUEUE_STEPS) // 2
         sections: list[list[int]] = []
-        steps = steps_max
+        steps = steps_max  # so that the first bank starts a section
         for bank in sorted(bank for bank in self._costs if bank > first_bank):
             if steps + self._costs[bank] > steps_max:
                 sections.append([])

@@ -48,8 +48,10 @@ def run_rotation(
         )
         ended_before = len(working_set.ended_payments)
         records[asset] = _run_pass(working_set, asset, records[asset], netting_pass, budget)
-        unsettled = len(working_set.ended_payments) - ended_before - netting_pass.settled_count
-        reports.append(PassReport(asset, netting_pass.steps, netting_pass.settled_count, unsettled))
+        ended_count = len(working_set.ended_payments) - ended_before
+        settled_count = netting_pass.settled_count
+        unsettled_count = ended_count - settled_count
+        reports.append(PassReport(asset, netting_pass.steps, settled_count, unsettled_count))
         steps_left -= netting_pass.steps
     return records, reports
 
@@ -59,14 +61,14 @@ def _refresh_schedule(
 ) -> NettingRecord2:
     """Return an asset's schedule, updated with what has happened in this block."""
     queues = working_set.queues
-    value = working_set.record(netting_key(asset))
+    raw_record = working_set.record(netting_key(asset))
     calendar = queues.calendar(asset)
     close_ms = calendar.last_close_ms(working_set.time_ms)
-    if value is None:
+    if raw_record is None:
         # An asset whose queues were empty waits behind those that are already due.
         record = NettingRecord2(2, (), close_ms, not_before_ms=working_set.time_ms)
     else:
-        record = _upgrade_record_format(decode_netting_record(value))
+        record = _upgrade_record_format(decode_netting_record(raw_record))
     if asset in queues.calendars:
         dates = find_shortened_dates(queues.get_parent_calendar(asset), calendar)
         heights = dict(record.shortened_days) | dict.fromkeys(dates, working_set.height)
@@ -94,15 +96,15 @@ def _summarize_queues(
 ) -> NettingRecord2:
     """Summarize the queues of `banks` again. A new debtor's turn comes after all the others."""
     rows = [row for row in record.debtors if row.bank not in banks]
-    previous = {row.account: row for row in record.debtors}
+    old_rows = {row.account: row for row in record.debtors}
     for bank in banks:
         ordered_debtors = {
             entry.debtor for entry in working_set.queues.get_entries(bank, asset) if entry.priority
         }
         for summary in working_set.queues.summarize_debtors(bank, asset):
-            row = previous.get(summary.account) or replace(
-                QueuedDebtor2(*astuple(summary)), last_pass=record.passes
-            )
+            row = old_rows.get(summary.account)
+            if row is None:
+                row = replace(QueuedDebtor2(*astuple(summary)), last_pass=record.passes)
             rows.append(
                 replace(
                     row,
@@ -135,18 +137,21 @@ def _select_assets_for_pass(
     working_set: WorkingSet, records: dict[str, NettingRecord2]
 ) -> list[str]:
     """Return the assets that are closing, and one that is due, in the order of their pauses."""
-    now_ms, closing, due = working_set.time_ms, [], []
+    now_ms = working_set.time_ms
+    closing_assets = []
+    due_assets = []
     for asset, record in records.items():
         calendar = working_set.queues.calendar(asset)
         if _is_closing(record, calendar.last_close_ms(now_ms)):
-            closing.append((record.not_before_ms, asset))
+            closing_assets.append((record.not_before_ms, asset))
         elif (
             record.not_before_ms <= now_ms
             and any(row.turns_left != 0 for row in record.debtors)
             and calendar.phase_at(now_ms) is not Phase.CLOSED
         ):
-            due.append((record.not_before_ms, asset))
-    return [asset for _, asset in sorted(closing + sorted(due)[:1])]
+            due_assets.append((record.not_before_ms, asset))
+    first_due = sorted(due_assets)[:1]
+    return [asset for _, asset in sorted(closing_assets + first_due)]
 
 
 def _run_pass(
@@ -162,38 +167,35 @@ def _run_pass(
     close_ms = calendar.last_close_ms(now_ms)
     is_closing = _is_closing(record, close_ms)
     due_ms = close_ms - 1 if is_closing else now_ms
-    waiting = _list_waiting_debtors(record, close_ms if is_closing else None)
+    waiting_debtors = _list_waiting_debtors(record, close_ms if is_closing else None)
     is_served = True
-    if waiting and not (is_closing and record.closed_ms == close_ms):
-        first_account = record.debtors[waiting[0]].account
+    if waiting_debtors and not (is_closing and record.closed_ms == close_ms):
+        first_account = record.debtors[waiting_debtors[0]].account
         ended_before = len(working_set.ended_payments)
-        netting_pass.run_netting(budget, due_ms, waiting, record.passes + 1)
+        netting_pass.run_netting(budget, due_ms, waiting_debtors, record.passes + 1)
         is_served = first_account in netting_pass.served
         debtors = tuple(netting_pass.served.get(row.account, row) for row in record.debtors)
         record = replace(record, debtors=debtors, passes=record.passes + 1)
+        has_ended_payments = len(working_set.ended_payments) > ended_before
         if netting_pass.is_final:
             record = _with_turns_left(record, 0)
-        elif len(working_set.ended_payments) > ended_before or (
-            netting_pass.has_rechecked and not is_closing
-        ):
+        elif has_ended_payments or (netting_pass.has_rechecked and not is_closing):
             record = _reset_turns(record)
     if is_closing and (record.closed_ms == close_ms or not _list_waiting_debtors(record, close_ms)):
         date = calendar.last_closed_day(now_ms).date
-        netting_pass.end_day(close_ms, dict(record.shortened_days).get(date, 0))
+        spared_height = dict(record.shortened_days).get(date, 0)
+        netting_pass.end_day(close_ms, spared_height)
         record = _reset_turns(replace(record, closed_ms=close_ms))
-    woken_banks = {
-        row.bank for row in record.debtors if row.wake_ms <= now_ms
-    } & netting_pass.banks_read
-    record = _summarize_queues(
-        working_set, asset, record, woken_banks | netting_pass.banks_rewritten
-    )
+
+    woken_banks = {row.bank for row in record.debtors if row.wake_ms <= now_ms}
+    stale_banks = (woken_banks & netting_pass.banks_read) | netting_pass.banks_rewritten
+    record = _summarize_queues(working_set, asset, record, stale_banks)
     if is_closing and not _is_closing(record, close_ms):
         record = _reset_turns(record)
     if not is_served:
         return record  # another asset used the budget, so this one keeps its place
-    return replace(
-        record, not_before_ms=now_ms + _compute_pause_ms(record, netting_pass, is_closing)
-    )
+    pause_ms = _compute_pause_ms(record, netting_pass, is_closing)
+    return replace(record, not_before_ms=now_ms + pause_ms)
 
 
 def _list_waiting_debtors(record: NettingRecord2, close_ms: int | None) -> list[int]:

@@ -12,6 +12,7 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from tallystick.contracts.queue_book import decode_netting_record
+from tallystick.contracts.queues.candidates import ceil_div
 from tallystick.contracts.queues.netting_pass import NettingPass
 from tallystick.contracts.queues.rotation import run_rotation
 from tallystick.contracts.queues.triggers import has_debtor_changed, may_change_controls
@@ -73,6 +74,7 @@ def _run_v1_passes(
     queued_assets: Collection[str],
     changes_controls: bool,
 ) -> tuple[dict[str, NettingRecord], list[PassReport]]:
+    """Run the due passes of netting version 1, which splits the budget evenly among assets."""
     records = {
         asset: _refresh_schedule(working_set, asset, changes_controls) for asset in queued_assets
     }
@@ -81,25 +83,25 @@ def _run_v1_passes(
     for index, asset in enumerate(assets):
         outcomes_left = block.parameters.block_transactions_max - len(working_set.ended_payments)
         if outcomes_left > 0:
-            budget = (
-                compute_step_budget(block) // len(assets),
-                -(-outcomes_left // (len(assets) - index)),
+            steps_max = compute_step_budget(block) // len(assets)
+            outcomes_max = ceil_div(outcomes_left, len(assets) - index)
+            records[asset], report = _run_pass(
+                working_set, asset, records[asset], steps_max, outcomes_max
             )
-            records[asset], report = _run_pass(working_set, asset, records[asset], *budget)
             reports.append(report)
     return records, reports
 
 
 def _refresh_schedule(working_set: WorkingSet, asset: str, changes_controls: bool) -> NettingRecord:
     """Return an asset's schedule, updated with what has happened in this block."""
-    value = working_set.record(netting_key(asset))
+    raw_record = working_set.record(netting_key(asset))
     now_ms = working_set.time_ms
-    if value is None:
+    if raw_record is None:
         # An asset whose queues were empty waits behind those that are already due.
         closed_ms = working_set.queues.calendar(asset).last_close_ms(now_ms)
         record = NettingRecord(1, (), closed_ms, not_before_ms=now_ms)
     else:
-        record = cast("NettingRecord", decode_netting_record(value))
+        record = cast("NettingRecord", decode_netting_record(raw_record))
     if asset in working_set.queues.changed:
         record = _summarize_queues(working_set, asset, record, working_set.queues.changed[asset])
     elif not changes_controls and not has_debtor_changed(working_set, asset, record.debtors):
@@ -119,16 +121,18 @@ def _select_assets_for_pass(
     working_set: WorkingSet, records: dict[str, NettingRecord]
 ) -> list[str]:
     """Return the assets that are closing, or else the due one whose pause ended first."""
-    now_ms, closing, due = working_set.time_ms, [], []
+    now_ms = working_set.time_ms
+    closing_assets = []
+    due_assets = []
     for asset, record in records.items():
         calendar = working_set.queues.calendar(asset)
         close_ms = calendar.last_close_ms(now_ms)
         if close_ms and any(row.oldest_ms < close_ms for row in record.debtors):
-            closing.append(asset)
+            closing_assets.append(asset)
         is_due = record.debtors and record.is_due and record.not_before_ms <= now_ms
         if is_due and calendar.phase_at(now_ms) is not Phase.CLOSED:
-            due.append((record.not_before_ms, asset))
-    return closing or [asset for _, asset in sorted(due)[:1]]
+            due_assets.append((record.not_before_ms, asset))
+    return closing_assets or [asset for _, asset in sorted(due_assets)[:1]]
 
 
 def _run_pass(
@@ -147,33 +151,32 @@ def _run_pass(
             netting_pass.run_netting(close_ms - 1)
         netting_pass.reject_leftovers(close_ms)
     ended_count = len(working_set.ended_payments) - ended_before
+    settled_count = netting_pass.settled_count
+
+    selection = netting_pass.bank_selection
     woken_banks = {row.bank for row in record.debtors if row.wake_ms <= now_ms}
-    stale_banks = (woken_banks | working_set.queues.changed.get(asset, set())).intersection(
-        netting_pass.bank_selection.banks
-    )
-    quiet_rounds = (
-        0 if ended_count else record.quiet_rounds + netting_pass.bank_selection.ends_round
-    )
-    rewritten_count = sum(row.payments for row in record.debtors if row.bank in stale_banks)
-    pause_ms = (netting_pass.steps + REWRITE_STEPS * rewritten_count) // STEPS_PER_PAUSE_MS
-    updated = replace(
+    changed_banks = working_set.queues.changed.get(asset, set())
+    stale_banks = (woken_banks | changed_banks).intersection(selection.banks)
+    completed_rounds = 1 if selection.ends_round else 0
+    quiet_rounds = 0 if ended_count else record.quiet_rounds + completed_rounds
+    may_settle_more = not netting_pass.is_final and quiet_rounds < netting_pass.rounds
+    pause_ms = IDLE_PAUSE_MS
+    if settled_count:
+        rewritten_count = sum(row.payments for row in record.debtors if row.bank in stale_banks)
+        total_steps = netting_pass.steps + REWRITE_STEPS * rewritten_count
+        pause_ms = min(total_steps // STEPS_PER_PAUSE_MS, PAUSE_MS_MAX)
+
+    new_record = replace(
         _summarize_queues(working_set, asset, record, stale_banks),
         closed_ms=close_ms,
-        is_due=is_closing
-        or netting_pass.has_backlog
-        or (not netting_pass.is_final and quiet_rounds < netting_pass.rounds),
-        not_before_ms=now_ms
-        + (min(pause_ms, PAUSE_MS_MAX) if netting_pass.settled_count else IDLE_PAUSE_MS),
-        next_bank=netting_pass.bank_selection.next_bank,
-        round=record.round + netting_pass.bank_selection.ends_round,
+        is_due=is_closing or netting_pass.has_backlog or may_settle_more,
+        not_before_ms=now_ms + pause_ms,
+        next_bank=selection.next_bank,
+        round=record.round + completed_rounds,
         quiet_rounds=quiet_rounds,
     )
-    return updated, PassReport(
-        asset,
-        netting_pass.steps,
-        netting_pass.settled_count,
-        ended_count - netting_pass.settled_count,
-    )
+    report = PassReport(asset, netting_pass.steps, settled_count, ended_count - settled_count)
+    return new_record, report
 
 
 def _write_queue_state(
@@ -181,17 +184,15 @@ def _write_queue_state(
     records: Mapping[str, NettingRecord | NettingRecord2],
     stored_assets: tuple[str, ...],
 ) -> None:
+    """Store the changed queues, each asset's schedule, and the list of assets with queues."""
     for asset, banks in working_set.queues.changed.items():
         for bank in sorted(banks):
             entries = working_set.queues.get_entries(bank, asset)
             value = QUEUE_RECORD.encode(QueueRecord(1, entries)) if entries else None
             _write_if_changed(working_set, queue_key(bank, asset), value)
     for asset, record in records.items():
-        _write_if_changed(
-            working_set,
-            netting_key(asset),
-            NETTING_RECORD.encode(record) if record.debtors else None,
-        )
+        value = NETTING_RECORD.encode(record) if record.debtors else None
+        _write_if_changed(working_set, netting_key(asset), value)
     assets = tuple(asset for asset, record in records.items() if record.debtors)
     if assets != stored_assets:
         value = QUEUED_ASSETS.encode(QueuedAssets(1, assets)) if assets else None

@@ -24,19 +24,20 @@ def _observe_count(_inputs: Inputs, _row: LimitRow, _for_network: bool, attempt:
 
 
 def _build_total_measure(number: int, flow: Flow, unit: Unit) -> Measure:
-    incoming = flow is Flow.RECEIVED
+    """Define the measure for the amount or number of payments that are sent or received."""
+    is_incoming = flow is Flow.RECEIVED
     is_count = unit is Unit.COUNT
-    verb = "received" if incoming else "sent"
+    direction = "received" if is_incoming else "sent"
     return Measure(
         number=number,
-        name=f"{verb}_{'count' if is_count else 'amount'}",
-        noun=f"{'number of payments' if is_count else 'amount'} {verb}",
+        name=f"{direction}_count" if is_count else f"{direction}_amount",
+        noun=f"number of payments {direction}" if is_count else f"amount {direction}",
         unit=unit,
         observe=_observe_count if is_count else _observe_amount,
-        incoming=incoming,
+        incoming=is_incoming,
         flow=flow,
         periods=ROLLING if is_count else (Period.PAYMENT, *ROLLING),
-        actions=NO_HOLD if incoming else ANY_ACTION,
+        actions=NO_HOLD if is_incoming else ANY_ACTION,
     )
 
 

@@ -37,13 +37,13 @@ def check_fraud_score(limit: ScoreLimit, score: int | None, has_manual_review: b
     """
     rule = limit.rule
     if score is None:
-        observed = NO_SCORE
+        observed_score = NO_SCORE
         outcome = HOLD if rule.none_waits else ALLOW
     else:
-        observed = min(score, SCORE_MAX)
+        observed_score = min(score, SCORE_MAX)
         high_outcome = HOLD if rule.high_waits else REPORT
-        outcome = high_outcome if observed >= rule.high_points else ALLOW
+        outcome = high_outcome if observed_score >= rule.high_points else ALLOW
     if not has_manual_review:
         outcome = min(outcome, REPORT)
-    headroom = max(0, rule.high_points - observed)
-    return Finding(R28, limit.version, outcome, observed, rule.high_points, headroom)
+    headroom = max(0, rule.high_points - observed_score)
+    return Finding(R28, limit.version, outcome, observed_score, rule.high_points, headroom)

@@ -30,12 +30,12 @@ def check_rolling_total(rule: RollingTotal | None, amount_minor: int, sent_minor
     send; it accounts for this payment only if the payment is allowed. The comparison is exact, but
     the reported total saturates at 2**63 - 1.
     """
-    observed = sent_minor + amount_minor
+    total_minor = sent_minor + amount_minor
     if rule is None:
-        return Finding(R04, MISSING_VERSION, HOLD, min(AMOUNT_MINOR_MAX, observed), 0, 0)
+        return Finding(R04, MISSING_VERSION, HOLD, min(AMOUNT_MINOR_MAX, total_minor), 0, 0)
     limit = rule.limit_minor
-    if observed <= limit:
-        return Finding(R04, rule.version, ALLOW, observed, limit, limit - observed)
-    capped_total = min(AMOUNT_MINOR_MAX, observed)
+    if total_minor <= limit:
+        return Finding(R04, rule.version, ALLOW, total_minor, limit, limit - total_minor)
+    capped_total = min(AMOUNT_MINOR_MAX, total_minor)
     headroom = max(0, limit - sent_minor)
     return Finding(R04, rule.version, HOLD, capped_total, limit, headroom)
