@@ -103,10 +103,7 @@ def validate_token(token: str | AppToken | None) -> str | AppToken | None:
     if not isinstance(token, str):
         raise BadFile(f"the token must be a string, not {describe_value_type(token)}", hint=hint)
     stripped_token = token.strip()
-    if (
-        os.sep in stripped_token
-        and len(stripped_token) < PATH_LENGTH_MAX
-        and Path(stripped_token).is_file()
-    ):
+    looks_like_path = os.sep in stripped_token and len(stripped_token) < PATH_LENGTH_MAX
+    if looks_like_path and Path(stripped_token).is_file():
         raise BadFile(f"{stripped_token} is the path of a token file, not a token", hint=hint)
     return stripped_token

@@ -134,13 +134,13 @@ class BlockingWallet:
         wallet = Wallet(
             network, signer, account, token, certificate=certificate, timeouts=timeouts or patience
         )
-        blocking = cls(wallet)
+        blocking_wallet = cls(wallet)
         try:
-            blocking._run(wallet._check_network())
+            blocking_wallet._run(wallet._check_network())
         except BaseException:
-            blocking.close()
+            blocking_wallet.close()
             raise
-        return blocking
+        return blocking_wallet
 
     @property
     @_copy_docstring(Wallet.account)
@@ -359,7 +359,7 @@ class BlockingWallet:
     def _iterate(self, stream: "Incoming | AsyncGenerator[Any]") -> Iterator[Any]:
         """Yield the items of an asynchronous stream, and close it afterwards."""
         try:
-            while (item := self._run(_next_or_none(stream), lasts=True)) is not None:
+            while (item := self._run(_next_or_none(stream), is_unbounded=True)) is not None:
                 yield item
         finally:
             with suppress(Closed):
@@ -419,13 +419,13 @@ class BlockingWallet:
     ) -> None:
         self.close()
 
-    def _run(self, call: Coroutine[Any, Any, T], *, lasts: bool = False) -> T:
+    def _run(self, call: Coroutine[Any, Any, T], *, is_unbounded: bool = False) -> T:
         try:
             self._check_no_running_loop()
         except WalletError:
             call.close()
             raise
-        return self._loop.run(call, lasts=lasts)
+        return self._loop.run(call, is_unbounded=is_unbounded)
 
     @staticmethod
     def _check_no_running_loop() -> None:

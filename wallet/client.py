@@ -165,10 +165,10 @@ class Wallet(
         self.signer = signer
         """The key that signs transactions, or None for a read-only wallet."""
         self.now_ms = now_ms
-        chain, key = certificate or (None, None)
+        certificate_path, key_path = certificate or (None, None)
         self.endpoints = Endpoints(
             self.network.balancers or self.network.endpoints,
-            Credentials(validate_token(token), chain, key),
+            Credentials(validate_token(token), certificate_path, key_path),
             timeouts or patience,
             watched=self.network.observers,
             behind=self.network.endpoints if self.network.balancers else (),
@@ -178,8 +178,10 @@ class Wallet(
         books_instances = self.network.books_instances
         self.books = BooksClient(books_instances, self.endpoints, self.checker, self.terms)
         """The client for the books service."""
-        archive = self.books.outcome if books_instances else None
-        self.reader = Reader(self.endpoints, self.checker, self.terms, now_ms, archive)
+        fetch_archived_outcome = self.books.outcome if books_instances else None
+        self.reader = Reader(
+            self.endpoints, self.checker, self.terms, now_ms, fetch_archived_outcome
+        )
         self._bank_lookup = BankLookup(self.reader, self.checker)
         self.used_ids = UsedIds(self.endpoints, self.reader, self.checker, self.books)
         self.badges = Badges(self.endpoints, self.checker, self.digester, now_ms)
@@ -332,12 +334,20 @@ class Wallet(
                 keep=keep,
             )
         if allow_hold or may_wait:
-            payment_args = creditor, amount, asset, id, valid_for_s, payload_root
             return await self._pay_with_review(
-                *payment_args, wait=wait, timeout_s=timeout_s, keep=keep
+                creditor,
+                amount,
+                asset,
+                id,
+                valid_for_s,
+                payload_root,
+                wait=wait,
+                timeout_s=timeout_s,
+                keep=keep,
             )
         now_ms = self._reference_time_ms()
         with convert_refusals():
+            # After the deadline, a repeated call can still return the earlier payment's outcome.
             is_late = id is not None and 0 < settle_by_ms < now_ms
             transaction = tx_builder.transfer(
                 self.terms,
@@ -352,11 +362,17 @@ class Wallet(
                 payload_root=payload_root,
             )
         if is_late:
-            original = structs.replace(transaction, settle_by_ms=settle_by_ms)
+            original_transfer = structs.replace(transaction, settle_by_ms=settle_by_ms)
             return await self._earlier_outcome_after_deadline(
-                original, "settle_by is in the past", timeout_s
+                original_transfer, "settle_by is in the past", timeout_s
             )
-        return await self._sign_and_send(transaction, id is not None, wait, timeout_s, keep)
+        return await self._sign_and_send(
+            transaction,
+            has_explicit_id=id is not None,
+            wait=wait,
+            timeout_s=timeout_s,
+            on_signed=keep,
+        )
 
     async def issue(
         self,
@@ -406,7 +422,9 @@ class Wallet(
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
-        return await self._sign_and_send(transaction, id is not None, wait, timeout_s)
+        return await self._sign_and_send(
+            transaction, has_explicit_id=id is not None, wait=wait, timeout_s=timeout_s
+        )
 
     async def open_account(
         self,
@@ -455,7 +473,9 @@ class Wallet(
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
-        return await self._sign_and_send(transaction, id is not None, wait, timeout_s)
+        return await self._sign_and_send(
+            transaction, has_explicit_id=id is not None, wait=wait, timeout_s=timeout_s
+        )
 
     async def replace_keys(
         self,
@@ -508,7 +528,9 @@ class Wallet(
                 valid_for_ms=seconds_to_ms(valid_for_s),
                 payload_root=payload_root,
             )
-        return await self._sign_and_send(transaction, id is not None, wait, timeout_s)
+        return await self._sign_and_send(
+            transaction, has_explicit_id=id is not None, wait=wait, timeout_s=timeout_s
+        )
 
     async def submit_many(
         self,
@@ -551,7 +573,7 @@ class Wallet(
                 for transaction in transactions
             ]
         height = await self._idempotency_check.known_height() if sent_before else 0
-        bulk = BulkSubmission(
+        submission = BulkSubmission(
             self.endpoints,
             self.checker,
             signed_transactions,
@@ -563,7 +585,7 @@ class Wallet(
             height,
             wait,
         )
-        return await bulk.run()
+        return await submission.run()
 
     async def fetch_outcome(
         self,
@@ -611,28 +633,25 @@ class Wallet(
         if transaction is None:
             outcome = await self.reader.resolve(payer, payment_id, digest)
             reference = account.reference if isinstance(account, WalletError) else account
-            if (
-                isinstance(outcome, Pending)
-                and outcome.state == "final"
-                and isinstance(reference, Reference)
-            ):
+            is_final_without_proof = isinstance(outcome, Pending) and outcome.state == "final"
+            if is_final_without_proof and isinstance(reference, Reference):
                 outcome = await self.fetch_duplicate_outcome(reference)
             return before(outcome)
         with convert_refusals():
-            decoded = decode(transaction.raw) if isinstance(transaction, Signed) else transaction
-            reference = build_reference(decoded, self.digester)
-            if (reference.account, reference.id) != (payer, payment_id) or digest not in (
-                None,
-                reference.digest,
-            ):
+            if isinstance(transaction, Signed):
+                transaction = decode(transaction.raw)
+            reference = build_reference(transaction, self.digester)
+            matches_id = (reference.account, reference.id) == (payer, payment_id)
+            matches_digest = digest is None or digest == reference.digest
+            if not (matches_id and matches_digest):
                 raise Refused(
                     RejectReason.BAD_FIELD,
                     "the transaction does not match the given account, id or digest",
                 )
         poller = OutcomePoller(
-            self.endpoints, self.checker, self.reader, decoded, reference, timeout_s
+            self.endpoints, self.checker, self.reader, transaction, reference, timeout_s
         )
-        return before(await self.find_original_outcome(decoded, await poller.run()))
+        return before(await self.find_original_outcome(transaction, await poller.run()))
 
     resolve = fetch_outcome
 

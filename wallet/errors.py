@@ -218,7 +218,8 @@ class NotAccepted(WalletError):
         detail = self.detail.replace("Nothing was accepted.", "This request was not accepted.")
         clone_type = type(self) if isinstance(self, SecondSignatureRequired) else NotAccepted
         clone = clone_type(self.reason, detail, hint=self.hint)
-        clone.reference, clone.transactions_max = self.reference, self.transactions_max
+        clone.reference = self.reference
+        clone.transactions_max = self.transactions_max
         return clone
 
     # Earlier names, kept for compatibility.

@@ -106,11 +106,11 @@ class LoopThread:
         self._start_loop(runner)
         _THREADS.add(self)
 
-    def run(self, call: Coroutine[Any, Any, T], *, lasts: bool = False) -> T:
+    def run(self, call: Coroutine[Any, Any, T], *, is_unbounded: bool = False) -> T:
         """Run a coroutine on the loop and return its result. Raise `Closed` if the loop was closed.
 
-        Set `lasts` if the coroutine may wait indefinitely, so that `close` cancels it. An exception
-        in the waiting thread, such as KeyboardInterrupt, also cancels it.
+        Set `is_unbounded` if the coroutine may wait indefinitely, so that `close` cancels it.
+        An exception in the waiting thread, such as KeyboardInterrupt, also cancels it.
         """
         callbacks: CallbackQueue = SimpleQueue()
         with self._lock:
@@ -121,11 +121,13 @@ class LoopThread:
                 self._on_fork()
                 self._start_loop()
             token = _CALLER_QUEUE.set(callbacks)
-            try:  # The coroutine copies this thread's context, and with it the callback queue.
+            # The coroutine copies this thread's context, and with it the callback queue.
+            try:
                 future = asyncio.run_coroutine_threadsafe(call, self._loop)
             finally:
                 _CALLER_QUEUE.reset(token)
-            self._calls[future] = lasts
+            self._calls[future] = is_unbounded
+        # Run the coroutine's callbacks on this thread, until None signals that it has finished.
         future.add_done_callback(lambda _: callbacks.put(None))
         try:
             while (callback := callbacks.get()) is not None:
@@ -137,7 +139,7 @@ class LoopThread:
             future.cancel()
             self._calls.pop(future, None)
 
-    def close(self, last: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    def close(self, cleanup: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run a final cleanup coroutine that ends the calls in progress, then stop the event loop.
         Waiting threads still get their results. This method is idempotent.
         """
@@ -147,9 +149,10 @@ class LoopThread:
             self._closed = True
             if self._pid != os.getpid():
                 return  # This process never made a call, so it has no loop.
-        asyncio.run_coroutine_threadsafe(last(), self._loop).result()
+        asyncio.run_coroutine_threadsafe(cleanup(), self._loop).result()
         calls = dict(self._calls)
-        wait([future for future, unbounded in calls.items() if not unbounded], CLOSE_WAIT_S_MAX)
+        bounded_calls = [future for future, is_unbounded in calls.items() if not is_unbounded]
+        wait(bounded_calls, timeout=CLOSE_WAIT_S_MAX)
         for future in calls:
             future.cancel()
         self._pause_loop()
@@ -180,10 +183,10 @@ class LoopThread:
         If the loop has not paused within the timeout, the caller can withdraw the request by
         cancelling `_stopping`.
         """
-        stopping = self._stopping = Future[None]()
+        stop_request = self._stopping = Future[None]()
 
         def stop() -> None:
-            if stopping.set_running_or_notify_cancel():
+            if stop_request.set_running_or_notify_cancel():
                 self._loop.stop()
 
         self._loop.call_soon_threadsafe(stop)

@@ -97,7 +97,9 @@ class ControlsMixin(WalletBase):
                 id=parse_or_generate_id(id),
                 now_ms=self._reference_time_ms(),
             )
-        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+        return await self._sign_and_send(
+            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
+        )
 
     async def lift(
         self,
@@ -144,7 +146,9 @@ class ControlsMixin(WalletBase):
                 id=parse_or_generate_id(id),
                 now_ms=self._reference_time_ms(),
             )
-        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+        return await self._sign_and_send(
+            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
+        )
 
     async def link_customer(
         self,
@@ -182,7 +186,9 @@ class ControlsMixin(WalletBase):
                 id=parse_or_generate_id(id),
                 now_ms=self._reference_time_ms(),
             )
-        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+        return await self._sign_and_send(
+            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
+        )
 
     async def replace_seed(
         self,
@@ -213,11 +219,16 @@ class ControlsMixin(WalletBase):
         """
         with convert_refusals():
             holder_id = self.account if holder is None else parse_account_id(holder)
+            payment_id = parse_or_generate_id(id)
+            now_ms = self._reference_time_ms()
             envelope = build_envelope(
-                self.terms, self.account, parse_or_generate_id(id), self._reference_time_ms(), None
+                self.terms, self.account, payment_id, now_ms, valid_for_ms=None
             )
-        draft = ReplaceSeed(*envelope, holder_id, secrets.token_bytes(16))
-        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+        new_seed = secrets.token_bytes(16)
+        draft = ReplaceSeed(*envelope, holder_id, new_seed)
+        return await self._sign_and_send(
+            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
+        )
 
     async def plan_seizure(
         self,
@@ -289,7 +300,9 @@ class ControlsMixin(WalletBase):
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         await self.check_endorsement(planned)
-        return await self._sign_and_send(planned, True, "final", timeout_s)
+        return await self._sign_and_send(
+            planned, has_explicit_id=True, wait="final", timeout_s=timeout_s
+        )
 
     async def endorse(
         self,
@@ -315,23 +328,27 @@ class ControlsMixin(WalletBase):
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The endorsement may still settle. Pass the error to `fetch_outcome`.
         """
-        what = what.transaction if isinstance(what, PlannedChange) else what
-        if not isinstance(what, bytes | str):
-            if what.account == self.account:
-                detail = "an account cannot endorse its own transaction; nothing was sent"
-                raise NotSent(RejectReason.ENDORSEMENT_MISSING, detail)
-            what = self.digester.digest(what)
+        target = what.transaction if isinstance(what, PlannedChange) else what
+        if isinstance(target, bytes | str):
+            digest: TxDigest | str = target
+        elif target.account == self.account:
+            detail = "an account cannot endorse its own transaction; nothing was sent"
+            raise NotSent(RejectReason.ENDORSEMENT_MISSING, detail)
+        else:
+            digest = self.digester.digest(target)
         with convert_refusals():
             draft = hold_builder.build_attest(
                 self.terms,
                 account=self.account,
-                payment=TxDigest(parse_hash(what, "the digest")),
+                payment=TxDigest(parse_hash(digest, "the digest")),
                 subject=Subject.ENDORSEMENT,
                 value=1,
                 basis=ZERO,
                 now_ms=self._reference_time_ms(),
             )
-        return await self._sign_and_send(draft, True, "final", timeout_s)
+        return await self._sign_and_send(
+            draft, has_explicit_id=True, wait="final", timeout_s=timeout_s
+        )
 
     async def assign_bank_role(
         self,
@@ -367,17 +384,19 @@ class ControlsMixin(WalletBase):
                 RejectReason.UNKNOWN_ROLE, f"a bank's roles are {role_names}, not {role!r}"
             )
         bank = (await self.balance()).participant
-        current = await self._fetch_record_value(f"bank-role/{bank}/{role}", ROLE)
-        account = NO_ACCOUNT if holder is None else parse_account_id(holder)
+        current_role = await self._fetch_record_value(f"bank-role/{bank}/{role}", ROLE)
+        holder_id = NO_ACCOUNT if holder is None else parse_account_id(holder)
         draft = control_builder.build_change_policy(
             self.terms,
-            ChangeParts(roles=(NewRole(role, account, 0, setting_digest(current)),)),
+            ChangeParts(roles=(NewRole(role, holder_id, 0, setting_digest(current_role)),)),
             for_bank=True,
             account=self.account,
             id=parse_or_generate_id(id),
             now_ms=self._reference_time_ms(),
         )
-        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+        return await self._sign_and_send(
+            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
+        )
 
 
 def _restriction_reference(reference: Hash | None, order: Hash | None) -> bytes:

@@ -96,22 +96,22 @@ class DealsMixin(WalletBase):
             Unreachable: No node could be reached, or the deadline has passed and no server can
                 tell whether the deal settled. Nothing was sent.
         """
-        terms = await self._parse_deal(deal)
+        deal_terms = await self._parse_deal(deal)
         # The validity period starts before the lookup; see `submission.used_ids`.
         now_ms = self._reference_time_ms()
+        is_past_deadline = deal_terms.settle_by_ms <= now_ms
         # Until the deadline, the ledger itself refuses a second commitment or settlement.
-        attempts = await self._fetch_attempts(terms, timeout_s, terms.settle_by_ms <= now_ms)
+        attempts = await self._fetch_attempts(deal_terms, timeout_s, complete=is_past_deadline)
         for attempt in range(len(attempts), ATTEMPTS_MAX + 1):
-            if (
-                earlier := self._find_earlier_commitment(terms, attempts, again, now_ms)
-            ) is not None:
-                return before(earlier)
+            earlier_outcome = self._find_earlier_commitment(deal_terms, attempts, again, now_ms)
+            if earlier_outcome is not None:
+                return before(earlier_outcome)
             if attempt == ATTEMPTS_MAX:
                 break
-            if terms.settle_by_ms <= now_ms:
+            if is_past_deadline:
                 detail = "the deal's deadline has passed; agree on a new one with the counterparty"
                 raise NotSent(RejectReason.SETTLE_BY_PASSED, detail)
-            outcome = await self._commit_once(terms, attempt, now_ms, timeout_s)
+            outcome = await self._commit_once(deal_terms, attempt, now_ms, timeout_s)
             if not (isinstance(outcome, Rejected | Expired) and has_failed_earlier(outcome)):
                 return outcome
             attempts.append(outcome)
@@ -149,26 +149,21 @@ class DealsMixin(WalletBase):
             Unreachable: No node could be reached, or no server can tell whether this account is
                 committed. Nothing was sent, so the deal may still settle.
         """
-        terms = await self._parse_deal(deal)
+        deal_terms = await self._parse_deal(deal)
         self.used_ids.expire_cached_height()
-        attempts = await self._fetch_attempts(terms, timeout_s, complete=True)
+        attempts = await self._fetch_attempts(deal_terms, timeout_s, complete=True)
         last_attempt = _last_attempt(attempts)
         cancel_id = None
         if not again:
-            derived_id = cancellation_id(terms, self.terms)
-            earlier = await self.used_ids.outcome_ever(self.account, derived_id, timeout_s)
-            if isinstance(earlier, Proven):
-                return before(earlier)
-            matching_attempts = self._filter_same_terms(terms, attempts)
-            last_attempt = _last_attempt(
-                [side for side in matching_attempts if _is_cancelled(side)]
-                or matching_attempts
-                or attempts
-            )
-            if not (
-                _is_cancelled(last_attempt)
-                or (isinstance(last_attempt, Interim) and last_attempt in matching_attempts)
-            ):
+            derived_id = cancellation_id(deal_terms, self.terms)
+            earlier_outcome = await self.used_ids.outcome_ever(self.account, derived_id, timeout_s)
+            if isinstance(earlier_outcome, Proven):
+                return before(earlier_outcome)
+            matching_attempts = self._filter_same_terms(deal_terms, attempts)
+            cancelled_attempts = [side for side in matching_attempts if _is_cancelled(side)]
+            last_attempt = _last_attempt(cancelled_attempts or matching_attempts or attempts)
+            is_pending = isinstance(last_attempt, Interim) and last_attempt in matching_attempts
+            if not (_is_cancelled(last_attempt) or is_pending):
                 # No cancelled side will have these terms, so only this id reveals a retry.
                 cancel_id = derived_id
         _check_no_missing_attempt(last_attempt)
@@ -178,8 +173,8 @@ class DealsMixin(WalletBase):
                 "This account has not committed to the deal.",
                 hint="If a commitment is still in flight, wait for its outcome and cancel again.",
             )
-        pending = build.derive_pending_key(instruction, last_attempt.reference.digest)
-        return await self._resolve_pending(pending, ResolveAction.CANCEL, cancel_id, timeout_s)
+        pending_key = build.derive_pending_key(instruction, last_attempt.reference.digest)
+        return await self._resolve_pending(pending_key, ResolveAction.CANCEL, cancel_id, timeout_s)
 
     async def deal_status(self, deal: Deal | str, *, timeout_s: float | None = None) -> DealStatus:
         """Return the state of a deal, and how its terms differ from the committed ones.
@@ -201,24 +196,23 @@ class DealsMixin(WalletBase):
             Denied: The token is invalid or may not read this account.
             Unreachable: Too few servers responded, or none has the account's history.
         """
-        terms = await self._parse_deal(deal)
-        own_side = _last_attempt(await self._fetch_attempts(terms, timeout_s, complete=True))
+        deal_terms = await self._parse_deal(deal)
+        own_side = _last_attempt(await self._fetch_attempts(deal_terms, timeout_s, complete=True))
         if isinstance(own_side, Settled | Interim):
             # An interim receipt does not show how late it is, so only the ledger reports expiry.
-            return compute_deal_status(terms, own_side, None, 0, self.terms)
-        pending = await self._fetch_pending_instructions(terms.name_hash)
+            return compute_deal_status(deal_terms, own_side, None, 0, self.terms)
+        pending = await self._fetch_pending_instructions(deal_terms.name_hash)
         sides = {
             instruction.account: outcome
             for outcome, instruction in pending.instructions
-            if {instruction.account, instruction.counterparty} == set(terms.payers)
+            if {instruction.account, instruction.counterparty} == set(deal_terms.payers)
         }
         # Another process may have committed since the first lookup.
-        own_side = _last_attempt(await self._fetch_attempts(terms, timeout_s, complete=True))
+        own_side = _last_attempt(await self._fetch_attempts(deal_terms, timeout_s, complete=True))
         own_side = sides.pop(self.account, own_side)
         _check_no_missing_attempt(own_side)
-        return compute_deal_status(
-            terms, own_side, next(iter(sides.values()), None), pending.time_ms, self.terms
-        )
+        other_side = next(iter(sides.values()), None)
+        return compute_deal_status(deal_terms, own_side, other_side, pending.time_ms, self.terms)
 
     async def pending_deals(self, *, awaiting_me: bool = False) -> list[PendingDeal]:
         """List the deals that involve the wallet's account and to which only one side has
@@ -240,17 +234,15 @@ class DealsMixin(WalletBase):
             Unreachable: The books service or the nodes did not respond.
         """
         self._check_open()
-        return [
-            PendingDeal(
-                deal_from_instruction(instruction, self.terms),
-                instruction.account,
-                AccountId(counterparty),
-                outcome,
-            )
-            for outcome, instruction in (await self._fetch_pending_instructions()).instructions
-            if (counterparty := instruction.counterparty)
-            and (counterparty == self.account or not awaiting_me)
-        ]
+        pending = await self._fetch_pending_instructions()
+        deals: list[PendingDeal] = []
+        for outcome, instruction in pending.instructions:
+            counterparty = instruction.counterparty
+            if not counterparty or (awaiting_me and counterparty != self.account):
+                continue
+            deal = deal_from_instruction(instruction, self.terms)
+            deals.append(PendingDeal(deal, instruction.account, AccountId(counterparty), outcome))
+        return deals
 
     async def _parse_deal(self, deal_or_text: Deal | str) -> Deal:
         """Parse a deal and check that this account can commit to it on this network."""
@@ -282,13 +274,13 @@ class DealsMixin(WalletBase):
                     raise Unreachable(message, hint=HISTORY_UNAVAILABLE_HINT)
                 break
             # The responding node may not have seen the final outcome yet.
-            latest = (
+            latest_outcome = (
                 await self._fetch_latest_outcome(outcome.reference)
                 if isinstance(outcome, Interim)
                 else outcome
             )
-            attempts.append(latest)
-            if isinstance(latest, Settled | Interim):
+            attempts.append(latest_outcome)
+            if isinstance(latest_outcome, Settled | Interim):
                 break
         return attempts
 
@@ -316,9 +308,8 @@ class DealsMixin(WalletBase):
         is_late = deal.settle_by_ms <= now_ms
         if is_late:
             _check_no_missing_attempt(last_attempt)
-        if matching_attempts and (
-            is_late or (not again and any(map(is_withdrawn, matching_attempts)))
-        ):
+        is_closed = is_late or (not again and any(map(is_withdrawn, matching_attempts)))
+        if matching_attempts and is_closed:
             _check_no_missing_attempt(matching_attempts[-1])
             return matching_attempts[-1]
         if isinstance(last_attempt, Settled | Interim):
@@ -342,6 +333,7 @@ class DealsMixin(WalletBase):
     async def _commit_once(
         self, deal: Deal, attempt: int, now_ms: int, timeout_s: float | None
     ) -> Outcome:
+        """Send one attempt to commit to a deal, and return its outcome once it is ordered."""
         draft = build.instruction(
             self.terms,
             to_wire_legs(deal, self.terms),

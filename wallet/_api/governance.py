@@ -189,11 +189,13 @@ class GovernanceMixin(WalletBase):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        planned = what
-        if not isinstance(planned, PlannedChange):
-            planned = await self.plan_change(planned, id=id, valid_for_s=valid_for_s)
-        await self.check_endorsement(planned.transaction)
-        return await self._sign_and_send(planned.transaction, id is not None, wait, timeout_s)
+        change = what
+        if not isinstance(change, PlannedChange):
+            change = await self.plan_change(change, id=id, valid_for_s=valid_for_s)
+        await self.check_endorsement(change.transaction)
+        return await self._sign_and_send(
+            change.transaction, has_explicit_id=id is not None, wait=wait, timeout_s=timeout_s
+        )
 
     change = apply_change
 
@@ -219,17 +221,18 @@ class GovernanceMixin(WalletBase):
                 return
         except Denied:
             return
-        if (
-            await self._idempotency_check.outcome(transaction) is None
-        ):  # otherwise, this is a repeated call
+        is_repeated_call = await self._idempotency_check.outcome(transaction) is not None
+        if is_repeated_call:
+            return
+        if endorser == NO_ACCOUNT and isinstance(transaction, Change | ChangePolicy):
+            detail = (
+                "limits cannot change for 7 days after a root account has replaced the limit "
+                "author's keys; nothing was sent"
+            )
+        else:
             endorser_label = "a cosigner" if endorser == NO_ACCOUNT else f"account {endorser.hex()}"
             detail = f"{endorser_label} must endorse this transaction first; nothing was sent"
-            if endorser == NO_ACCOUNT and isinstance(transaction, Change | ChangePolicy):
-                detail = (
-                    "limits cannot change for 7 days after a root account has replaced the limit "
-                    "author's keys; nothing was sent"
-                )
-            raise NotSent(RejectReason.ENDORSEMENT_MISSING, detail)
+        raise NotSent(RejectReason.ENDORSEMENT_MISSING, detail)
 
     async def needs_cosigner(self, transaction: Seize | ExtendDay) -> bool:
         """Return whether a seizure or extension needs a cosigner in addition to its sender's keys.
@@ -249,13 +252,15 @@ class GovernanceMixin(WalletBase):
             Unreachable: No node responded.
         """
         sender = await self.balance(AccountId(transaction.account))
-        if (len(transaction.witnesses) or sender.threshold) < 2:
+        signature_count = len(transaction.witnesses) or sender.threshold
+        if signature_count < 2:
             return True
         if (await self.level()).level < two_approvals.LEVEL:
             return False
+        signing_keys = [witness.key for witness in transaction.witnesses] or sender.keys
         return not await two_approvals.are_keys_trusted(
             transaction,
-            [witness.key for witness in transaction.witnesses] or sender.keys,
+            signing_keys,
             is_root=sender.serial == 0,
             founding_governor=self.terms.root_account(self.network.genesis.governor),
             read_record=self._fetch_record,
@@ -309,7 +314,13 @@ class GovernanceMixin(WalletBase):
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
-        return await self._sign_and_send(transaction, id is not None, wait, timeout_s, keep)
+        return await self._sign_and_send(
+            transaction,
+            has_explicit_id=id is not None,
+            wait=wait,
+            timeout_s=timeout_s,
+            on_signed=keep,
+        )
 
     async def _require_governance_level(self) -> None:
         """Raise `NotSent` if the protocol level does not support governance changes yet.
@@ -323,23 +334,24 @@ class GovernanceMixin(WalletBase):
     async def _find_required_endorser(self, transaction: Transaction) -> bytes | None:
         """Return the account that must endorse a transaction, or None if none is required."""
         if isinstance(transaction, Seize | ExtendDay):
-            needs_endorser = len(transaction.witnesses) < 2 or await self.needs_cosigner(
-                transaction
-            )
-            return transaction.cosigner if needs_endorser else None
+            if len(transaction.witnesses) < 2 or await self.needs_cosigner(transaction):
+                return transaction.cosigner
+            return None
         if not isinstance(transaction, Change | ChangePolicy):
             return None
         policy = transaction if isinstance(transaction, ChangePolicy) else None
-        if not (transaction.limits or transaction.tiers or (policy and policy.limit_sets)):
+        changes_limits = transaction.limits or transaction.tiers or (policy and policy.limit_sets)
+        if not changes_limits:
             return None
         key_prefix = "role"
         if policy is not None and policy.for_bank:
-            key_prefix = f"bank-role/{(await self.balance(AccountId(policy.account))).participant}"
-        role = await self._fetch_record_value(f"{key_prefix}/{LIMIT_AUTHOR}", ROLE)
-        if role is None:
+            sender = await self.balance(AccountId(policy.account))
+            key_prefix = f"bank-role/{sender.participant}"
+        author = await self._fetch_record_value(f"{key_prefix}/{LIMIT_AUTHOR}", ROLE)
+        if author is None:
             return None
-        outgoing = await self._fetch_record_value(f"{key_prefix}/{OUTGOING_AUTHOR}", ROLE)
-        return required_author(role, outgoing, self.checker.time_ms)
+        outgoing_author = await self._fetch_record_value(f"{key_prefix}/{OUTGOING_AUTHOR}", ROLE)
+        return required_author(author, outgoing_author, self.checker.time_ms)
 
     async def _has_endorsed(self, endorser: bytes, transaction: Transaction) -> bool:
         if endorser == NO_ACCOUNT:
@@ -355,17 +367,16 @@ class GovernanceMixin(WalletBase):
         requires that, but the protocol level is too low.
         """
         level_4_entry = next(filter(needs_level_4, entries), None)
-        if level_4_entry is None and not any(
-            SCORE_FIELDS & entry.values.keys() for entry in entries
-        ):
+        has_score_fields = any(SCORE_FIELDS & entry.values.keys() for entry in entries)
+        if level_4_entry is None and not has_score_fields:
             return False
         level = (await self.level()).level
         if level_4_entry is not None and level < CONTROLS_LEVEL:
             line_prefix = f"line {level_4_entry.lines['']}: " if level_4_entry.lines else ""
             raise NotSent(
                 RejectReason.NOT_AT_THIS_LEVEL,
-                f"{line_prefix}this [[{level_4_entry.table}]] requires protocol level {CONTROLS_LEVEL}, but the "
-                f"network is at level {level}",
+                f"{line_prefix}this [[{level_4_entry.table}]] requires protocol level "
+                f"{CONTROLS_LEVEL}, but the network is at level {level}",
             )
         return level >= CONTROLS_LEVEL
 
@@ -387,7 +398,8 @@ class GovernanceMixin(WalletBase):
         bank = (await self.balance()).participant if for_bank else None
         state = await self._fetch_policy_state(accounts, bank, keys)
         with convert_refusals():
-            parts, limit_sets = planner.parts(state), planner.limit_sets(state)
+            parts = planner.parts(state)
+            limit_sets = planner.limit_sets(state)
             if for_bank:
                 parts = replace(parts, roles=planner.build_bank_roles(state))
                 sender = self.account
@@ -405,10 +417,9 @@ class GovernanceMixin(WalletBase):
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=valid_for_ms,
             )
-        return PlannedChange(
-            transaction,
-            (*describe_change(transaction, self.terms, NameFormatter(genesis, self.banks), state),),
-        )
+        names = NameFormatter(genesis, self.banks)
+        description = describe_change(transaction, self.terms, names, state)
+        return PlannedChange(transaction, tuple(description))
 
     async def _fetch_policy_state(
         self, accounts: set[AccountId], bank: int | None, keys: set[SetKey]
@@ -422,11 +433,11 @@ class GovernanceMixin(WalletBase):
                 accounts, f"bank-role/{bank}", control_builder.BANK_ROLES
             )
             key_prefix = f"bank-limits/{bank}"
-        policies = {
-            asset: await self._fetch_record_value(f"{key_prefix}/{asset}", POLICY_RECORD)
-            or NO_POLICY
-            for asset in {key[0] for key in keys}
-        }
+        assets = {asset for asset, _, _ in keys}
+        policies = {}
+        for asset in assets:
+            policy = await self._fetch_record_value(f"{key_prefix}/{asset}", POLICY_RECORD)
+            policies[asset] = policy or NO_POLICY
         limit_sets: dict[SetKey, StoredLimitSet | None] = {}
         for asset, tier, holder in keys:
             if holder == NO_ACCOUNT:
@@ -443,6 +454,7 @@ class GovernanceMixin(WalletBase):
     async def _fetch_governance_state(
         self, accounts: set[AccountId], key_prefix: str = "role", role_names: Sequence[str] = ROLES
     ) -> GovernanceState:
+        """Fetch the current limits and roles, and the record and tier of each readable account."""
         rules = await self._fetch_record("rules")
         roles: dict[str, RoleRecord] = {}
         for name in role_names:

@@ -171,9 +171,8 @@ class HoldsMixin(WalletBase):
         held_payments: list[WaitingPayment] = []
         for start in range(0, len(cases), LOOKUPS_MAX):
             batch = cases[start : start + LOOKUPS_MAX]
-            held_payments += filter(
-                None, await asyncio.gather(*map(self._verify_held_payment, batch))
-            )
+            payments = await asyncio.gather(*map(self._verify_held_payment, batch))
+            held_payments.extend(payment for payment in payments if payment is not None)
         return held_payments
 
     waiting = held_payments
@@ -199,26 +198,29 @@ class HoldsMixin(WalletBase):
         transaction = decode(outcome.receipt.transaction)
         if outcome.reason in (RejectReason.AWAITING_CAPTURE, RejectReason.AWAITING_COUNTERPARTY):
             return None
-        usual = case.usual
-        asset = outcome.legs[0].asset if outcome.legs else ""
+        if isinstance(transaction, Instruction):
+            until_ms = transaction.settle_by_ms
+        else:
+            until_ms = transaction.valid_until_ms
+        reviewers = tuple(bytes.fromhex(decision.officer.account) for decision in case.decisions)
+        baseline = None
+        if case.usual is not None:
+            asset = outcome.legs[0].asset if outcome.legs else ""
+            baseline = PayerBaseline(
+                case.usual.payments,
+                case.usual.days,
+                Decimal(self.terms.text(int(case.usual.largest_minor), asset)),
+                Decimal(self.terms.text(int(case.usual.typical_minor), asset)),
+                case.usual.to_this_payee,
+            )
         activity = case.since_held
         return WaitingPayment(
             outcome=outcome,
             since_ms=outcome.receipt.block.header.time_ms,
-            until_ms=transaction.settle_by_ms
-            if isinstance(transaction, Instruction)
-            else transaction.valid_until_ms,
+            until_ms=until_ms,
             reference=case.payment.reference or "",
-            let_go_by=tuple(bytes.fromhex(decision.officer.account) for decision in case.decisions),
-            usual=None
-            if usual is None
-            else PayerBaseline(
-                usual.payments,
-                usual.days,
-                Decimal(self.terms.text(int(usual.largest_minor), asset)),
-                Decimal(self.terms.text(int(usual.typical_minor), asset)),
-                usual.to_this_payee,
-            ),
+            let_go_by=reviewers,
+            usual=baseline,
             since_held=None if activity is None else tuple(map(to_payer_activity, activity)),
         )
 
@@ -362,7 +364,7 @@ class HoldsMixin(WalletBase):
         """
         self._check_open()
         bank = (await self.balance()).participant
-        current = await self._fetch_record_value(f"appointed/{bank}", APPOINTMENT)
+        current_appointment = await self._fetch_record_value(f"appointed/{bank}", APPOINTMENT)
         for asset in dual_approval_above or {}:
             await self._ensure_asset_known(asset)
         with convert_refusals():
@@ -371,12 +373,14 @@ class HoldsMixin(WalletBase):
                 account=self.account,
                 deciders=[parse_account_id(reviewer) for reviewer in reviewers],
                 two_above=dual_approval_above or {},
-                present=current,
+                present=current_appointment,
                 id=parse_or_generate_id(id),
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
-        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+        return await self._sign_and_send(
+            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
+        )
 
     async def appoint(
         self,
@@ -447,7 +451,9 @@ class HoldsMixin(WalletBase):
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
-        return await self._sign_and_send(draft, True, "final", timeout_s)
+        return await self._sign_and_send(
+            draft, has_explicit_id=True, wait="final", timeout_s=timeout_s
+        )
 
     async def limits(self, account: AccountId | str | None = None) -> Limits:
         """Return how much an account may still send in each asset, and which AML rule sets that
@@ -486,12 +492,13 @@ class HoldsMixin(WalletBase):
         payment_id: PaymentId | str | None,
         timeout_s: float | None,
     ) -> Outcome:
+        """Release, deny or cancel a held payment or instruction."""
         self._check_open()
         digest, transaction = await self._fetch_signed_payment(payment)
         if isinstance(transaction, Instruction):
-            pending = derive_pending_key(transaction, digest)
+            pending_key = derive_pending_key(transaction, digest)
             return await self._resolve_pending(
-                pending, _ACTIONS[ruling], parse_or_generate_id(payment_id), timeout_s
+                pending_key, _ACTIONS[ruling], parse_or_generate_id(payment_id), timeout_s
             )
         with convert_refusals():
             draft = waiting.build_decide(
@@ -505,7 +512,9 @@ class HoldsMixin(WalletBase):
                 id=parse_or_generate_id(payment_id),
                 now_ms=self._reference_time_ms(),
             )
-        return await self._sign_and_send(draft, payment_id is not None, "final", timeout_s)
+        return await self._sign_and_send(
+            draft, has_explicit_id=payment_id is not None, wait="final", timeout_s=timeout_s
+        )
 
     async def _fetch_signed_payment(
         self, payment: Waiting
@@ -523,9 +532,9 @@ class HoldsMixin(WalletBase):
             if not isinstance(payment, Reference):
                 with convert_refusals():
                     digest = parse_digest(payment)
-                case = (await self.books.get_held_payment(digest)).payment
-                account = bytes.fromhex(case.payer.account)
-                payment_id = bytes.fromhex(case.id)
+                held_payment = (await self.books.get_held_payment(digest)).payment
+                account = bytes.fromhex(held_payment.payer.account)
+                payment_id = bytes.fromhex(held_payment.id)
                 payment = Reference(AccountId(account), PaymentId(payment_id), digest, BodyId(b""))
             outcome = await self._fetch_current_outcome(payment)
         receipt = None if isinstance(outcome, Received | Accepted | Pending) else outcome.receipt
@@ -565,7 +574,11 @@ class HoldsMixin(WalletBase):
         effective_wait: Wait = "ordered" if wait == "final" else wait
         try:
             return await self._sign_and_send(
-                draft, payment_id is not None, effective_wait, timeout_s, keep
+                draft,
+                has_explicit_id=payment_id is not None,
+                wait=effective_wait,
+                timeout_s=timeout_s,
+                on_signed=keep,
             )
         except OutcomeUnknown as error:
             # The same payment was sent earlier with this id. If it is held, return that state.

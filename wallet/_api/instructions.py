@@ -118,7 +118,9 @@ class InstructionsMixin(WalletBase):
             id=parse_or_generate_id(id),
             now_ms=self._reference_time_ms(),
         )
-        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+        return await self._sign_and_send(
+            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
+        )
 
     async def _pay_shares(
         self,
@@ -200,7 +202,9 @@ class InstructionsMixin(WalletBase):
                 now_ms=self._reference_time_ms(),
                 amount_minor=amount_minor,
             )
-            outcome = await self._sign_and_send(draft, True, "final", timeout_s)
+            outcome = await self._sign_and_send(
+                draft, has_explicit_id=True, wait="final", timeout_s=timeout_s
+            )
             if payment_id is not None or not _was_declined_before(outcome):
                 return outcome
         raise NotSent(RejectReason.DECLINED, f"{ATTEMPTS_MAX} attempts were declined; pass an id")
@@ -213,7 +217,7 @@ class InstructionsMixin(WalletBase):
         The books service lists them, and their receipts prove everything else. With `request`,
         return only those that carry this commitment or name.
         """
-        candidates, time_ms = await self.books.fetch_pending(self.account, request)
+        candidates, books_time_ms = await self.books.fetch_pending(self.account, request)
         pending: list[tuple[Interim, Instruction]] = []
         for start in range(0, len(candidates), LOOKUPS_MAX):
             references = (
@@ -224,14 +228,16 @@ class InstructionsMixin(WalletBase):
                 instruction = get_instruction(outcome)
                 if not isinstance(outcome, Interim) or instruction is None:
                     continue
-                if self.account in all_parties(instruction) and request in (
-                    None,
-                    instruction.request,
-                ):
+                matches_request = request is None or request == instruction.request
+                if self.account in all_parties(instruction) and matches_request:
                     pending.append((outcome, instruction))
-        now_ms = self.checker.time_ms
-        unexpired = (entry for entry in pending if entry[1].settle_by_ms >= max(now_ms, time_ms))
-        return PendingInstructions(tuple(unexpired), time_ms)
+        now_ms = max(self.checker.time_ms, books_time_ms)
+        unexpired_instructions = tuple(
+            (outcome, instruction)
+            for outcome, instruction in pending
+            if instruction.settle_by_ms >= now_ms
+        )
+        return PendingInstructions(unexpired_instructions, books_time_ms)
 
 
 def _was_declined_before(outcome: Outcome) -> bool:

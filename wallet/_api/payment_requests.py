@@ -128,36 +128,35 @@ class PaymentRequestsMixin(WalletBase):
             amount_minor = 0 if amount is None else self.terms.minor(amount, asset)
             self.terms.known_asset(asset)
             until_s = _expiry_to_epoch_s(until, REQUEST_LIFETIME, now_ms)
-            payee_badge = (
-                PayeeCredential.read(badge)
-                if isinstance(badge, str)
-                else badge or self._sign_own_badge(until_s)
-            )
-            if payee_badge.account != self.account:
+            if isinstance(badge, str):
+                credential = PayeeCredential.read(badge)
+            else:
+                credential = badge or self._sign_own_credential(until_s)
+            if credential.account != self.account:
                 raise Refused(
                     RejectReason.BAD_FIELD,
                     "the payee credential (badge) belongs to another account",
                 )
-            if payee_badge.until_s < until_s:
+            if credential.until_s < until_s:
                 if until is not None:
-                    badge_expiry = datetime.fromtimestamp(payee_badge.until_s, UTC)
+                    credential_expiry = datetime.fromtimestamp(credential.until_s, UTC)
                     raise Refused(
                         RejectReason.BAD_FIELD,
                         "the payee credential (badge) expires before the request would, at "
-                        f"{badge_expiry}; choose an earlier expiry for the request",
+                        f"{credential_expiry}; choose an earlier expiry for the request",
                     )
-                until_s = payee_badge.until_s
+                until_s = credential.until_s
             request = PaymentRequest(
-                1,
-                self.terms.chain,
-                payee_badge,
-                asset,
-                amount_minor,
-                several,
-                now_ms // 1_000,
-                until_s,
-                token_bytes(16),
-                reference,
+                form=1,
+                chain=self.terms.chain,
+                badge=credential,
+                asset=asset,
+                amount_minor=amount_minor,
+                several=several,
+                made_s=now_ms // 1_000,
+                until_s=until_s,
+                secret=token_bytes(16),
+                reference=reference,
             )
             if capture != "automatic" or split is not None:
                 request = self._upgrade_request(
@@ -490,11 +489,11 @@ class PaymentRequestsMixin(WalletBase):
             )
         # Authorizations come first, so that one which is captured meanwhile shows as a payment.
         pending = await self._fetch_pending_instructions(payment_request.commitment)
-        authorized = Authorizations(
+        authorizations = Authorizations(
             tuple(self._build_authorizations(pending, payment_request)), pending.time_ms
         )
         return await fetch_request_status(
-            wallet, self.register_request(payment_request), receipts, timeout_s, authorized
+            wallet, self.register_request(payment_request), receipts, timeout_s, authorizations
         )
 
     async def cancel_request(
@@ -527,17 +526,12 @@ class PaymentRequestsMixin(WalletBase):
         payment_request = self._parse_own_request(request)
         receipt = await record_cancellation(cast("PayingWallet", self), payment_request, timeout_s)
         await self.books.catch_up(self.account, receipt.outcome.height)
-        for authorization in (
-            await self.authorizations(payment_request)
-            if payment_request.capture == "manual"
-            else ()
-        ):
-            authorization_outcome = authorization.outcome.receipt.outcome
-            if (authorization_outcome.height, authorization_outcome.index) < (
-                receipt.outcome.height,
-                receipt.outcome.index,
-            ):
-                await self.void(authorization, timeout_s=timeout_s)
+        if payment_request.capture == "manual":
+            cancellation_position = (receipt.outcome.height, receipt.outcome.index)
+            for authorization in await self.authorizations(payment_request):
+                outcome = authorization.outcome.receipt.outcome
+                if (outcome.height, outcome.index) < cancellation_position:
+                    await self.void(authorization, timeout_s=timeout_s)
         return await self.request_status(payment_request, timeout_s=timeout_s)
 
     def _parse_own_request(self, request: PaymentRequest | str) -> PaymentRequest:
@@ -592,24 +586,26 @@ class PaymentRequestsMixin(WalletBase):
             BadFile: The wallet cannot sign for a bank. The wallet must use a bank's root account,
                 or a key that the genesis document lists for a bank, unless you pass `bank`.
         """
-        existing_badge = PayeeCredential.read(add_to) if isinstance(add_to, str) else add_to
+        existing_credential = PayeeCredential.read(add_to) if isinstance(add_to, str) else add_to
         with convert_refusals():
             check_name(name)
             refuse_card_numbers([name], "a name")
             until_s = (
-                existing_badge.until_s
-                if existing_badge
+                existing_credential.until_s
+                if existing_credential
                 else _expiry_to_epoch_s(until, BADGE_LIFETIME, self.now_ms())
             )
             issuing_bank = None if bank is None else get_issuing_bank(self.banks, bank)
-            badge = self._build_signed_badge(parse_account_id(account), name, until_s, issuing_bank)
-            return (
-                badge if existing_badge is None else merge_badge_signatures(existing_badge, badge)
+            credential = self._build_signed_credential(
+                parse_account_id(account), name, until_s, issuing_bank
             )
+            if existing_credential is None:
+                return credential
+            return merge_badge_signatures(existing_credential, credential)
 
     sign_badge = sign_payee_credential
 
-    def _sign_own_badge(self, until_s: int) -> PayeeCredential:
+    def _sign_own_credential(self, until_s: int) -> PayeeCredential:
         """Sign a payee credential that names the bank itself as the owner of its root account, so
         that the bank can request payments.
         """
@@ -621,9 +617,9 @@ class PaymentRequestsMixin(WalletBase):
                 hint="Your bank creates one with `tallystick account badge ACCOUNT NAME`. Pass its "
                 "text as `badge`.",
             )
-        return self._build_signed_badge(self.account, bank.name, until_s)
+        return self._build_signed_credential(self.account, bank.name, until_s)
 
-    def _build_signed_badge(
+    def _build_signed_credential(
         self, account: AccountId, name: str, until_s: int, bank: Bank | None = None
     ) -> PayeeCredential:
         bank = bank or self._find_signing_bank()
@@ -635,10 +631,11 @@ class PaymentRequestsMixin(WalletBase):
                 "replaced its keys, or its credential signer.",
             )
         digest = credential_digest(self.digester, account, bank.id, name, until_s)
-        unsigned_badge = PayeeCredential(account, bank.id, name, until_s, (bytes(64),))
-        # Pass the badge, so that a signer with a display can show what it signs.
-        signature = sign_and_verify(self.signer, digest, cast("Transaction", unsigned_badge))
-        return structs.replace(unsigned_badge, signatures=(signature,))
+        blank_signature = bytes(64)
+        credential = PayeeCredential(account, bank.id, name, until_s, (blank_signature,))
+        # Pass the credential, so that a signer with a display can show what it signs.
+        signature = sign_and_verify(self.signer, digest, cast("Transaction", credential))
+        return structs.replace(credential, signatures=(signature,))
 
     def _find_signing_bank(self) -> Bank | None:
         """Return the bank that this wallet can sign for, or None.

@@ -164,13 +164,14 @@ class QueriesMixin(WalletBase):
             Unreachable: The books service did not respond.
         """
         self._check_open()
+        counterparty_id = None
+        if counterparty is not None:
+            counterparty_id = await self._resolve_counterparty(counterparty)
         filters = {
             "before": before,
             "after": after,
             "asset": asset,
-            "other": None
-            if counterparty is None
-            else await self._resolve_counterparty(counterparty),
+            "other": counterparty_id,
             "since": format_time_param(since),
             "until": format_time_param(until),
             "status": status,

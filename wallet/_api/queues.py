@@ -107,9 +107,13 @@ class QueuesMixin(WalletBase):
         if latest_ms < earliest_ms:
             raise NotSent(RejectReason.BAD_FIELD, "the latest time is before the earliest time")
         with convert_refusals():
-            leg = Leg(
-                self.account, parse_account_id(creditor), asset, self.terms.minor(amount, asset)
-            )
+            creditor_id = parse_account_id(creditor)
+            leg = Leg(self.account, creditor_id, asset, self.terms.minor(amount, asset))
+        options: int = InstructionOption.MAY_QUEUE
+        if for_customer:
+            options |= InstructionOption.FOR_CUSTOMER
+        if allow_hold or may_wait:
+            options |= InstructionOption.MAY_HOLD
         draft = instruction_builder.instruction(
             self.terms,
             [leg],
@@ -117,9 +121,7 @@ class QueuesMixin(WalletBase):
             id=parse_or_generate_id(id),
             now_ms=now_ms,
             settle_by_ms=max(latest_ms, now_ms + 1),
-            options=InstructionOption.MAY_QUEUE
-            | InstructionOption.FOR_CUSTOMER * bool(for_customer)
-            | InstructionOption.MAY_HOLD * bool(allow_hold or may_wait),
+            options=options,
             priority=parse_priority(priority),
             earliest_ms=earliest_ms,
             payload_root=payload_root,
@@ -147,10 +149,10 @@ class QueuesMixin(WalletBase):
             Unreachable: No node responded.
         """
         await self._require_asset("A queue", asset)
-        bank = (await self.balance()).participant if bank is None else bank
-        return decode_queue(
-            await self.state_record(f"queue/{bank}/{asset}"), bank, asset, self.terms
-        )
+        if bank is None:
+            bank = (await self.balance()).participant
+        record = await self.state_record(f"queue/{bank}/{asset}")
+        return decode_queue(record, bank, asset, self.terms)
 
     async def cancel_queued(
         self,
@@ -271,6 +273,7 @@ class QueuesMixin(WalletBase):
         timeout_s: float | None,
         priority: Priority = Priority.NORMAL,
     ) -> Outcome:
+        """Send a transaction that changes a queued payment's position or priority."""
         draft = queue_builder.build_queue_change(
             self.terms,
             await self._fetch_queued_key(payment),
@@ -280,7 +283,9 @@ class QueuesMixin(WalletBase):
             now_ms=self._reference_time_ms(),
             priority=priority,
         )
-        return await self._sign_and_send(draft, id_ is not None, "final", timeout_s)
+        return await self._sign_and_send(
+            draft, has_explicit_id=id_ is not None, wait="final", timeout_s=timeout_s
+        )
 
     async def _fetch_queued_key(self, payment: Queued) -> PendingKey:
         """Return the fields that identify a payment, read from a verified receipt."""
@@ -288,9 +293,8 @@ class QueuesMixin(WalletBase):
         if isinstance(payment, QueuedPayment):
             payment = Reference(payment.payer, payment.id, TxDigest(b""), BodyId(b""))
         elif not isinstance(payment, Interim | Reference):
-            payment = Reference(
-                self.account, parse_or_generate_id(payment), TxDigest(b""), BodyId(b"")
-            )
+            payment_id = parse_or_generate_id(payment)
+            payment = Reference(self.account, payment_id, TxDigest(b""), BodyId(b""))
         outcome = (
             payment if isinstance(payment, Interim) else await self._fetch_latest_outcome(payment)
         )

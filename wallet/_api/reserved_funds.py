@@ -50,23 +50,27 @@ class ReservedFundsMixin(WalletBase):
         self._check_open()
         payer = parse_account_id(holder)
         pending_entries, _ = await self.books.fetch_pending(payer, None)
-        digests = {digest: id_ for account, id_, digest in pending_entries if account == payer}
+        ids_by_digest = {
+            digest: payment_id
+            for account, payment_id, digest in pending_entries
+            if account == payer
+        }
         for case in await self.books.list_held_payments():
             if case.payment.payer.account == payer.hex():
-                digests[bytes.fromhex(case.digest)] = bytes.fromhex(case.payment.id)
+                ids_by_digest[bytes.fromhex(case.digest)] = bytes.fromhex(case.payment.id)
         references = [
-            Reference(payer, PaymentId(id_), TxDigest(digest), BodyId(b""))
-            for digest, id_ in digests.items()
+            Reference(payer, PaymentId(payment_id), TxDigest(digest), BodyId(b""))
+            for digest, payment_id in ids_by_digest.items()
         ]
-        reserved: list[Interim] = []
+        held_outcomes: list[Interim] = []
         for start in range(0, len(references), LOOKUPS_MAX):
             lookups = map(self._fetch_latest_outcome, references[start : start + LOOKUPS_MAX])
-            reserved += [
+            held_outcomes += [
                 outcome
                 for outcome in await asyncio.gather(*lookups)
                 if isinstance(outcome, Interim) and outcome.state == "held"
             ]
-        return sorted(reserved, key=_ledger_position)
+        return sorted(held_outcomes, key=_ledger_position)
 
     async def recall(
         self,
@@ -103,7 +107,9 @@ class ReservedFundsMixin(WalletBase):
             id=parse_or_generate_id(id),
             now_ms=self._reference_time_ms(),
         )
-        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+        return await self._sign_and_send(
+            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
+        )
 
 
 def _ledger_position(payment: Interim) -> tuple[int, int]:
@@ -111,6 +117,7 @@ def _ledger_position(payment: Interim) -> tuple[int, int]:
 
 
 def _build_pending_key(payment: Outcome) -> PendingKey:
+    """Return the fields that identify a pending payment. Raise `NotSent` if it is not pending."""
     if isinstance(payment, Interim):
         transaction = decode(payment.receipt.transaction)
         digest = payment.reference.digest

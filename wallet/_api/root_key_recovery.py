@@ -132,8 +132,9 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
+        own_bank = await self._find_own_bank()
         draft = await self.plan_bank_change(
-            await self._find_own_bank(), BankAction.APPOINT_ENDORSER, endorser=endorser, id=id
+            own_bank, BankAction.APPOINT_ENDORSER, endorser=endorser, id=id
         )
         return await self._submit_change(draft, id, timeout_s)
 

@@ -61,8 +61,10 @@ class SigningLimitsMixin(WalletBase):
         for asset in limits:
             await self._ensure_asset_known(asset)
         with convert_refusals():
+            payment_id = parse_or_generate_id(id)
+            now_ms = self._reference_time_ms()
             envelope = build_envelope(
-                self.terms, self.account, parse_or_generate_id(id), self._reference_time_ms(), None
+                self.terms, self.account, payment_id, now_ms, valid_for_ms=None
             )
             draft = SetSigningLimits(*envelope, parse_signing_limits(limits, self.terms))
         if (detail := find_field_error(draft)) is not None:
@@ -122,8 +124,9 @@ class SigningLimitsMixin(WalletBase):
         threshold = (await self.balance(account_id)).threshold
         if threshold == 1 or not debit_totals(transaction):
             return threshold
-        value = await self._fetch_signing_limits(account_id)
-        return threshold if find_signing_limit_error(value, transaction, self.now_ms()) else 1
+        limits_record = await self._fetch_signing_limits(account_id)
+        limit_error = find_signing_limit_error(limits_record, transaction, self.now_ms())
+        return threshold if limit_error else 1
 
     async def _fetch_signing_limits(self, account_id: AccountId) -> bytes | None:
         """Return an account's record, or None if it has none or the nodes predate the record."""

@@ -94,9 +94,10 @@ class SubmissionMixin(WalletBase):
         """
         self._check_open()
         with convert_refusals():
-            sealed = signed if isinstance(signed, Signed) else encode_signed(signed, self.digester)
+            if not isinstance(signed, Signed):
+                signed = encode_signed(signed, self.digester)
         height = await self._idempotency_check.known_height()
-        return await self._submit_with_retries(sealed, wait, timeout_s, height)
+        return await self._submit_with_retries(signed, wait, timeout_s, height)
 
     async def _sign_and_send(
         self,
@@ -115,12 +116,12 @@ class SubmissionMixin(WalletBase):
         outcome = await self._attempt_submission(
             transaction, has_explicit_id, wait, timeout_s, on_signed
         )
-        behind_ms = self.checker.time_ms - self.now_ms()
-        if isinstance(outcome, Expired) and outcome.receipt is None and behind_ms > 0:
+        clock_lag_ms = self.checker.time_ms - self.now_ms()
+        if isinstance(outcome, Expired) and outcome.receipt is None and clock_lag_ms > 0:
             # The local clock is behind, so the deadline had already passed on the ledger. Retry
             # with a later one; both attempts share an id, so at most one settles.
             extended_transaction = structs.replace(
-                transaction, valid_until_ms=transaction.valid_until_ms + behind_ms
+                transaction, valid_until_ms=transaction.valid_until_ms + clock_lag_ms
             )
             outcome = await self._attempt_submission(
                 extended_transaction, has_explicit_id, wait, timeout_s, on_signed
@@ -135,6 +136,7 @@ class SubmissionMixin(WalletBase):
         timeout_s: float | None,
         on_signed: Callable[[Signed], None] | None,
     ) -> Outcome:
+        """Sign and submit a transaction, unless its id already has an outcome."""
         if has_explicit_id and not consume_new_id(transaction.id):
             started_s = time.monotonic()
             original_outcome = await self._idempotency_check.check_before_signing(
@@ -219,12 +221,13 @@ class SubmissionMixin(WalletBase):
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
-        signed = await self._sign_and_notify(transaction, None)
+        signed = await self._sign_and_notify(transaction, on_signed=None)
         return await self._submit_idempotently(transaction, signed, wait, timeout_s)
 
     async def _submit_idempotently(
         self, transaction: Transaction, signed: Signed, wait: Wait, timeout_s: float | None
     ) -> Outcome:
+        """Submit a transaction. If it repeats an earlier payment, return that payment's outcome."""
         try:
             outcome = await self._submit_with_retries(signed, wait, timeout_s)
         except NotAccepted as error:
@@ -266,9 +269,8 @@ class SubmissionMixin(WalletBase):
         the transaction was just signed.
         """
         if wait not in get_args(Wait):
-            detail = (
-                f"wait must be one of {', '.join(get_args(Wait))}, not {wait!r}; nothing was sent"
-            )
+            choices = ", ".join(get_args(Wait))
+            detail = f"wait must be one of {choices}, not {wait!r}; nothing was sent"
             raise NotSent(RejectReason.BAD_REQUEST, detail)
         if self.prepares_approvals:
             outcome = await self._redirect_to_approval(signed, timeout_s)
@@ -336,11 +338,9 @@ class SubmissionMixin(WalletBase):
             Untrusted: No node returned a valid proof.
             Unreachable: No node responded.
         """
-        rejected = await self.reader.outcome_of_bytes(reference)
-        raw_transaction = require_present(
-            rejected.receipt, "a proven outcome has no receipt"
-        ).transaction
-        return await self.find_original_outcome(decode(raw_transaction), rejected)
+        rejection = await self.reader.outcome_of_bytes(reference)
+        receipt = require_present(rejection.receipt, "a proven outcome has no receipt")
+        return await self.find_original_outcome(decode(receipt.transaction), rejection)
 
     outcome_beside = fetch_duplicate_outcome
 
@@ -364,9 +364,9 @@ class SubmissionMixin(WalletBase):
                 retrieved.
         """
         is_id_taken = isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN
-        original_outcome = (
-            await self._idempotency_check.resolve_id_taken(transaction) if is_id_taken else None
-        )
+        if not is_id_taken:
+            return outcome
+        original_outcome = await self._idempotency_check.resolve_id_taken(transaction)
         return outcome if original_outcome is None else original_outcome
 
     first_outcome = find_original_outcome

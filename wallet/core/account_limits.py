@@ -191,7 +191,9 @@ class ReportedUsage:
         Hidden rows and restrictions never change the result, so an app may show it to the customer.
         """
         headrooms = []
-        for rule in (usage for usage in self.rules if usage.visible and usage.asset == asset):
+        for rule in self.rules:
+            if not rule.visible or rule.asset != asset:
+                continue
             measure = _find_measure(rule.measure)
             if measure is None or measure.incoming or rule.headroom is None:
                 continue
@@ -223,25 +225,28 @@ def compute_limits(
         if limit.tier == account_state.tier
     }
     sent_by_asset = {
-        code: _decode_hourly_totals(window, header.time_ms) for code, window in account_state.sent
+        asset: _decode_hourly_totals(window, header.time_ms) for asset, window in account_state.sent
     }
-    for code, hour, amount_minor in usage.deferred:
-        hours = sent_by_asset.setdefault(code, {})
-        hours[hour] = hours.get(hour, 0) + amount_minor
-    assets = {
-        code: _apply_row_limits(
-            _compute_asset_limit(
-                code, amount_minor, tier_limits, sent_by_asset.get(code, {}), terms
-            ),
-            usage,
-            terms,
-        )
-        for code, amount_minor in account_state.balances
-        if amount_minor
-    }
+    for asset, hour, amount_minor in usage.deferred:
+        sent_by_hour = sent_by_asset.setdefault(asset, {})
+        sent_by_hour[hour] = sent_by_hour.get(hour, 0) + amount_minor
+    asset_limits = {}
+    for asset, balance_minor in account_state.balances:
+        if balance_minor:
+            sent_by_hour = sent_by_asset.get(asset, {})
+            asset_limit = _compute_asset_limit(
+                asset, balance_minor, tier_limits, sent_by_hour, terms
+            )
+            asset_limits[asset] = _apply_row_limits(asset_limit, usage, terms)
     proofs = record, rules
     return Limits(
-        account, account_state.tier, header.height, header.time_ms, assets, proofs, usage.rules
+        account,
+        account_state.tier,
+        header.height,
+        header.time_ms,
+        asset_limits,
+        proofs,
+        usage.rules,
     )
 
 
@@ -283,40 +288,41 @@ total of the earlier hours, and their individual amounts.
 
 
 def _compute_asset_limit(
-    code: str,
+    asset: str,
     balance_minor: int,
     limits: Mapping[tuple[str, int], Limit],
-    hours: Mapping[int, int],
+    sent_by_hour: Mapping[int, int],
     terms: Terms,
 ) -> AssetLimit:
-    cap, rolling, review = (
-        limits.get((code, rule)) for rule in (PER_PAYMENT_RULE, ROLLING_RULE, REVIEW_RULE)
-    )
-    sent_minor = min(sum(hours.values()), bounds.AMOUNT_MINOR_MAX)
-    bound, next_minor = Bound.NO_RULE, 0
-    if cap is not None and rolling is not None:
-        remaining_minor = max(0, rolling.limit_minor - sent_minor)
-        bound, next_minor = min(
+    """Compute the largest next payment in one asset, and which limit determines it."""
+    payment_limit = limits.get((asset, PER_PAYMENT_RULE))
+    rolling_limit = limits.get((asset, ROLLING_RULE))
+    review_limit = limits.get((asset, REVIEW_RULE))
+    sent_minor = min(sum(sent_by_hour.values()), bounds.AMOUNT_MINOR_MAX)
+    bound, next_payment_minor = Bound.NO_RULE, 0
+    if payment_limit is not None and rolling_limit is not None:
+        remaining_minor = max(0, rolling_limit.limit_minor - sent_minor)
+        bound, next_payment_minor = min(
             (Bound.BALANCE, balance_minor),
-            (Bound.CAP, cap.limit_minor),
+            (Bound.CAP, payment_limit.limit_minor),
             (Bound.ROLLING, remaining_minor),
             key=itemgetter(1),
         )
 
     def to_decimal(minor: int) -> Decimal:
-        return Decimal(terms.text(minor, code))
+        return Decimal(terms.text(minor, asset))
 
     def limit_amount(limit: Limit | None) -> Decimal | None:
         return None if limit is None else to_decimal(limit.limit_minor)
 
     return AssetLimit(
-        asset=code,
-        next_payment=to_decimal(next_minor),
+        asset=asset,
+        next_payment=to_decimal(next_payment_minor),
         bound=bound,
         balance=to_decimal(balance_minor),
-        one_payment=limit_amount(cap),
-        in_24_hours=limit_amount(rolling),
+        one_payment=limit_amount(payment_limit),
+        in_24_hours=limit_amount(rolling_limit),
         sent=to_decimal(sent_minor),
-        asks_up_to=limit_amount(review),
-        more_at_ms=(min(hours) + WINDOW_HOURS) * HOUR_MS if hours else None,
+        asks_up_to=limit_amount(review_limit),
+        more_at_ms=(min(sent_by_hour) + WINDOW_HOURS) * HOUR_MS if sent_by_hour else None,
     )

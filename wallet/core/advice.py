@@ -142,33 +142,33 @@ _REFUND_ADVICE: Final[Mapping[RejectReason, str]] = {
 }
 
 
-def get_advice(reason: RejectReason, signed: Transaction | None) -> str:
+def get_advice(reason: RejectReason, transaction: Transaction | None) -> str:
     """Return the advice for an outcome, or an empty string if the reason speaks for itself."""
     if (
         reason in _REFUND_ADVICE
-        and signed is not None
-        and decode_refund_reference(get_payment_reference(signed))
+        and transaction is not None
+        and decode_refund_reference(get_payment_reference(transaction))
     ):
         return _REFUND_ADVICE[reason]
-    if reason in WITHDRAWN_REASONS and _is_request_payment(signed):
+    if reason in WITHDRAWN_REASONS and _is_request_payment(transaction):
         return _REQUEST_WITHDRAWN
     if reason is RejectReason.DECLINED:
-        if isinstance(signed, Resolve) and signed.action == ResolveAction.CAPTURE:
+        if isinstance(transaction, Resolve) and transaction.action == ResolveAction.CAPTURE:
             return _DECLINED_CAPTURE
-        if isinstance(signed, Decide | Resolve):
+        if isinstance(transaction, Decide | Resolve):
             return _DECLINED_DECISION
-        if isinstance(signed, Instruction) and len(signed.legs) > 1:
-            return _DECLINED_SPLIT if signed.counterparty is None else _DECLINED_DEAL
-        if isinstance(signed, Payment) or (
-            isinstance(signed, Instruction)
-            and (signed.is_authorization or signed.options & InstructionOption.MAY_HOLD)
-        ):
+        if isinstance(transaction, Instruction) and len(transaction.legs) > 1:
+            return _DECLINED_SPLIT if transaction.counterparty is None else _DECLINED_DEAL
+        can_reserve_funds = isinstance(transaction, Instruction) and (
+            transaction.is_authorization or transaction.options & InstructionOption.MAY_HOLD
+        )
+        if isinstance(transaction, Payment) or can_reserve_funds:
             return _DECLINED_FINAL
-    if reason is RejectReason.NOT_PERMITTED and isinstance(signed, Transfer | Payment):
+    if reason is RejectReason.NOT_PERMITTED and isinstance(transaction, Transfer | Payment):
         return _OUTSIDE_BUSINESS_DAY
-    if isinstance(signed, ChangeBank) and (signed.action, reason) in _ENDORSEMENT_ADVICE:
-        return _ENDORSEMENT_ADVICE[signed.action, reason]
-    if reason is RejectReason.NOT_ISSUER and isinstance(signed, Redeem):
+    if isinstance(transaction, ChangeBank) and (transaction.action, reason) in _ENDORSEMENT_ADVICE:
+        return _ENDORSEMENT_ADVICE[transaction.action, reason]
+    if reason is RejectReason.NOT_ISSUER and isinstance(transaction, Redeem):
         return "Only the issuer can redeem. Pay the units to the issuer's account first."
     return _ADVICE_BY_REASON.get(reason) or HINTS.get(reason, "")
 

@@ -124,22 +124,22 @@ class TransactionDescriber:
 
     def _format_title(self, transaction: Approvable) -> str:
         if isinstance(transaction, Instruction):
-            return self._instruction_title(transaction)
+            return self._format_instruction_title(transaction)
         if isinstance(transaction, ManageQueue):
             if transaction.action == QueueAction.SET_PRIORITY:
                 return f"Give a queued payment {_priority_name(transaction.priority)} priority"
-            end = "front" if transaction.action == QueueAction.MOVE_TO_FRONT else "end"
-            return f"Move a queued payment to the {end} of its priority"
+            position = "front" if transaction.action == QueueAction.MOVE_TO_FRONT else "end"
+            return f"Move a queued payment to the {position} of its priority"
         if isinstance(transaction, ReplaceKeys):
-            return f"Replace the keys of {self._short_name(transaction.holder)}"
+            return f"Replace the keys of {self._format_short_name(transaction.holder)}"
         if isinstance(transaction, SetSigningLimits):
-            return f"Change what one person can pay from {self._short_name(transaction.account)}"
+            return f"Change what one person can pay from {self._format_short_name(transaction.account)}"
         amount = self._format_amount(transaction.amount_minor, transaction.asset)
         match transaction:
             case Transfer() | Payment():
-                return f"Pay {amount} to {self._short_name(transaction.creditor)}"
+                return f"Pay {amount} to {self._format_short_name(transaction.creditor)}"
             case Issue():
-                return f"Issue {amount} to {self._short_name(transaction.creditor)}"
+                return f"Issue {amount} to {self._format_short_name(transaction.creditor)}"
             case Redeem():
                 return f"Redeem {amount}"
             case Resolve():
@@ -149,7 +149,7 @@ class TransactionDescriber:
             case _:
                 assert_never(transaction)
 
-    def _instruction_title(self, instruction: Instruction) -> str:
+    def _format_instruction_title(self, instruction: Instruction) -> str:
         totals: dict[str, int] = {}
         for leg in instruction.legs:
             if leg.debtor == instruction.account:
@@ -158,18 +158,20 @@ class TransactionDescriber:
         if any(leg.debtor != instruction.account for leg in instruction.legs):
             return f"Commit {amounts or 'nothing'} to a deal"
         payees = {leg.creditor for leg in instruction.legs}
-        payee = f"{len(payees)} payees" if len(payees) > 1 else self._short_name(*payees)
+        payee = f"{len(payees)} payees" if len(payees) > 1 else self._format_short_name(*payees)
         if instruction.is_authorization:
             return f"Authorize {amounts} for {payee}"
         return f"Pay {amounts} to {payee}"
 
     def _iter_details(self, transaction: Approvable) -> Iterator[Fact]:
+        """Yield a label and a value for each detail that an approver should see."""
         is_payer = isinstance(transaction, Transfer | Payment | Instruction | Redeem)
-        yield "From" if is_payer else "On behalf of", self._full_name(transaction.account)
+        sender_label = "From" if is_payer else "On behalf of"
+        yield sender_label, self._format_full_name(transaction.account)
         if isinstance(transaction, Transfer | Payment | Issue | Decide):
-            yield "To", self._full_name(transaction.creditor)
+            yield "To", self._format_full_name(transaction.creditor)
         if isinstance(transaction, ManageQueue | Resolve):
-            yield "Payer", self._full_name(transaction.payer)
+            yield "Payer", self._format_full_name(transaction.payer)
         if isinstance(transaction, ManageQueue | Resolve | Decide):
             yield "Payment digest", transaction.payment.hex()
         if isinstance(transaction, Instruction):
@@ -183,10 +185,9 @@ class TransactionDescriber:
         if isinstance(transaction, Transfer | Instruction) and transaction.settle_by_ms:
             yield "Settle by", self._describe_time(transaction.settle_by_ms)
         if isinstance(transaction, ReplaceKeys):
-            yield "Account", self._full_name(transaction.holder)
-            yield from (
-                (f"New key {number}", key.hex()) for number, key in enumerate(transaction.keys, 1)
-            )
+            yield "Account", self._format_full_name(transaction.holder)
+            for number, key in enumerate(transaction.keys, 1):
+                yield f"New key {number}", key.hex()
             yield "Signatures required", f"{transaction.threshold} of {len(transaction.keys)}"
         if isinstance(transaction, SetSigningLimits):
             for limit in transaction.limits:
@@ -197,15 +198,15 @@ class TransactionDescriber:
 
     def _iter_instruction_details(self, instruction: Instruction) -> Iterator[Fact]:
         for number, leg in enumerate(instruction.legs, 1):
-            is_own = leg.debtor == instruction.account
-            source = "" if is_own else f" from {self._full_name(leg.debtor)}"
+            is_paid_by_sender = leg.debtor == instruction.account
+            source = "" if is_paid_by_sender else f" from {self._format_full_name(leg.debtor)}"
             amount = self._format_amount(leg.amount_minor, leg.asset)
-            if is_own and len(instruction.legs) == 1:
-                yield "To", self._full_name(leg.creditor)
+            if is_paid_by_sender and len(instruction.legs) == 1:
+                yield "To", self._format_full_name(leg.creditor)
             else:
-                yield f"Leg {number}", f"{amount}{source} to {self._full_name(leg.creditor)}"
+                yield f"Leg {number}", f"{amount}{source} to {self._format_full_name(leg.creditor)}"
         if instruction.is_authorization:
-            yield "May be captured by", self._full_name(instruction.capturer)
+            yield "May be captured by", self._format_full_name(instruction.capturer)
         if instruction.options & InstructionOption.MAY_HOLD:
             yield "Manual review", "The payment may be held, with its funds reserved"
         if instruction.options & InstructionOption.MAY_QUEUE:
@@ -221,10 +222,10 @@ class TransactionDescriber:
     def _format_amount(self, amount_minor: int, asset: str) -> str:
         return format_grouped_amount(amount_minor, asset, self.terms)
 
-    def _short_name(self, account: bytes) -> str:
+    def _format_short_name(self, account: bytes) -> str:
         return self.name_account(account) or f"account {account.hex()[:12]}…"
 
-    def _full_name(self, account: bytes) -> str:
+    def _format_full_name(self, account: bytes) -> str:
         name = self.name_account(account)
         return f"{name}, account {account.hex()}" if name else account.hex()
 

@@ -144,8 +144,9 @@ def add_signature(approval: Approval, key: bytes, signature: bytes) -> Approval:
     signature = normalize_low_s(signature)
     if not verify_spend(key, approval.digest, signature):
         raise Refused(RejectReason.BAD_SIGNATURE, f"the signature of key {key.hex()} is invalid")
-    other_signatures = tuple(pair for pair in approval.signatures if pair[0] != key)
-    return replace(approval, signatures=tuple(sorted((*other_signatures, (key, signature)))))
+    signatures_by_key = dict(approval.signatures)
+    signatures_by_key[key] = signature
+    return replace(approval, signatures=tuple(sorted(signatures_by_key.items())))
 
 
 @own_errors
@@ -236,13 +237,13 @@ def from_bytes(content: bytes, digester: Digester) -> Approval:
     if len(content) > FILE_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(content), bytes_max=FILE_BYTES_MAX)
     try:
-        file = _decoder.decode(to_utf8(content))
-        raw = bytes.fromhex(file.transaction)
-        keys = tuple(bytes.fromhex(key) for key in file.keys)
+        approval_file = _decoder.decode(to_utf8(content))
+        raw_transaction = bytes.fromhex(approval_file.transaction)
+        keys = tuple(bytes.fromhex(key) for key in approval_file.keys)
     except (msgspec.DecodeError, ValueError) as error:
         raise Refused(RejectReason.MALFORMED, f"not an approval file: {error}") from None
-    transaction = decode(raw)
-    approval = create_approval(transaction, digester, keys, file.threshold)
+    transaction = decode(raw_transaction)
+    approval = create_approval(transaction, digester, keys, approval_file.threshold)
     for witness in transaction.witnesses:
         approval = add_signature(approval, witness.key, witness.signature)
     return approval

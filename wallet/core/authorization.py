@@ -84,11 +84,13 @@ def satisfies_request(request: PaymentRequest, instruction: Instruction, ordered
     `VALID_FOR_MS` before ordering.
     """
     (leg,) = instruction.legs
-    parties = leg.creditor, instruction.capturer, leg.asset
+    capture_window_ms = request.capture_within_s * 1_000
     return (
-        parties == (request.payee, request.payee, request.asset)
+        leg.creditor == request.payee
+        and instruction.capturer == request.payee
+        and leg.asset == request.asset
         and ordered_ms <= request.until_ms
-        and instruction.settle_by_ms >= ordered_ms + request.capture_within_s * 1_000 - VALID_FOR_MS
+        and instruction.settle_by_ms >= ordered_ms + capture_window_ms - VALID_FOR_MS
         and bool(match_payment(request, instruction, leg.amount_minor, 0))
     )
 

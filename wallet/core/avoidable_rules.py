@@ -37,6 +37,8 @@ def build_replacement_file(rules: Sequence[Limit]) -> str:
     for limit in rules:
         rule = ScoreRule.of(limit.limit_minor)
         if rule is not None:
+            high_score_action = "wait" if rule.high_waits else "note"
+            no_score_action = "wait" if rule.none_waits else "pass"
             lines += [
                 "",
                 f"# {limit.asset}, tier {limit.tier}: {format_score_rule(limit.limit_minor)}",
@@ -44,8 +46,8 @@ def build_replacement_file(rules: Sequence[Limit]) -> str:
                 f'asset = "{limit.asset}"',
                 f"tier = {limit.tier}",
                 f'fraud_score = "{format_score(rule.high_points)}"',
-                f'high_score = "{"wait" if rule.high_waits else "note"}"',
-                f'no_score = "{"wait" if rule.none_waits else "pass"}"',
+                f'high_score = "{high_score_action}"',
+                f'no_score = "{no_score_action}"',
                 f'score_within = "{rule.within_ms} ms"',
             ]
     return "\n".join(lines) + "\n"

@@ -159,12 +159,12 @@ def describe_bank_change(
         cap = format_grouped_amount(change.supply_cap_minor, change.asset, terms)
         issuer = _label_bank(change.issuer, names.bank_name(change.issuer))
         return [f"Make {issuer} the only issuer of {change.asset}, with a supply cap of {cap}."]
-    message = _ACTION_DESCRIPTIONS[BankAction(change.action)]
+    template = _ACTION_DESCRIPTIONS[BankAction(change.action)]
     if change.action == BankAction.APPOINT_ENDORSER and change.endorser == NO_ACCOUNT:
-        message = _REMOVE_ENDORSER
+        template = _REMOVE_ENDORSER
     bank = _label_bank(change.bank, change.name or names.bank_name(change.bank))
     return [
-        message.format(bank=bank, endorser=change.endorser.hex()),
+        template.format(bank=bank, endorser=change.endorser.hex()),
         *describe_root_keys(change.keys, change.threshold),
     ]
 

@@ -82,27 +82,31 @@ def business_days(
             business day or more than 128.
     """
     zone = resolve_time_zone(hours.zone)
-    interbank = hours.interbank_cutoff or hours.closes
-    texts = hours.opens, hours.customer_cutoff or interbank, interbank, hours.closes
-    offsets = [parse_time_of_day(text) for text in texts]
-    offsets[0] -= timedelta(days=hours.opens_day_before)
+    interbank_cutoff = hours.interbank_cutoff or hours.closes
+    customer_cutoff = hours.customer_cutoff or interbank_cutoff
+    offsets = [
+        parse_time_of_day(hours.opens) - timedelta(days=hours.opens_day_before),
+        parse_time_of_day(customer_cutoff),
+        parse_time_of_day(interbank_cutoff),
+        parse_time_of_day(hours.closes),
+    ]
     first_date = _to_date(first)
     closed_dates = set[date]()
     for holiday in holidays:
-        closed_dates.update(
-            parse_holidays(holiday) if isinstance(holiday, str) else [_to_date(holiday)]
-        )
-    dates = list_business_dates(
-        hours, first_date, date.max if last is None else _to_date(last), closed_dates
-    )
+        if isinstance(holiday, str):
+            closed_dates.update(parse_holidays(holiday))
+        else:
+            closed_dates.add(_to_date(holiday))
+    last_date = date.max if last is None else _to_date(last)
+    dates = list_business_dates(hours, first_date, last_date, closed_dates)
     if not dates:
         raise _bad_field_error(
             f"there is no business day from {first_date} to {last or 'any later date'}"
         )
     if last is not None and len(dates) > bounds.CALENDAR_DAYS_MAX:
         raise _bad_field_error(
-            f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days; end this one on "
-            f"{dates[bounds.CALENDAR_DAYS_MAX - 1]}, and renew it before then"
+            f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days; end this one "
+            f"on {dates[bounds.CALENDAR_DAYS_MAX - 1]}, and renew it before then"
         )
     days = tuple(
         BusinessDay(
@@ -141,14 +145,13 @@ def merge_days(
     ]
     capacity = bounds.CALENDAR_DAYS_MAX - len(retained_days)
     if len(days) > capacity:
-        remedy = (
-            f"end the new period on {date_from_number(days[capacity - 1].date)}"
-            if capacity > 0
-            else ""
-        )
+        if capacity > 0:
+            remedy = f"end the new period on {date_from_number(days[capacity - 1].date)}"
+        else:
+            remedy = "renew it nearer to its end"
         raise _bad_field_error(
             f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days, and "
-            f"{len(retained_days)} outside the new period stay; {remedy or 'renew it nearer to its end'}"
+            f"{len(retained_days)} outside the new period stay; {remedy}"
         )
     return tuple(sorted([*retained_days, *days], key=lambda day: day.date))
 
@@ -158,21 +161,22 @@ def resolve_time_zone(name: str) -> "ZoneInfo":
     from zoneinfo import ZoneInfo, available_timezones
 
     letters = unicodedata.normalize("NFKD", name.casefold())
-    normalized = "".join(letter for letter in letters if not unicodedata.combining(letter))
-    normalized = "/".join("_".join(part.split()) for part in normalized.split("/"))
-    keys = sorted(available_timezones() - {"localtime", "Factory"})
-    if not keys:
+    normalized_name = "".join(letter for letter in letters if not unicodedata.combining(letter))
+    normalized_name = "/".join("_".join(part.split()) for part in normalized_name.split("/"))
+    zone_keys = sorted(available_timezones() - {"localtime", "Factory"})
+    if not zone_keys:
         raise _bad_field_error("no time zone data is installed; install the tzdata package")
     # These would be an hour off for half of the year. Etc/GMT+1 also has the opposite sign.
-    if re.fullmatch(r"est|mst|(utc|gmt)?_?[-+−]_?0?[1-9].*", normalized):
+    if re.fullmatch(r"est|mst|(utc|gmt)?_?[-+−]_?0?[1-9].*", normalized_name):
         raise _bad_field_error(
             f"{name!r} is not a known time zone but a fixed offset, which ignores daylight saving "
             "time; use an IANA name such as Europe/Berlin or America/New_York"
         )
-    matches = [key for key in keys if key.casefold() == normalized] or [
-        key for key in keys if key.casefold().endswith(f"/{normalized}")
-    ]
+    matches = [key for key in zone_keys if key.casefold() == normalized_name]
+    if not matches:
+        matches = [key for key in zone_keys if key.casefold().endswith(f"/{normalized_name}")]
     zones = [ZoneInfo(key) for key in matches]
+    # Several matches are acceptable if they are aliases of one zone.
     if len({_sample_offsets(zone) for zone in zones}) != 1:
         examples = " or ".join(matches or ("Europe/Berlin", "America/New_York"))
         raise _bad_field_error(

@@ -40,7 +40,7 @@ class Renewal:
 
 
 def plan_renewal(
-    current: Calendar,
+    calendar: Calendar,
     hours: OpeningHours,
     period: tuple[date | None, date | None],
     holidays: Collection[date],
@@ -52,38 +52,46 @@ def plan_renewal(
     calendar allows. Raises `NotSent` or `Refused` if the hours or the period are invalid.
     """
     opened_dates = [
-        date_from_number(day.date) for day in current.record.days if day.open_ms <= current.time_ms
+        date_from_number(day.date)
+        for day in calendar.record.days
+        if day.open_ms <= calendar.time_ms
     ]
-    upcoming_days = current.record.days[len(opened_dates) :]
-    today = datetime.fromtimestamp(current.time_ms // 1_000, resolve_time_zone(hours.zone)).date()
+    upcoming_days = calendar.record.days[len(opened_dates) :]
+    today = datetime.fromtimestamp(calendar.time_ms // 1_000, resolve_time_zone(hours.zone)).date()
     next_date = max([today, *(day + timedelta(days=1) for day in opened_dates)])
-    first = period[0] or next_date
-    last = period[1]
+    requested_start, last_date = period
+    first_date = requested_start or next_date
     retained_days = () if replace else upcoming_days
     earlier_dates = [
-        date_from_number(day.date) for day in retained_days if date_from_number(day.date) < first
+        date_from_number(day.date)
+        for day in retained_days
+        if date_from_number(day.date) < first_date
     ]
-    new_days = business_days(hours, first, last, holidays)
-    if last is None:
+    new_days = business_days(hours, first_date, last_date, holidays)
+    if last_date is None:
         new_days = new_days[: max(1, bounds.CALENDAR_DAYS_MAX - len(earlier_dates))]
-        last = date_from_number(new_days[-1].date)
+        last_date = date_from_number(new_days[-1].date)
     try:
-        days = merge_days(retained_days, new_days, first, last)
+        days = merge_days(retained_days, new_days, first_date, last_date)
         refusal = None
     except Refused as error:
-        days, refusal = new_days, error.detail
-    old_dates, new_dates = (
-        {date_from_number(day.date) for day in group} for group in (upcoming_days, new_days)
+        days = new_days
+        refusal = error.detail
+    old_dates = {date_from_number(day.date) for day in upcoming_days}
+    new_dates = {date_from_number(day.date) for day in new_days}
+    kept_dates = (
+        set() if replace else {day for day in old_dates if not first_date <= day <= last_date}
     )
-    kept_dates = set() if replace else {day for day in old_dates if not first <= day <= last}
-    covered_from = next_date if current.today else min(old_dates, default=date.max)
+    covered_from = next_date if calendar.today else min(old_dates, default=date.max)
     covered_until = max(old_dates, default=date.min)
-    gap = []
-    if earlier_dates or current.today:  # otherwise the asset settles around the clock until `first`
+    gap_dates = []
+    if (
+        earlier_dates or calendar.today
+    ):  # otherwise the asset settles around the clock until `first`
         gap_start = earlier_dates[-1] + timedelta(days=1) if earlier_dates else next_date
-        gap = list_business_dates(hours, gap_start, first - timedelta(days=1), holidays)
+        gap_dates = list_business_dates(hours, gap_start, first_date - timedelta(days=1), holidays)
     return Renewal(
-        period=(first, last),
+        period=(first_date, last_date),
         new=new_days,
         days=days,
         kept=sorted(kept_dates),
@@ -91,6 +99,6 @@ def plan_renewal(
         reopened=sorted(
             day for day in new_dates - old_dates if covered_from <= day <= covered_until
         ),
-        gap=[day for day in gap if day > covered_until],
+        gap=[day for day in gap_dates if day > covered_until],
         refusal=refusal,
     )

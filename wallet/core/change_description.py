@@ -41,6 +41,8 @@ from tallystick.wallet.core.tx_builder import Terms
 
 DAY_MS: Final = 86_400_000
 
+_PER_PAYMENT_RULE: Final = 1
+_ROLLING_RULE: Final = 4
 REVIEW_RULE: Final = 2
 """Rule R02, the limit up to which payments can be held for review. Without it, no payment is
 held.
@@ -185,28 +187,29 @@ def describe_change(
             f"{names.bank_name(asset.issuer)} issues it, up to a supply cap of {cap}."
         )
     for limit in change.limits:
-        description = f"Accounts of tier {limit.tier} may send at most {format_grouped_amount(limit.limit_minor, limit.asset, terms)} {RULE_SCOPES.get(limit.rule, f'by rule R{limit.rule:02}')}"
-        if limit.rule == FRAUD_SCORE:
-            description = _describe_score_rule(limit, is_policy=bool(limit_sets))
-        yield f"{description}{_describe_start(limit, state)}.{_describe_current_limit(limit, state, terms) if state is not None else ''}{_build_unreachable_limit_note(limit, change, state, terms)}{_build_review_range_note(limit, change, state, terms)}"
+        yield _describe_new_limit(limit, change, state, terms, is_policy=bool(limit_sets))
     for limit_set in limit_sets:
         yield from _describe_limit_set(limit_set, for_bank, terms, state)
     for tier in change.tiers:
         account = state.accounts.get(tier.holder) if state is not None else None
         current_tier_note = f" Its current tier is {account.tier}." if account is not None else ""
+        holder = _capitalize_first(names.describe_account(tier.holder))
         yield (
-            f"{_capitalize_first(names.describe_account(tier.holder))} moves to tier {tier.tier}, whose limits apply "
-            f"immediately.{current_tier_note}"
+            f"{holder} moves to tier {tier.tier}, whose limits apply immediately."
+            f"{current_tier_note}"
         )
     owner = "the bank's " if for_bank else ""
     for role in change.roles:
+        current_holder_note = _describe_current_holder(role.role, state, names)
         if role.holder == NO_ACCOUNT:
-            yield f"The role {role.role} becomes vacant.{_describe_current_holder(role.role, state, names)}"
+            yield f"The role {role.role} becomes vacant.{current_holder_note}"
             continue
         duty = ROLE_DUTIES.get(role.role, "").format(
             days=role.after_ms // DAY_MS, subject=role.role
         )
-        yield f"{_capitalize_first(names.describe_account(role.holder))} becomes {owner}{role.role}{': it ' + duty if duty else ''}.{_describe_current_holder(role.role, state, names)}"
+        duty_note = f": it {duty}" if duty else ""
+        holder = _capitalize_first(names.describe_account(role.holder))
+        yield f"{holder} becomes {owner}{role.role}{duty_note}.{current_holder_note}"
         if role.role == FREEZE_AUTHORITY:
             yield "Check that account's keys: any two of them can then seize without a cosigner."
     author = None if state is None else state.roles.get(LIMIT_AUTHOR)
@@ -228,6 +231,28 @@ def format_limit_row(row: LimitRow, asset: str, terms: Terms) -> str:
     return describe_row(row, lambda minor: format_grouped_amount(minor, asset, terms))
 
 
+def _describe_new_limit(
+    limit: NewLimit,
+    change: Change | ChangePolicy,
+    state: GovernanceState | None,
+    terms: Terms,
+    *,
+    is_policy: bool,
+) -> str:
+    """Describe a new limit, when it starts, and what it replaces."""
+    amount = format_grouped_amount(limit.limit_minor, limit.asset, terms)
+    scope = RULE_SCOPES.get(limit.rule, f"by rule R{limit.rule:02}")
+    description = f"Accounts of tier {limit.tier} may send at most {amount} {scope}"
+    if limit.rule == FRAUD_SCORE:
+        description = _describe_score_rule(limit, is_policy)
+    description += f"{_describe_start(limit, state)}."
+    if state is not None:
+        description += _describe_current_limit(limit, state, terms)
+    description += _build_unreachable_limit_note(limit, change, state, terms)
+    description += _build_review_range_note(limit, change, state, terms)
+    return description
+
+
 def _describe_limit_set(
     limit_set: LimitSet, for_bank: bool, terms: Terms, state: GovernanceState | None
 ) -> Iterator[str]:
@@ -237,17 +262,21 @@ def _describe_limit_set(
         if limit_set.holder == NO_ACCOUNT
         else f"account {limit_set.holder.hex()}"
     )
-    heading = f"The {'bank' if for_bank else 'network'}'s rules for {limit_set.asset}, {target}"
+    owner = "bank" if for_bank else "network"
+    heading = f"The {owner}'s rules for {limit_set.asset}, {target}"
     key = limit_set.asset, limit_set.tier, limit_set.holder
     if state is None or key not in state.limit_sets:
-        yield f"{heading}, are {'all replaced by these:' if limit_set.rows else 'all removed.'}"
+        effect = "all replaced by these:" if limit_set.rows else "all removed."
+        yield f"{heading}, are {effect}"
         yield from (f"  {format_limit_row(row, limit_set.asset, terms)}" for row in limit_set.rows)
         return
-    stored = state.limit_sets[key]
-    old_rows = () if stored is None else stored.rows
-    yield f"{heading}, from the next transaction on:{'' if old_rows or limit_set.rows else ' none.'}"
+    stored_set = state.limit_sets[key]
+    old_rows = () if stored_set is None else stored_set.rows
+    empty_note = "" if old_rows or limit_set.rows else " none."
+    yield f"{heading}, from the next transaction on:{empty_note}"
     for row in limit_set.rows:
-        yield f"  {'kept' if row in old_rows else 'new'}: {format_limit_row(row, limit_set.asset, terms)}"
+        status = "kept" if row in old_rows else "new"
+        yield f"  {status}: {format_limit_row(row, limit_set.asset, terms)}"
     for row in old_rows:
         if row not in limit_set.rows:
             yield f"  removed: {format_limit_row(row, limit_set.asset, terms)}"
@@ -261,12 +290,16 @@ def _describe_score_rule(limit: NewLimit, is_policy: bool) -> str:
     if limit.limit_minor == SCORES_OFF:
         return f"No fraud score is requested for payments of {scope}"
     if rule is None:
-        return f"Rule R28 becomes {limit.limit_minor}, which this release cannot read, for payments of {scope}"
+        return (
+            f"Rule R28 becomes {limit.limit_minor}, which this release cannot read, "
+            f"for payments of {scope}"
+        )
     high_score_action = "holds the payment for review" if rule.high_waits else "is only recorded"
     no_score_action = "the payment is held for review" if rule.none_waits else "the payment passes"
     return (
         f"Holdable payments of {scope} get a fraud score, for which nodes wait {rule.within_ms} "
-        f"ms. A score of {format_score(rule.high_points)} or more {high_score_action}; without a score {no_score_action}"
+        f"ms. A score of {format_score(rule.high_points)} or more {high_score_action}; "
+        f"without a score {no_score_action}"
     )
 
 
@@ -281,16 +314,13 @@ def _build_review_range_note(
         return ""
     active_limits = limits_in_force(state.limits, max(limit.from_height, state.height + 1))
     candidates: tuple[Limit | NewLimit, ...] = (*change.limits, *active_limits)
+    review_key = (REVIEW_RULE, limit.asset, limit.tier)
     for candidate in candidates:
-        if (candidate.rule, candidate.asset, candidate.tier) == (
-            REVIEW_RULE,
-            limit.asset,
-            limit.tier,
-        ):
+        if (candidate.rule, candidate.asset, candidate.tier) == review_key:
             max_amount = format_grouped_amount(candidate.limit_minor, limit.asset, terms)
             return (
-                f" Payments up to {max_amount} can be held for review; a larger payment is not held "
-                "because of its score."
+                f" Payments up to {max_amount} can be held for review; a larger payment is not "
+                "held because of its score."
             )
     return " No payment is held because of its score until review_limit is set."
 
@@ -325,15 +355,15 @@ def _describe_current_limit(limit: NewLimit, state: GovernanceState, terms: Term
     elif limit.rule == FRAUD_SCORE:
         description = " Currently no score is requested."
     for existing in active_limits:
-        description = f" Now: {format_limit(existing.rule, existing.limit_minor, limit.asset, terms)}, since block {existing.from_height}."
+        value = format_limit(existing.rule, existing.limit_minor, limit.asset, terms)
+        description = f" Now: {value}, since block {existing.from_height}."
     start_height = max(limit.from_height, next_height)
     for existing in sorted(matching_limits, key=lambda existing: existing.from_height):
         if existing.from_height > next_height:
-            planned_text = f"{format_limit(existing.rule, existing.limit_minor, limit.asset, terms)} from block {existing.from_height} on"
-            effect = (
-                "this change cancels that" if existing.from_height >= start_height else "until then"
-            )
-            description += f" Planned: {planned_text}; {effect}."
+            value = format_limit(existing.rule, existing.limit_minor, limit.asset, terms)
+            is_cancelled = existing.from_height >= start_height
+            effect = "this change cancels that" if is_cancelled else "until then"
+            description += f" Planned: {value} from block {existing.from_height} on; {effect}."
     return description
 
 
@@ -345,22 +375,23 @@ def _build_unreachable_limit_note(
 
     This check applies only if the change sets just one of the two limits.
     """
-    other_rule = {1: 4, 4: 1}.get(limit.rule, 0)
-    other_key = (other_rule, limit.asset, limit.tier)
-    if state is None or any(
-        (candidate.rule, candidate.asset, candidate.tier) == other_key
-        for candidate in change.limits
-    ):
+    paired_rules = {_PER_PAYMENT_RULE: _ROLLING_RULE, _ROLLING_RULE: _PER_PAYMENT_RULE}
+    paired_rule = paired_rules.get(limit.rule, 0)
+    paired_key = (paired_rule, limit.asset, limit.tier)
+    changed_keys = {
+        (new_limit.rule, new_limit.asset, new_limit.tier) for new_limit in change.limits
+    }
+    if state is None or paired_key in changed_keys:
         return ""
     matching_limits = [
         candidate
         for candidate in state.limits
-        if (candidate.rule, candidate.asset, candidate.tier) == other_key
+        if (candidate.rule, candidate.asset, candidate.tier) == paired_key
     ]
     height = max(limit.from_height, state.height + 1)
     for active_limit in limits_in_force(matching_limits, height):
         payment_limit, daily_limit = (
-            (limit, active_limit) if limit.rule == 1 else (active_limit, limit)
+            (limit, active_limit) if limit.rule == _PER_PAYMENT_RULE else (active_limit, limit)
         )
         if payment_limit.limit_minor > daily_limit.limit_minor:
             return (

@@ -155,32 +155,30 @@ def parse_entries(
 
     `lines` gives each table's name and the line numbers of its fields, in file order.
     """
+    valid_tables = _format_list("[[{}]]", FIELDS)
     entries = []
     for table, value in document.items():
         table_positions = [field_lines for name, field_lines in lines if name == table]
         if table not in FIELDS:
-            line = (
-                table_positions[0].get("", 0)
-                if table_positions
-                else _find_top_level_line(lines, table)
-            )
+            if table_positions:
+                line = table_positions[0].get("", 0)  # the empty name stands for the table header
+            else:
+                line = _find_top_level_line(lines, table)
+            suggestion = _suggest_name(table, FIELDS)
             raise_line_error(
-                line,
-                f"unknown table {table!r}{_suggest_name(table, FIELDS)}. Valid tables are "
-                f"{_format_list('[[{}]]', FIELDS)}",
+                line, f"unknown table {table!r}{suggestion}. Valid tables are {valid_tables}"
             )
         rows = value if isinstance(value, Sequence) and not isinstance(value, str) else [value]
-        for number, row in enumerate(rows):
-            row_lines = table_positions[number] if number < len(table_positions) else {}
+        for index, row in enumerate(rows):
+            row_lines = table_positions[index] if index < len(table_positions) else {}
             entries.append(_parse_entry(table, row, row_lines))
     if not entries:
-        raise_line_error(
-            0, f"nothing to change: the file has none of {_format_list('[[{}]]', FIELDS)}"
-        )
+        raise_line_error(0, f"nothing to change: the file has none of {valid_tables}")
     return tuple(sorted(entries, key=lambda entry: entry.lines.get("", 0)))
 
 
 def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
+    """Validate one table. `lines` maps its fields to line numbers, with "" for its header."""
     if not isinstance(row, Mapping):
         raise_line_error(
             lines.get("", 0),
@@ -197,8 +195,8 @@ def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
         if name not in FIELDS[table]:
             message = f"{name!r} is not a field of [[{table}]]{_suggest_name(name, FIELDS[table])}"
             entry.fault(name, f"{message}. Valid fields are {_format_list('{}', FIELDS[table])}")
-        is_misplaced_switch = isinstance(value, bool) and name not in _BOOLEAN_FIELDS
-        if is_misplaced_switch or not isinstance(value, str | int | Decimal):
+        is_unexpected_boolean = isinstance(value, bool) and name not in _BOOLEAN_FIELDS
+        if is_unexpected_boolean or not isinstance(value, str | int | Decimal):
             entry.fault(name, f"{name} must be a string or a number, not {_to_text(value)}")
         if not entry.values[name]:
             entry.fault(name, f"{name} is empty")
@@ -276,6 +274,8 @@ def _raise_syntax_error(text: str, message: str) -> NoReturn:
     lines = text.split("\n")
     line_number = int(position[1]) if position and position[1] else len(lines)
     line = lines[line_number - 1].strip() if line_number <= len(lines) else ""
+    _, _, value = line.partition("=")
+    is_value_unquoted = value.strip()[:1].isalpha()
     cause = _ERROR_POSITION.sub("", message)
     if cause.startswith("Cannot overwrite"):
         cause = "this field appears twice in the same table"
@@ -285,7 +285,7 @@ def _raise_syntax_error(text: str, message: str) -> NoReturn:
         cause = "the value is missing"
     elif line.count('"') % 2:
         cause = "a quotation mark is missing"
-    elif "=" in line and line.partition("=")[2].strip()[:1].isalpha():
+    elif is_value_unquoted:
         cause = "text values must be in quotation marks"
     elif line and "=" not in line and not line.startswith("["):
         cause = "fields must be written as name = value"

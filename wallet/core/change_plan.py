@@ -8,7 +8,6 @@ governance API fetches the records.
 """
 
 from collections.abc import Iterator, Sequence
-from itertools import chain
 from typing import Final
 
 from tallystick.network.proofs.governance_records import (
@@ -64,32 +63,36 @@ def encode_score_rule(entry: Entry, current_limit: int | None) -> int:
         if other_fields:
             entry.fault(other_fields[0], f"{other_fields[0]} cannot be set when fraud_score is off")
         return SCORES_OFF
-    current = None if current_limit is None else ScoreRule.of(current_limit)
-    if current is None and "fraud_score" not in values:
+    current_rule = None if current_limit is None else ScoreRule.of(current_limit)
+    if current_rule is None and "fraud_score" not in values:
         entry.fault(
             other_fields[0],
             f"fraud scoring is not enabled yet, so {other_fields[0]} requires fraud_score",
         )
-    current = current or ScoreRule(0)
-    return ScoreRule(
-        parse_basis_points(entry, "fraud_score")
-        if "fraud_score" in values
-        else current.high_points,
-        _is_wait_action(entry, "high_score", "note")
-        if "high_score" in values
-        else current.high_waits,
-        _is_wait_action(entry, "no_score", "pass") if "no_score" in values else current.none_waits,
-        _parse_score_timeout_ms(entry) if "score_within" in values else current.within_ms,
-    ).limit
+    current_rule = current_rule or ScoreRule(0)
+    high_points = current_rule.high_points
+    if "fraud_score" in values:
+        high_points = parse_basis_points(entry, "fraud_score")
+    holds_high_score = current_rule.high_waits
+    if "high_score" in values:
+        holds_high_score = _is_wait_action(entry, "high_score", alternative="note")
+    holds_missing_score = current_rule.none_waits
+    if "no_score" in values:
+        holds_missing_score = _is_wait_action(entry, "no_score", alternative="pass")
+    timeout_ms = (
+        _parse_score_timeout_ms(entry) if "score_within" in values else current_rule.within_ms
+    )
+    return ScoreRule(high_points, holds_high_score, holds_missing_score, timeout_ms).limit
 
 
 def parse_basis_points(entry: Entry, name: str) -> int:
     """Parse a percentage such as `80 %` into basis points."""
     text = entry.values[name]
+    number_text = text.removesuffix("%").strip().replace(",", ".")
     try:
-        points = parse_amount(text.removesuffix("%").strip().replace(",", "."), 2, 0)
+        points = parse_amount(number_text, 2, 0)
     except Refused:
-        points = SCORE_MAX + 1
+        points = SCORE_MAX + 1  # reported below, like a value that is out of range
     if points > SCORE_MAX:
         off_hint = ", or off" if name == "fraud_score" else ""
         expected = f"a percentage from 0 to 100 %, such as 80 %{off_hint}"
@@ -166,50 +169,48 @@ class ChangePlanner:
         )
         return {*tiers, *holders} - {AccountId(NO_ACCOUNT)}
 
-    def parts(self, now: GovernanceState) -> ChangeParts:
+    def parts(self, state: GovernanceState) -> ChangeParts:
         """Return the limits, tiers, assets and roles that the change file sets. Raises `Refused`
         with the line number and cause if an entry is invalid for this network.
         """
         assets = [self._parse_asset(entry) for entry in self._entries_in_table("asset")]
-        limits = list(
-            chain.from_iterable(
-                self._parse_limits(item, now) for item in self._entries_in_table("limit")
-            )
-        )
+        limits: list[tuple[Entry, NewLimit]] = []
+        for entry in self._entries_in_table("limit"):
+            limits.extend(self._parse_limits(entry, state))
         tiers = [
-            (entry, self._parse_tier(entry, now)) for entry in self._entries_in_table("account")
+            (entry, self._parse_tier(entry, state)) for entry in self._entries_in_table("account")
         ]
-        roles = [(entry, self._parse_role(entry, now)) for entry in self._entries_in_table("role")]
-        check_no_duplicates(
-            [
-                (entry, f"rule R{item.rule:02} for {item.asset}, tier {item.tier},")
-                for entry, item in limits
-            ]
-        )
+        roles = [
+            (entry, self._parse_role(entry, state)) for entry in self._entries_in_table("role")
+        ]
+        limit_labels = [
+            (entry, f"rule R{limit.rule:02} for {limit.asset}, tier {limit.tier},")
+            for entry, limit in limits
+        ]
+        check_no_duplicates(limit_labels)
         self._check_limits_consistent(limits)
-        check_no_duplicates([(entry, f"account {item.holder.hex()}") for entry, item in tiers])
-        check_no_duplicates([(entry, f"role {item.role}") for entry, item in roles])
-        for name, items, maximum in (
+        check_no_duplicates([(entry, f"account {tier.holder.hex()}") for entry, tier in tiers])
+        check_no_duplicates([(entry, f"role {role.role}") for entry, role in roles])
+        size_limits = (
             ("limits", limits, bounds.LIMITS_CHANGED_MAX),
             ("accounts", tiers, bounds.TIERS_CHANGED_MAX),
             ("new assets", assets, bounds.ASSETS_ADDED_MAX),
-        ):
+        )
+        for name, items, maximum in size_limits:
             if len(items) > maximum:
                 raise_line_error(
                     0,
                     f"a change can have at most {maximum} {name}, but this one has {len(items)}: "
                     "split the file",
                 )
+        new_limits = [limit for _, limit in limits]
+        new_tiers = [tier for _, tier in tiers]
+        new_roles = [role for _, role in roles]
         return ChangeParts(
-            tuple(
-                sorted(
-                    (item for _, item in limits),
-                    key=lambda item: (item.rule, item.asset, item.tier),
-                )
-            ),
-            tuple(sorted((item for _, item in tiers), key=lambda item: item.holder)),
-            tuple(sorted(assets, key=lambda item: item.code)),
-            tuple(sorted((item for _, item in roles), key=lambda item: item.role)),
+            tuple(sorted(new_limits, key=lambda limit: (limit.rule, limit.asset, limit.tier))),
+            tuple(sorted(new_tiers, key=lambda tier: tier.holder)),
+            tuple(sorted(assets, key=lambda asset: asset.code)),
+            tuple(sorted(new_roles, key=lambda role: role.role)),
         )
 
     def _entries_in_table(self, table: str) -> list[Entry]:
@@ -218,29 +219,27 @@ class ChangePlanner:
     def _parse_limits(
         self, entry: Entry, state: GovernanceState
     ) -> Iterator[tuple[Entry, NewLimit]]:
+        """Yield each limit that a [[limit]] table sets, paired with the table."""
         asset = self._parse_known_asset(entry)
-        tier = parse_whole_number(entry, "tier", 3)
-        if not {*RULE_BY_FIELD, *SCORE_FIELDS} & entry.values.keys():
+        tier = parse_whole_number(entry, "tier", maximum=3)
+        limit_fields = {*RULE_BY_FIELD, *SCORE_FIELDS}
+        if limit_fields.isdisjoint(entry.values):
             entry.fault("", f"[[limit]] needs {' or '.join(RULE_BY_FIELD)}")
-        from_height = (
-            parse_whole_number(entry, "from_block", 2**63 - 1)
-            if "from_block" in entry.values
-            else 0
-        )
+        from_height = 0
+        if "from_block" in entry.values:
+            from_height = parse_whole_number(entry, "from_block", maximum=2**63 - 1)
         current_limits = latest_limits(state.limits)
         for name, rule in RULE_BY_FIELD.items():
-            current = current_limits.get((rule, asset, tier))
+            current_limit = current_limits.get((rule, asset, tier))
             if rule == FRAUD_SCORE and SCORE_FIELDS & entry.values.keys():
-                limit_minor = self._parse_score_limit(entry, current)
+                limit_minor = self._parse_score_limit(entry, current_limit)
             elif name in entry.values:
-                limit_minor = self._parse_amount_field(entry, name, asset, 0)
+                limit_minor = self._parse_amount_field(entry, name, asset, minimum_minor=0)
             else:
                 continue
             if limit_minor is not None:
-                yield (
-                    entry,
-                    NewLimit(rule, asset, tier, limit_minor, from_height, setting_digest(current)),
-                )
+                replaced_digest = setting_digest(current_limit)
+                yield entry, NewLimit(rule, asset, tier, limit_minor, from_height, replaced_digest)
 
     def _parse_score_limit(self, entry: Entry, current: Limit | None) -> int | None:
         """Return the new value of rule R28, or None to leave the rule as it is."""
@@ -263,21 +262,23 @@ class ChangePlanner:
             if new_limit.rule == RULE_BY_FIELD["in_24_hours"]
         }
         for entry, new_limit in limits:
-            daily = daily_limits.get((new_limit.asset, new_limit.tier))
+            daily_limit = daily_limits.get((new_limit.asset, new_limit.tier))
             if (
                 new_limit.rule != RULE_BY_FIELD["one_payment"]
-                or daily is None
-                or new_limit.limit_minor <= daily.limit_minor
+                or daily_limit is None
+                or new_limit.limit_minor <= daily_limit.limit_minor
             ):
                 continue
-            payment_text, daily_text = (
-                format_grouped_amount(limit.limit_minor, limit.asset, self._terms)
-                for limit in (new_limit, daily)
+            payment_text = format_grouped_amount(
+                new_limit.limit_minor, new_limit.asset, self._terms
+            )
+            daily_text = format_grouped_amount(
+                daily_limit.limit_minor, daily_limit.asset, self._terms
             )
             entry.fault(
                 "one_payment",
-                f"the per-payment limit of {payment_text} exceeds the 24-hour limit of {daily_text}: correct "
-                "one of them",
+                f"the per-payment limit of {payment_text} exceeds the 24-hour limit of "
+                f"{daily_text}: correct one of them",
             )
 
     def _parse_tier(self, entry: Entry, state: GovernanceState) -> NewTier:
@@ -289,11 +290,8 @@ class ChangePlanner:
 
     def _parse_asset(self, entry: Entry) -> NewAsset:
         code = entry.values["code"]
-        if not (
-            is_valid_code(code)
-            and code[0].isalpha()
-            and 3 <= len(code) <= bounds.ASSET_CODE_LENGTH_MAX
-        ):
+        has_valid_length = 3 <= len(code) <= bounds.ASSET_CODE_LENGTH_MAX
+        if not (is_valid_code(code) and code[0].isalpha() and has_valid_length):
             entry.fault(
                 "code",
                 f"{code!r} is not a valid asset code: use 3 to 12 capital letters and digits, "
@@ -305,7 +303,8 @@ class ChangePlanner:
         issuer = self._find_bank(name)
         if issuer is None:
             entry.fault("issuer", f"{name!r} is not a participant: {self._describe_participants()}")
-        return NewAsset(code, issuer, self._parse_amount_field(entry, "supply_cap", code, 1))
+        supply_cap_minor = self._parse_amount_field(entry, "supply_cap", code, minimum_minor=1)
+        return NewAsset(code, issuer, supply_cap_minor)
 
     def _parse_role(self, entry: Entry, state: GovernanceState) -> NewRole:
         role = entry.values["role"].lower()
@@ -319,7 +318,7 @@ class ChangePlanner:
         after_ms = 0
         if role == SUCCESSOR:
             days = (
-                parse_whole_number(entry, "after_days", 36_500)
+                parse_whole_number(entry, "after_days", maximum=36_500)
                 if "after_days" in entry.values
                 else SUCCESSOR_AFTER_DAYS
             )
@@ -364,7 +363,8 @@ class ChangePlanner:
         except Refused:
             entry.fault(
                 name,
-                f"{text!r} is neither an account (40 hex digits) nor a participant: {self._describe_participants()}",
+                f"{text!r} is neither an account (40 hex digits) nor a participant: "
+                f"{self._describe_participants()}",
             )
 
     def _find_bank(self, name: str) -> ParticipantId | None:
@@ -434,17 +434,16 @@ def find_required_signer(
         and own_account == successor.holder
         and assignments == [(GOVERNOR, own_account)]
     ):
-        return own_account
+        return own_account  # the successor takes over as governor
     founder = Terms.of(genesis).root_account(genesis.governor)
     governor = AccountId(state.roles[GOVERNOR].holder) if GOVERNOR in state.roles else founder
     compliance = (
         AccountId(state.roles[COMPLIANCE].holder) if COMPLIANCE in state.roles else governor
     )
     added_assets = {asset.code for asset in parts.assets}
+    limited_assets = {limit.asset for limit in parts.limits}
+    limited_assets.update(limit_set.asset for limit_set in limit_sets)
     signers = set()
-    limited_assets = {limit.asset for limit in parts.limits} | {
-        limit_set.asset for limit_set in limit_sets
-    }
     if parts.tiers or limited_assets - added_assets:
         signers.add(compliance)
     if parts.roles or parts.assets or not signers:

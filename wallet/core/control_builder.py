@@ -72,14 +72,21 @@ def build_change_policy(
     `limit_sets` may be in any order. Raises `NotSent` if the signed change could be too large.
     """
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
-    ordered = tuple(
-        sorted(
-            limit_sets, key=lambda limit_set: (limit_set.asset, limit_set.tier, limit_set.holder)
-        )
+    sorted_sets = sorted(
+        limit_sets, key=lambda limit_set: (limit_set.asset, limit_set.tier, limit_set.holder)
     )
-    lists = parts.limits, parts.tiers, parts.assets, parts.roles
-    draft = _validate_draft(ChangePolicy(*envelope, for_bank, *lists, ordered))
-    if len(encode(draft)) + bounds.SIGNATURES_MAX * _SIGNATURE_BYTES > bounds.TRANSACTION_BYTES_MAX:
+    change = ChangePolicy(
+        *envelope,
+        for_bank,
+        parts.limits,
+        parts.tiers,
+        parts.assets,
+        parts.roles,
+        tuple(sorted_sets),
+    )
+    draft = _validate_draft(change)
+    max_signed_size = len(encode(draft)) + bounds.SIGNATURES_MAX * _SIGNATURE_BYTES
+    if max_signed_size > bounds.TRANSACTION_BYTES_MAX:
         raise Refused(
             RejectReason.OVERSIZED, "the change does not fit in one transaction: split the file"
         )
@@ -100,12 +107,13 @@ def build_link_customer(
     """Build an unsigned transaction that permanently assigns accounts to a customer's pseudonym."""
     for holder in holders:
         check_account("each account", holder)
-    ordered = tuple(sorted(set(holders)))
-    if not 1 <= len(ordered) <= bounds.CUSTOMER_ACCOUNTS_MAX:
-        detail = f"link 1 to {bounds.CUSTOMER_ACCOUNTS_MAX} accounts, not {len(ordered)}"
+    sorted_holders = tuple(sorted(set(holders)))
+    if not 1 <= len(sorted_holders) <= bounds.CUSTOMER_ACCOUNTS_MAX:
+        detail = f"link 1 to {bounds.CUSTOMER_ACCOUNTS_MAX} accounts, not {len(sorted_holders)}"
         raise Refused(RejectReason.BAD_FIELD, detail)
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
-    return _validate_draft(LinkCustomer(*envelope, parse_hash(customer, "the pseudonym"), ordered))
+    pseudonym = parse_hash(customer, "the pseudonym")
+    return _validate_draft(LinkCustomer(*envelope, pseudonym, sorted_holders))
 
 
 @own_errors
@@ -130,9 +138,20 @@ def build_restrict(
     """
     check_account("holder", holder)
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
-    target = holder, whole_customer, by_authority, parse_hash(reference, "the reference")
+    reference_hash = parse_hash(reference, "the reference")
     amount_minor = 0 if amount is None else terms.minor(amount, asset)
-    return _validate_draft(Restrict(*envelope, *target, int(add), int(lift), asset, amount_minor))
+    draft = Restrict(
+        *envelope,
+        holder,
+        whole_customer,
+        by_authority,
+        reference_hash,
+        int(add),
+        int(lift),
+        asset,
+        amount_minor,
+    )
+    return _validate_draft(draft)
 
 
 @own_errors
@@ -152,16 +171,27 @@ def build_seize(
     valid_for_ms: int | None = None,
 ) -> Seize:
     """Build an unsigned transaction that moves restricted money from `holder` to `creditor`."""
-    for name, value in (("holder", holder), ("creditor", creditor), ("cosigner", cosigner)):
-        check_account(name, value)
+    check_account("holder", holder)
+    check_account("creditor", creditor)
+    check_account("cosigner", cosigner)
     if holder == creditor:
         raise Refused(RejectReason.SAME_ACCOUNT)
     if cosigner == account:
         raise Refused(RejectReason.BAD_FIELD, "the cosigner must not be the sending account")
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
-    money = holder, creditor, asset, terms.minor(amount, asset)
-    grounds = by_authority, parse_hash(reference, "the reference")
-    return _validate_draft(Seize(*envelope, *money, *grounds, AccountId(cosigner)))
+    amount_minor = terms.minor(amount, asset)
+    reference_hash = parse_hash(reference, "the reference")
+    draft = Seize(
+        *envelope,
+        holder,
+        creditor,
+        asset,
+        amount_minor,
+        by_authority,
+        reference_hash,
+        AccountId(cosigner),
+    )
+    return _validate_draft(draft)
 
 
 @own_errors
@@ -185,6 +215,7 @@ def customer_pseudonym(key: bytes, customer_number: str) -> bytes:
         detail = f"the customer key must be {CUSTOMER_KEY_BYTES} bytes, got {len(key)}"
         raise Refused(RejectReason.BAD_FIELD, detail)
     text = unicodedata.normalize("NFKC", customer_number).casefold()
+    # Drop separators (Unicode category Z) and control or format characters (category C).
     number = "".join(char for char in text if unicodedata.category(char)[0] not in "ZC")
     if not number:
         raise Refused(RejectReason.BAD_FIELD, "the customer number is empty")

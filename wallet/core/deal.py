@@ -106,16 +106,17 @@ class Deal:
         """
         if not isinstance(name, str):
             raise _field_error(f"a deal's name must be text, not {describe_value_type(name)}")
-        to_payment_id(name)
+        to_payment_id(name)  # raises unless the name is also a valid payment id
         refuse_card_numbers([name], "a deal's name")
         if not isinstance(settle_by, datetime):
             raise _field_error(
-                f"settle_by must be a datetime, not {describe_value_type(settle_by)}, because both sides must "
-                "commit to the same deadline"
+                f"settle_by must be a datetime, not {describe_value_type(settle_by)}, because "
+                "both sides must commit to the same deadline"
             )
         object.__setattr__(self, "name", plain(name))
         object.__setattr__(self, "legs", _parse_legs(legs))
-        object.__setattr__(self, "settle_by_ms", min(to_deadline_ms(settle_by, 0), _TIME_MS_MAX))
+        settle_by_ms = min(to_deadline_ms(settle_by, now_ms=0), _TIME_MS_MAX)
+        object.__setattr__(self, "settle_by_ms", settle_by_ms)
 
     def __str__(self) -> str:
         legs = tuple((leg.payer, leg.payee, f"{leg.amount:f}", leg.asset) for leg in self.legs)
@@ -137,8 +138,8 @@ class Deal:
         """
         if not isinstance(text, str):
             raise _field_error(f"expected a Deal or its text, not {describe_value_type(text)}")
-        encoded = _TEXT.read(text)
-        return Deal(encoded.name, encoded.legs, _ms_to_datetime(encoded.settle_by_ms))
+        fields = _TEXT.read(text)
+        return Deal(fields.name, fields.legs, _ms_to_datetime(fields.settle_by_ms))
 
     @property
     def settle_by(self) -> datetime:
@@ -170,9 +171,8 @@ class Deal:
                 0, f"the name is {self.name!r} in ours and {theirs.name!r} in theirs"
             )
         if self.settle_by_ms != theirs.settle_by_ms:
-            our_deadline, their_deadline = (
-                deal.settle_by.isoformat(" ", "milliseconds") for deal in (self, theirs)
-            )
+            our_deadline = self.settle_by.isoformat(" ", "milliseconds")
+            their_deadline = theirs.settle_by.isoformat(" ", "milliseconds")
             differences.append(
                 f"the deadline is {our_deadline} in ours and {their_deadline} in theirs"
             )
@@ -233,9 +233,10 @@ def _parse_leg(terms: object) -> DealLeg:
         raise _field_error(
             f"{asset!r} is not an asset code; a leg is (payer, payee, amount, asset)"
         )
-    text = f"{amount:f}" if isinstance(amount, Decimal) else str(amount)
-    to_minor_units(amount, min(len(text.partition(".")[2]), _DECIMALS_MAX))
-    leg = DealLeg(to_account_id(payer), to_account_id(payee), Decimal(text), asset)
+    amount_text = f"{amount:f}" if isinstance(amount, Decimal) else str(amount)
+    _, _, fraction = amount_text.partition(".")
+    to_minor_units(amount, min(len(fraction), _DECIMALS_MAX))  # raises if the amount is invalid
+    leg = DealLeg(to_account_id(payer), to_account_id(payee), Decimal(amount_text), asset)
     if leg.payer == leg.payee:
         raise Refused(RejectReason.SAME_ACCOUNT)
     return leg
@@ -244,17 +245,17 @@ def _parse_leg(terms: object) -> DealLeg:
 def _describe_leg_differences(
     our_legs: Iterable[DealLeg], their_legs: Iterable[DealLeg]
 ) -> Iterator[str]:
-    unmatched = {(leg.payer, leg.payee, leg.asset): leg for leg in their_legs}
+    unmatched_legs = {(leg.payer, leg.payee, leg.asset): leg for leg in their_legs}
     for leg in our_legs:
-        other = unmatched.pop((leg.payer, leg.payee, leg.asset), None)
-        if other is None:
+        their_leg = unmatched_legs.pop((leg.payer, leg.payee, leg.asset), None)
+        if their_leg is None:
             yield f"only ours has the leg {leg}"
-        elif other.amount != leg.amount:
+        elif their_leg.amount != leg.amount:
             yield (
                 f"the {leg.asset} leg to {leg.payee.hex()} is {leg.amount:f} in ours and "
-                f"{other.amount:f} in theirs"
+                f"{their_leg.amount:f} in theirs"
             )
-    for leg in unmatched.values():
+    for leg in unmatched_legs.values():
         yield f"only theirs has the leg {leg}"
 
 

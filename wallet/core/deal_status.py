@@ -115,19 +115,18 @@ def compute_deal_status(
     terms: Terms,
 ) -> DealStatus:
     """Combine the latest outcomes of both sides as of the ledger time `time_ms`."""
-    side = own_side if isinstance(own_side, Settled | Interim) else other_side
-    if side is not None:
-        if differences := find_term_differences(deal, side, terms):
+    committed_side = own_side if isinstance(own_side, Settled | Interim) else other_side
+    if committed_side is not None:
+        if differences := find_term_differences(deal, committed_side, terms):
             return DealStatus(DealState.MISMATCHED, own_side, differences)
-        if isinstance(side, Settled):
+        if isinstance(committed_side, Settled):
             return DealStatus(DealState.SETTLED, own_side)
     if time_ms > deal.settle_by_ms:
-        return DealStatus(
-            DealState.CANCELLED if is_withdrawn(own_side) else DealState.EXPIRED, own_side
-        )
-    if side is not None:
-        is_own = side is own_side
-        return DealStatus(
-            DealState.AWAITING_COUNTERPARTY if is_own else DealState.AWAITING_YOU, own_side
-        )
-    return DealStatus(DealState.CANCELLED if is_withdrawn(own_side) else DealState.OPEN, own_side)
+        state = DealState.CANCELLED if is_withdrawn(own_side) else DealState.EXPIRED
+    elif committed_side is None:
+        state = DealState.CANCELLED if is_withdrawn(own_side) else DealState.OPEN
+    elif committed_side is own_side:
+        state = DealState.AWAITING_COUNTERPARTY
+    else:
+        state = DealState.AWAITING_YOU
+    return DealStatus(state, own_side)

@@ -70,8 +70,8 @@ def build_payment(
     `valid_for_ms` defaults to nearly the longest period that the network allows.
     """
     if valid_for_ms is None:
-        longest_ms = terms.max_validity_ms
-        valid_for_ms = max(longest_ms - CLOCK_SKEW_MS, longest_ms // 2)
+        max_validity_ms = terms.max_validity_ms
+        valid_for_ms = max(max_validity_ms - CLOCK_SKEW_MS, max_validity_ms // 2)
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms, payload_root)
     check_account("creditor", creditor)
     if account == creditor:
@@ -143,13 +143,14 @@ def build_appoint(
 
     `present` is the bank's current appointment record, which the transaction replaces.
     """
-    for decider in deciders:
-        check_account("a decider", decider)
-    amounts = tuple(
-        TwoAbove(asset, 0 if _ZERO_AMOUNT.fullmatch(str(amount)) else terms.minor(amount, asset))
-        for asset, amount in sorted(two_above.items())
-    )
-    if amounts and not set(deciders) - {account}:
+    for reviewer in deciders:
+        check_account("a decider", reviewer)
+    thresholds = []
+    for asset, amount in sorted(two_above.items()):
+        amount_minor = 0 if _ZERO_AMOUNT.fullmatch(str(amount)) else terms.minor(amount, asset)
+        thresholds.append(TwoAbove(asset, amount_minor))
+    other_reviewers = set(deciders) - {account}
+    if thresholds and not other_reviewers:
         raise Refused(
             RejectReason.BAD_FIELD,
             "dual approval requires at least one reviewer besides the bank's root account; "
@@ -158,9 +159,10 @@ def build_appoint(
         )
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
     reviewers = tuple(sorted(set(deciders)))
-    return validate_encoding(
-        Appoint(*envelope, deciders=reviewers, two_above=amounts, replaces=setting_digest(present))
+    draft = Appoint(
+        *envelope, deciders=reviewers, two_above=tuple(thresholds), replaces=setting_digest(present)
     )
+    return validate_encoding(draft)
 
 
 @own_errors

@@ -56,39 +56,40 @@ def parse_holidays(text: str, order: DateOrder = "") -> list[date]:
 
     Raises `Refused` if the text has no date, or has numbers that may be further days.
     """
-    normalized = normalize_typed_text(text)
-    matches = list(DATE.finditer(normalized))
+    normalized_text = normalize_typed_text(text)
+    matches = list(DATE.finditer(normalized_text))
     if not matches:
         raise _field_error(f"{text!r} is not a date such as 2027-03-31")
     days = [parse_date(match[0], order) for match in matches]
-    before = normalized[: matches[0].start()]
-    after = normalized[matches[-1].end() :]
-    joiner = None
+    prefix = normalized_text[: matches[0].start()]
+    suffix = normalized_text[matches[-1].end() :]
     is_range = False
-    is_complete = len(days) == 1
+    is_unambiguous = len(days) == 1
     if len(days) == 2:
-        joiner = _JOINER.fullmatch(normalized[matches[0].end() : matches[1].start()])
+        joiner = _JOINER.fullmatch(normalized_text[matches[0].end() : matches[1].start()])
         is_range = bool(joiner and joiner[1])
-        is_complete = joiner is not None
-    elif is_complete and (first := _FIRST_DAY.search(before)):
-        starts_with_day = re.match(rf"0?{days[0].day}\D", matches[0][0])
-        if starts_with_day and 0 < int(first[1]) < days[0].day:
-            days.insert(0, days[0].replace(day=int(first[1])))
-            before = before[: first.start()]
-            is_range = bool(first[2])
-    if not is_complete or _has_unexplained_number(f"{before} | {after}", days):
+        is_unambiguous = joiner is not None
+    elif is_unambiguous and (day_match := _FIRST_DAY.search(prefix)):
+        # A bare day number precedes the date, like the 24 in "24-26 March 2027".
+        starts_with_day = re.match(rf"0?{days[0].day}\D", matches[0].group())
+        if starts_with_day and 0 < int(day_match[1]) < days[0].day:
+            days.insert(0, days[0].replace(day=int(day_match[1])))
+            prefix = prefix[: day_match.start()]
+            is_range = bool(day_match[2])
+    if not is_unambiguous or _has_unexplained_number(f"{prefix} | {suffix}", days):
         raise _field_error(
             f"{text!r} may name more than one day: write one date such as 2027-03-24, or a range "
             "such as 2027-03-24 to 2027-03-26, and no other numbers"
         )
     if not is_range:
         return days
-    count = (days[1] - days[0]).days + 1
-    if not 1 <= count <= RANGE_DAYS_MAX:
+    start, end = days
+    day_count = (end - start).days + 1
+    if not 1 <= day_count <= RANGE_DAYS_MAX:
         raise _field_error(
             f"the range {text!r} must ascend, and have at most {RANGE_DAYS_MAX} days"
         )
-    return [days[0] + timedelta(days=offset) for offset in range(count)]
+    return [start + timedelta(days=offset) for offset in range(day_count)]
 
 
 def read_holiday_file(tables: Sequence[Table], order: DateOrder = "") -> HolidayFile:
@@ -110,7 +111,8 @@ def _rank_separator(table: Table) -> tuple[int, int]:
     return sum(bool(row.error) for row in rows), -sum(len(row.cells) > 1 for row in rows)
 
 
-def _read_table(table: Table, order: DateOrder, holidays: HolidayFile, sheet: str) -> None:
+def _read_table(table: Table, order: DateOrder, holidays: HolidayFile, sheet_prefix: str) -> None:
+    """Add a table's dates and title rows to `holidays`, skipping columns of row numbers."""
     rows = [row for row in table.rows() if not _is_comment(row)]
     order = order or infer_date_order(cell for row in rows for cell in row.cells)
     counter_columns: set[int] = set()
@@ -127,7 +129,7 @@ def _read_table(table: Table, order: DateOrder, holidays: HolidayFile, sheet: st
             counter_columns = {
                 index for index, name in enumerate(names) if name in _COUNTER_HEADERS
             }
-            holidays.titles.append(f"{sheet}row {row.number} ({text[:60]!r})")
+            holidays.titles.append(f"{sheet_prefix}row {row.number} ({text[:60]!r})")
             continue
         try:
             if row.error or row.struck_cells:
@@ -136,7 +138,7 @@ def _read_table(table: Table, order: DateOrder, holidays: HolidayFile, sheet: st
                 )
             holidays.dates.update(parse_holidays(text, order))
         except Refused as error:
-            detail = f"{sheet}row {row.number}: {error.detail}"
+            detail = f"{sheet_prefix}row {row.number}: {error.detail}"
             raise Refused(error.reason, detail, **error.facts) from None
         has_seen_date = True
 
@@ -165,8 +167,12 @@ def _has_unexplained_number(text: str, days: Sequence[date]) -> bool:
         is_name = days and suffix and len(number) == 1 and is_noun and word not in MONTH_NUMBERS
         return "" if is_name or is_known_day(number, word) else match[0]
 
-    text = _ORDINAL.sub(remove_ordinal, _HARMLESS_NUMBERS.sub("", text))
-    text = _MONTH_FIRST.sub(lambda name: "" if is_known_day(name[2], name[1]) else name[0], text)
+    def remove_known_date(match: re.Match[str]) -> str:
+        return "" if is_known_day(number=match[2], month=match[1]) else match[0]
+
+    text = _HARMLESS_NUMBERS.sub("", text)
+    text = _ORDINAL.sub(remove_ordinal, text)
+    text = _MONTH_FIRST.sub(remove_known_date, text)
     return any(map(str.isdigit, text))
 
 

@@ -87,7 +87,8 @@ def instruction(
     check_leg_count(len(legs))
     if any(leg.debtor == leg.creditor for leg in legs):
         raise Refused(RejectReason.SAME_ACCOUNT)
-    if settle_by_ms and not now_ms < settle_by_ms <= envelope[4] + bounds.PENDING_MS_MAX:
+    *_, valid_until_ms, _ = envelope
+    if settle_by_ms and not now_ms < settle_by_ms <= valid_until_ms + bounds.PENDING_MS_MAX:
         raise Refused(RejectReason.BAD_FIELD, BAD_DEADLINE)
     draft = Instruction(
         *envelope,
@@ -127,7 +128,7 @@ def build_resolve(
             hint=f"Capture at most {authorized}, and request the difference as a separate payment.",
         )
     draft = Resolve(
-        *build_envelope(terms, account, id, now_ms, None),
+        *build_envelope(terms, account, id, now_ms, valid_for_ms=None),
         payer=pending.payer,
         payment_id=pending.id,
         payment=pending.digest,
@@ -149,10 +150,9 @@ def build_redeem(
     now_ms: int,
 ) -> Redeem:
     """Build an unsigned transaction in which an issuer destroys units that it holds."""
-    envelope = build_envelope(terms, account, id, now_ms, None)
-    return validate_encoding(
-        Redeem(*envelope, asset=asset, amount_minor=terms.minor(amount, asset))
-    )
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms=None)
+    draft = Redeem(*envelope, asset=asset, amount_minor=terms.minor(amount, asset))
+    return validate_encoding(draft)
 
 
 def derive_pending_key(signed: Instruction, digest: bytes) -> PendingKey:

@@ -160,20 +160,24 @@ def has_enough_signatures(badge: PayeeCredential, root: RootKeys, digester: Dige
 
 @own_errors
 def check_badge_signatures(
-    badge: PayeeCredential, bank: str, root: RootKeys, digester: Digester, which: str = "current"
+    badge: PayeeCredential,
+    bank_name: str,
+    root_keys: RootKeys,
+    digester: Digester,
+    key_origin: str = "current",
 ) -> None:
     """Raise `NotSent` unless enough of the bank's keys have signed the payee credential.
 
-    `which` describes the keys in the error message, such as "current".
+    `key_origin` describes the keys in the error message, such as "current".
     """
-    if not has_enough_signatures(badge, root, digester):
+    if not has_enough_signatures(badge, root_keys, digester):
         advice = (
             "Verify the request online, where the bank's current keys are known"
-            if which != "current"
+            if key_origin != "current"
             else "Unless you have already paid, ask the payee for a request with a new credential"
         )
         detail = (
-            f"the payee credential is not signed by {bank}'s {which} keys, so the account "
+            f"the payee credential is not signed by {bank_name}'s {key_origin} keys, so the account "
             f"could belong to anyone. {advice}"
         )
         raise Refused(RejectReason.BAD_SIGNATURE, detail)

@@ -88,21 +88,27 @@ def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
         tables = read_tables(content, encoding)
         candidates = [(table, header) for table in tables if (header := _find_header(table))]
     except Refused as error:
-        return PayeeFile(errors=(LineError(0, "", 0, error.detail),))
+        return _build_invalid_file(error.detail)
     if not candidates:
         message = "no header row with the required columns name and account was found"
-        return PayeeFile(errors=(LineError(0, "", 0, message),))
-    if len(candidates) > 1 and candidates[0][0].is_grid:
-        names = ", ".join(repr(table.name) for table, _ in candidates)
-        message = f"{len(candidates)} sheets have payees, {names}: save each as a separate file"
-        return PayeeFile(errors=(LineError(0, "", 0, message),))
+        return _build_invalid_file(message)
     table, header = candidates[0]
+    if len(candidates) > 1 and table.is_grid:
+        names = ", ".join(repr(sheet.name) for sheet, _ in candidates)
+        message = f"{len(candidates)} sheets have payees, {names}: save each as a separate file"
+        return _build_invalid_file(message)
     try:
         file = _read_rows(table, header)
     except Refused as error:
-        return PayeeFile(errors=(LineError(0, "", 0, error.detail),))
-    is_assumed = isinstance(table, TextTable) and table.is_encoding_assumed
-    return _check_name_encoding(file) if is_assumed else file
+        return _build_invalid_file(error.detail)
+    if isinstance(table, TextTable) and table.is_encoding_assumed:
+        return _check_name_encoding(file)
+    return file
+
+
+def _build_invalid_file(message: str) -> PayeeFile:
+    """Return a result without payees, whose only error applies to the whole file."""
+    return PayeeFile(errors=(LineError(0, "", 0, message),))
 
 
 def _check_name_encoding(file: PayeeFile) -> PayeeFile:
@@ -111,17 +117,16 @@ def _check_name_encoding(file: PayeeFile) -> PayeeFile:
     Add an error for the first name that looks garbled. Otherwise, if any name is not ASCII, add a
     warning about the assumed encoding.
     """
-    names = {line.line: line.texts["name"] for line in file.lines}
-    for line, name in names.items():
+    names_by_line = {line.line: line.texts["name"] for line in file.lines}
+    for line, name in names_by_line.items():
         if is_garbled(name):
             message = (
                 f"the file is not UTF-8, and this name reads {name!r} in {WESTERN},"
                 f" {describe_other_decodings(name)}: {_ENCODING_HINT}"
             )
-            return replace(
-                file, lines=(), errors=(file.make_error(line, "name", message), *file.errors)
-            )
-    examples = [repr(name) for name in names.values() if not name.isascii()][:3]
+            error = file.make_error(line, "name", message)
+            return replace(file, lines=(), errors=(error, *file.errors))
+    examples = [repr(name) for name in names_by_line.values() if not name.isascii()][:3]
     if not examples:
         return file
     warning = (
@@ -149,12 +154,13 @@ def _map_columns(header: Row) -> dict[str, int]:
 
 
 def _read_rows(table: Table, header: Row) -> PayeeFile:
+    """Read the payees below the header row, and collect each row's errors and warnings."""
     columns = _map_columns(header)
     names = [strip_cell(cell) for cell in header.cells]
-    ignored = tuple(
+    ignored_columns = tuple(
         name for column, name in enumerate(names) if name and column not in columns.values()
     )
-    file = PayeeFile(places=columns, ignored_columns=ignored, in_sheet=table.is_grid)
+    file = PayeeFile(places=columns, ignored_columns=ignored_columns, in_sheet=table.is_grid)
     lines: list[PayeeLine] = []
     errors: list[LineError] = []
     ignored_details: dict[tuple[str, str], list[int]] = defaultdict(list)
@@ -162,9 +168,8 @@ def _read_rows(table: Table, header: Row) -> PayeeFile:
         if row.number <= header.number:
             continue
         if len(lines) + len(errors) >= PAYEES_MAX:
-            errors.append(
-                file.make_error(row.number, "", f"more than {PAYEES_MAX} payees: split the file")
-            )
+            message = f"more than {PAYEES_MAX} payees: split the file"
+            errors.append(file.make_error(row.number, "", message))
             break
         if message := _find_row_error(row, columns, len(names), is_grid=table.is_grid):
             errors.append(file.make_error(row.number, "", message))
@@ -181,8 +186,9 @@ def _read_rows(table: Table, header: Row) -> PayeeFile:
             for name_and_problem in problems:
                 ignored_details[name_and_problem].append(row.number)
     warnings = tuple(
-        f"{name} was left out in {len(numbers)} of the rows, first in line {numbers[0]}: it {problem}"
-        for (name, problem), numbers in ignored_details.items()
+        f"{name} was left out in {len(row_numbers)} of the rows, first in line {row_numbers[0]}: "
+        f"it {problem}"
+        for (name, problem), row_numbers in ignored_details.items()
     )
     return replace(file, lines=tuple(lines), errors=tuple(errors), warnings=warnings)
 
@@ -195,10 +201,14 @@ def _read_details(
     An invalid detail is no error: such a column may mean something else in the user's file, and a
     missing detail never clears a sanctions hit.
     """
-    details, problems = {}, []
+    details = {}
+    problems = []
     for name, parse in DETAIL_PARSERS.items():
-        column = columns.get(name, len(row.cells))
-        if column >= len(row.cells) or not (text := strip_cell(row.cells[column])):
+        column = columns.get(name)
+        if column is None or column >= len(row.cells):
+            continue
+        text = strip_cell(row.cells[column])
+        if not text:
             continue
         try:
             details[name] = parse(text)

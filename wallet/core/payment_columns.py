@@ -178,16 +178,15 @@ def find_header(table: Table) -> Header | None:
 
     If there is none, return the row with the most known names (at least two), or None.
     """
-    best: Header | None = None
+    best_header: Header | None = None
     for row in islice(table.rows(), TITLE_ROWS_MAX):
         header = Header(row.number, tuple(map(_normalize_column_name, row.cells)))
         if not header.missing_columns():
             return header
-        if len(header.positions) >= 2 and (
-            best is None or len(header.positions) > len(best.positions)
-        ):
-            best = header
-    return best
+        known_count = len(header.positions)
+        if known_count >= 2 and (best_header is None or known_count > len(best_header.positions)):
+            best_header = header
+    return best_header
 
 
 def find_header_errors(
@@ -212,7 +211,8 @@ def find_header_errors(
                     "or rename it"
                 )
                 errors.append(LineError(header.line, name, position, message))
-            if header.names.index(name) != position - 1:
+            first_position = header.names.index(name) + 1
+            if position != first_position:
                 message = f"the column {name!r} appears twice"
                 errors.append(LineError(header.line, name, position, message))
         elif name and name not in ignored_names and not is_remark_column(name):
@@ -233,12 +233,7 @@ def find_hidden_cell_errors(header: Header, rows: Sequence[Row]) -> list[LineErr
     The user may assume that hidden payments are not paid, or may not know about them.
     """
     errors: list[LineError] = []
-    ranges: list[tuple[int, int]] = []
-    for number in (row.number for row in rows if row.hidden):
-        if ranges and ranges[-1][1] == number - 1:
-            ranges[-1] = (ranges[-1][0], number)
-        else:
-            ranges.append((number, number))
+    ranges = _group_consecutive(row.number for row in rows if row.hidden)
     if ranges:
         range_text = ", ".join(
             str(first) if first == last else f"{first} to {last}"
@@ -246,22 +241,28 @@ def find_hidden_cell_errors(header: Header, rows: Sequence[Row]) -> list[LineErr
         )
         ellipsis = ", …" if len(ranges) > HIDDEN_NAMED_MAX else ""
         message = (
-            f"hidden or filtered out, but not empty: row {range_text}{ellipsis}. To pay these rows, "
-            "unhide them; otherwise delete them, or copy the visible rows into a new file"
+            f"hidden or filtered out, but not empty: row {range_text}{ellipsis}. To pay these "
+            "rows, unhide them; otherwise delete them, or copy the visible rows into a new file"
         )
-        errors.append(LineError(ranges[0][0], "", 0, message))
+        first_hidden_row, _ = ranges[0]
+        errors.append(LineError(first_hidden_row, "", 0, message))
     hidden_columns = rows[0].hidden_cells if rows else frozenset()
-    errors += [
-        LineError(
-            header.line,
-            name,
-            index + 1,
-            f"the column {name!r} is hidden but would be used: unhide or delete it",
-        )
-        for name, index in header.positions.items()
-        if index in hidden_columns
-    ]
+    for name, index in header.positions.items():
+        if index in hidden_columns:
+            message = f"the column {name!r} is hidden but would be used: unhide or delete it"
+            errors.append(LineError(header.line, name, index + 1, message))
     return errors
+
+
+def _group_consecutive(numbers: Iterable[int]) -> list[tuple[int, int]]:
+    """Return the first and last number of each run of consecutive numbers."""
+    ranges: list[tuple[int, int]] = []
+    for number in numbers:
+        start = number
+        if ranges and ranges[-1][1] == number - 1:
+            start, _ = ranges.pop()
+        ranges.append((start, number))
+    return ranges
 
 
 def find_row_error(header: Header, cells: Sequence[str], *, is_grid: bool = False) -> str:
@@ -274,24 +275,24 @@ def find_row_error(header: Header, cells: Sequence[str], *, is_grid: bool = Fals
     count = len(cells)
     if count == width and all(header.names):
         return ""
-    count_text = f"{count} field{'s' * (count != 1)} where the header has {width}"
+    noun = "field" if count == 1 else "fields"
+    count_text = f"{count} {noun} where the header has {width}"
     unnamed_cells = [
         index
         for index, cell in enumerate(cells)
         if cell.strip() and not (index < width and header.names[index])
     ]
+    has_extra_data = any(index >= width for index in unnamed_cells)
     # With a free-text column, an unquoted comma in an amount could have shifted its decimals into
     # that column.
-    if count > width and (
-        header.has_other_columns or any(index >= width for index in unnamed_cells)
-    ):
+    if count > width and (header.has_other_columns or has_extra_data):
         return f"{count_text}; a comma or semicolon inside a field needs quotes around it"
     if count < header.cells_min and not is_grid:
         return count_text
     if unnamed_cells:
         return (
-            f"column {unnamed_cells[0] + 1} has data but no name: name it in line {header.line}, or clear "
-            "it"
+            f"column {unnamed_cells[0] + 1} has data but no name: name it in line {header.line}, "
+            "or clear it"
         )
     return ""
 
@@ -325,7 +326,7 @@ def find_split_decimals_error(header: Header, cells: Sequence[str]) -> str:
         return ""
     whole = strip_cell(cells[index])
     decimals = cells[index + 1].strip()
-    if not (whole.isdigit() and decimals.isdigit() and len(decimals) <= len("00")):
+    if not (whole.isdigit() and decimals.isdigit() and len(decimals) <= 2):
         return ""
     return (
         f"{whole} followed by {decimals} may mean {whole},{decimals}: write {whole}.{decimals}, or "

@@ -148,18 +148,16 @@ def parse_payment_file(
     try:
         table, header = select_payment_table(content, sheet)
         context = _ParseContext(terms, account, local, payee_of or parse_account)
-        parsed = _parse_table(table, header, context, ignored)
+        payment_file = _parse_table(table, header, context, ignored)
         if sheet:
-            parsed = replace(
-                parsed,
-                remarks=(*parsed.remarks, *_warn_about_shared_ids(content, table, parsed.lines)),
-            )
+            warnings = _warn_about_shared_ids(content, table, payment_file.lines)
+            payment_file = replace(payment_file, remarks=(*payment_file.remarks, *warnings))
     except Refused as error:
         return PaymentFile((), (LineError(0, "", 0, error.detail),))
     if not table.is_grid:
-        return parsed
-    errors = tuple(replace(fault, in_sheet=True) for fault in parsed.errors)
-    return replace(parsed, errors=errors, in_sheet=True)
+        return payment_file
+    errors = tuple(replace(line_error, in_sheet=True) for line_error in payment_file.errors)
+    return replace(payment_file, errors=errors, in_sheet=True)
 
 
 def _warn_about_shared_ids(
@@ -195,20 +193,23 @@ class _ParseContext:
 
 
 def _parse_table(
-    table: Table, header: Header, context: _ParseContext, ignored: Collection[str]
+    table: Table, header: Header, context: _ParseContext, ignored_columns: Collection[str]
 ) -> PaymentFile:
     """Parse a table into payments and errors. Raises `Refused` if the file is corrupt."""
     rows_above: list[Row] = []
     rows: list[Row] = []
     for row in table.rows(frozenset(header.positions.values())):
-        if row.number != header.line:
-            (rows_above if row.number < header.line else rows).append(row)
+        if row.number < header.line:
+            rows_above.append(row)
+        elif row.number > header.line:
+            rows.append(row)
         if len(rows) > LINES_MAX:
             message = f"more than {LINES_MAX} payments: split the file"
             return PaymentFile((), (LineError(row.number, "", 0, message),), header.names)
-    if errors := find_header_errors(header, rows_above, ignored) + find_hidden_cell_errors(
+    errors = find_header_errors(header, rows_above, ignored_columns) + find_hidden_cell_errors(
         header, rows
-    ):
+    )
+    if errors:
         return PaymentFile((), tuple(errors), header.names)
     lines = _parse_rows(table, header, rows, errors, context)
     remarks = [] if rows else ["there are no payments below the header row"]
@@ -224,7 +225,7 @@ def _parse_rows(
 ) -> list[Line]:
     """Return the valid payments in `rows`, and append the errors of the other rows to `errors`."""
     positions = header.positions
-    valid_rows: list[_RowParser] = []
+    row_parsers: list[_RowParser] = []
     for row in rows:
         if message := row.error or find_row_error(header, row.cells, is_grid=table.is_grid):
             errors.append(LineError(row.number, "", 0, message))
@@ -233,18 +234,18 @@ def _parse_rows(
         elif not table.is_grid and (message := find_split_decimals_error(header, row.cells)):
             errors.append(LineError(row.number, "amount", positions["amount"] + 1, message))
         else:
-            valid_rows.append(_RowParser(row, positions, _read_cell_texts(row, positions), errors))
+            row_parsers.append(_RowParser(row, positions, _read_cell_texts(row, positions), errors))
     amount_texts = (
         (parser.row.number, parser.cell_text("amount"))
-        for parser in valid_rows
+        for parser in row_parsers
         if not parser.cell_kind("amount")
     )
-    sign = infer_decimal_separator(amount_texts)
+    separator = infer_decimal_separator(amount_texts)
     lines: list[Line] = []
-    first_lines: dict[tuple[bytes, bytes], int] = {}
-    for parser in valid_rows:
-        line = _parse_line(parser, context, sign, table.prefers_point)
-        if line is not None and _register_id(line, first_lines, parser, table.is_grid):
+    first_line_by_id: dict[tuple[bytes, bytes], int] = {}
+    for parser in row_parsers:
+        line = _parse_line(parser, context, separator, table.prefers_point)
+        if line is not None and _register_id(line, first_line_by_id, parser, table.is_grid):
             lines.append(line)
     errors.sort(key=lambda error: error.line)
     return lines
@@ -312,16 +313,17 @@ class _RowParser:
 
 
 def _parse_line(
-    row: _RowParser, context: _ParseContext, sign: DecimalSeparator, shows_points: bool
+    parser: _RowParser, context: _ParseContext, separator: DecimalSeparator, prefers_point: bool
 ) -> Line | None:
     """Parse a row into a payment, or record all of its errors and return None."""
-    terms, account, local = context.terms, context.account, context.local
-    if not row.cell_text("creditor") and not row.cell_text("asset"):
+    terms = context.terms
+    default_payer = context.account
+    if not parser.cell_text("creditor") and not parser.cell_text("asset"):
         message = (
             "not a payment, because creditor and asset are empty: delete the line if it is a "
             "total or a note"
         )
-        row.errors.append(LineError(row.row.number, "", 0, message))
+        parser.errors.append(LineError(parser.row.number, "", 0, message))
         return None
 
     def parse_account_cell(text: str) -> AccountId:
@@ -333,46 +335,52 @@ def _parse_line(
         return parse_account(text)
 
     def parse_payer(text: str) -> AccountId:
-        if not text and account is None:
+        if text:
+            return parse_account_cell(text)
+        if default_payer is None:
             message = "no paying account: fill in the account column or pass --account"
             raise Refused(RejectReason.BAD_FIELD, message)
-        return parse_account_cell(text) if text or account is None else account
+        return default_payer
 
     def parse_creditor(text: str) -> AccountId:
         parse = parse_account_cell if _looks_like_account(text) else context.resolve_payee
         return parse(text)
 
-    payment_id = row.parse_cell("id", lambda text: _parse_id_cell(text, row.cell_kind("id")))
-    payer = row.parse_cell("account", parse_payer)
-    creditor = row.parse_cell("creditor", parse_creditor)
-    asset = row.parse_cell("asset", lambda text: _parse_asset(text, terms))
-    amount = row.parse_cell(
+    payment_id = parser.parse_cell("id", lambda text: _parse_id_cell(text, parser.cell_kind("id")))
+    payer = parser.parse_cell("account", parse_payer)
+    creditor = parser.parse_cell("creditor", parse_creditor)
+    asset = parser.parse_cell("asset", lambda text: _parse_asset(text, terms))
+    amount = parser.parse_cell(
         "amount",
         lambda text: (
-            _parse_amount_cell(text, row, terms, asset, sign, shows_points) if asset else ("", 0)
+            _parse_amount_cell(text, parser, terms, asset, separator, prefers_point)
+            if asset
+            else ("", 0)
         ),
     )
-    settle_by_ms = row.parse_cell(
-        "settle_by", lambda text: parse_timestamp_ms(text, local) if text else 0
+    settle_by_ms = parser.parse_cell(
+        "settle_by", lambda text: parse_timestamp_ms(text, context.local) if text else 0
     )
     if payer is not None and payer == creditor:
-        row.record_error("creditor", "payer and payee are the same account")
+        parser.record_error("creditor", "payer and payee are the same account")
         return None
     if payment_id is None or payer is None or creditor is None or asset is None:
         return None
     if amount is None or settle_by_ms is None:
         return None
+    amount_text, amount_minor = amount
+    creditor_text = parser.cell_text("creditor")
     return Line(
-        number=row.row.number,
+        number=parser.row.number,
         id=payment_id,
-        id_text=row.cell_text("id"),
+        id_text=parser.cell_text("id"),
         account=payer,
         creditor=creditor,
         asset=asset,
-        amount=amount[0],
-        amount_minor=amount[1],
+        amount=amount_text,
+        amount_minor=amount_minor,
         settle_by_ms=settle_by_ms,
-        payee="" if _looks_like_account(row.cell_text("creditor")) else row.cell_text("creditor"),
+        payee="" if _looks_like_account(creditor_text) else creditor_text,
     )
 
 
@@ -388,7 +396,10 @@ def _parse_id_cell(text: str, kind: Kind | None) -> PaymentId:
     would be paid as a new payment.
     """
     if _SCIENTIFIC_NOTATION.fullmatch(text):
-        message = f"a spreadsheet has shortened this id to {text!r}, and its digits are lost: {_FORMAT_AS_TEXT_HINT}"
+        message = (
+            f"a spreadsheet has shortened this id to {text!r}, and its digits are lost: "
+            f"{_FORMAT_AS_TEXT_HINT}"
+        )
         raise Refused(RejectReason.BAD_FIELD, message)
     if _FORMULA_ERROR.fullmatch(text):
         raise Refused(RejectReason.BAD_FIELD, f"{text!r} is a spreadsheet error, not an id")
@@ -399,8 +410,8 @@ def _parse_id_cell(text: str, kind: Kind | None) -> PaymentId:
         raise Refused(RejectReason.BAD_FIELD, message)
     if kind is Kind.FORMATTED:
         message = (
-            f"the cell contains the number {text} but displays it differently: {_FORMAT_AS_TEXT_HINT} (a "
-            f"spreadsheet keeps {DIGITS_MAX} digits of a number)"
+            f"the cell contains the number {text} but displays it differently: "
+            f"{_FORMAT_AS_TEXT_HINT} (a spreadsheet keeps {DIGITS_MAX} digits of a number)"
         )
         raise Refused(RejectReason.BAD_FIELD, message)
     return parse_id(text)
@@ -413,7 +424,12 @@ def _parse_asset(text: str, terms: Terms) -> str:
 
 
 def _parse_amount_cell(
-    text: str, row: _RowParser, terms: Terms, asset: str, sign: DecimalSeparator, shows_points: bool
+    text: str,
+    row: _RowParser,
+    terms: Terms,
+    asset: str,
+    separator: DecimalSeparator,
+    prefers_point: bool,
 ) -> tuple[str, int]:
     """Parse an amount, and return it as a plain decimal string and in minor units."""
     decimals = terms.exponents[asset]
@@ -426,14 +442,17 @@ def _parse_amount_cell(
     if (number := row.cell_number("amount")) is not None:
         decimal_text = read_cell_amount(number, asset, decimals)
     else:
-        decimal_text = normalize_amount(text, asset, decimals, sign, prefers_point=shows_points)
+        decimal_text = normalize_amount(
+            text, asset, decimals, separator, prefers_point=prefers_point
+        )
     return decimal_text, terms.minor(decimal_text, asset)
 
 
 def _register_id(
-    line: Line, first_lines: dict[tuple[bytes, bytes], int], row: _RowParser, in_sheet: bool
+    line: Line, first_line_by_id: dict[tuple[bytes, bytes], int], row: _RowParser, in_sheet: bool
 ) -> bool:
-    first_line = first_lines.setdefault((line.account, line.id), line.number)
+    """Remember where an id first appears. For a duplicate, record an error and return False."""
+    first_line = first_line_by_id.setdefault((line.account, line.id), line.number)
     if first_line == line.number:
         return True
     location = (

@@ -323,7 +323,8 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
             return RequestVerdict.NOT_SETTLED
         if payment.asset != self.asset:
             return RequestVerdict.WRONG_ASSET
-        if not self.several and paid_by not in (None, payment.place):
+        is_paid_by_other_payment = paid_by is not None and paid_by != payment.place
+        if is_paid_by_other_payment and not self.several:
             return RequestVerdict.PAID_TWICE
         receipt: Receipt | None = getattr(payment, "receipt", None)
         if self.form == 1:
@@ -370,8 +371,10 @@ def find_terms_error(request: PaymentRequest2) -> str | None:
         return "a split must list the payee and other accounts, each once and in ascending order"
     if sum(share.amount_minor for share in request.shares) != request.amount_minor:
         return "the shares of the split do not add up to the requested amount"
-    is_complete = (len(request.key), len(request.signature)) == (33, 64)
-    if not (is_complete and verify_spend(request.key, request.split_digest, request.signature)):
+    has_valid_lengths = len(request.key) == 33 and len(request.signature) == 64
+    if not (
+        has_valid_lengths and verify_spend(request.key, request.split_digest, request.signature)
+    ):
         return "the split was changed after the payee signed it; ask the payee for a new request"
     return None
 
@@ -402,7 +405,9 @@ def match_payment(
             return RequestVerdict.WRONG_SPLIT
         received_minor = request.amount_minor
     elif request.capture_within_s and capturer == request.payee:
-        received_minor, time_ms = legs[0].amount_minor, 0
+        # A capture counts with the authorized amount, and may follow the request's expiry.
+        received_minor = legs[0].amount_minor
+        time_ms = 0
     if request.amount_minor and received_minor != request.amount_minor:
         is_short = received_minor < request.amount_minor
         return RequestVerdict.TOO_LITTLE if is_short else RequestVerdict.TOO_MUCH
@@ -499,7 +504,7 @@ def amount_to_pay(
         requested = money.format_amount(request.amount_minor, exponent)
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"the request asks for {requested} {request.asset}; pay exactly that amount, or omit the "
-            "amount",
+            f"the request asks for {requested} {request.asset}; pay exactly that amount, "
+            "or omit the amount",
         )
     return chosen_minor or request.amount_minor

@@ -39,18 +39,22 @@ def select_payment_table(content: bytes, sheet: str = "") -> tuple[Table, Header
         tables = [_find_sheet(sheet, tables if is_workbook else ())]
     candidates = [(table, header) for table in tables if (header := find_header(table))]
     if not candidates:
-        if not any(True for table in tables for _ in table.rows()):
+        has_rows = any(True for table in tables for _ in table.rows())
+        if not has_rows:
             raise _file_error("the file is empty: it must start with a header row")
         raise _file_error(f"no header row with the columns {', '.join(REQUIRED)} was found")
-    complete = [candidate for candidate in candidates if not candidate[1].missing_columns()]
-    selected = (
-        complete[0]
-        if complete
-        else max(candidates, key=lambda candidate: len(candidate[1].positions))
-    )
+    selected_table, selected_header = _select_best_header(candidates)
     if is_workbook and len(tables) > 1:
-        _require_single_payment_sheet(tables, selected[0])
-    return selected
+        _require_single_payment_sheet(tables, selected_table)
+    return selected_table, selected_header
+
+
+def _select_best_header(candidates: Sequence[tuple[Table, Header]]) -> tuple[Table, Header]:
+    """Return the first candidate with all required columns, or else the most known columns."""
+    for table, header in candidates:
+        if not header.missing_columns():
+            return table, header
+    return max(candidates, key=lambda candidate: len(candidate[1].positions))
 
 
 def read_tables(content: bytes, encoding: str = "") -> Sequence[Table]:
@@ -67,11 +71,9 @@ def read_tables(content: bytes, encoding: str = "") -> Sequence[Table]:
             "the workbook is in the old .xls format or is password-protected: save it as "
             ".xlsx without a password, or as CSV"
         )
-    return (
-        _read_sheets(content)
-        if content.startswith(ZIP_SIGNATURE)
-        else read_text_tables(content, encoding)
-    )
+    if content.startswith(ZIP_SIGNATURE):
+        return _read_sheets(content)
+    return read_text_tables(content, encoding)
 
 
 def _read_sheets(content: bytes) -> Sequence[Table]:

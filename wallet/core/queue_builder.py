@@ -63,9 +63,11 @@ def build_queue_change(
     priority: Priority = Priority.NORMAL,
 ) -> ManageQueue:
     """Build an unsigned transaction that changes a queued payment's priority or position."""
-    envelope = build_envelope(terms, account, id, now_ms, None)
-    payment_fields = pending.payer, pending.id, pending.digest
-    return validate_encoding(ManageQueue(*envelope, *payment_fields, int(action), int(priority)))
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms=None)
+    draft = ManageQueue(
+        *envelope, pending.payer, pending.id, pending.digest, int(action), int(priority)
+    )
+    return validate_encoding(draft)
 
 
 @own_errors
@@ -91,15 +93,15 @@ def set_calendar(
         raise Refused(RejectReason.BAD_FIELD, detail)
     if error := find_calendar_error(days):
         raise Refused(RejectReason.BAD_FIELD, error)
-    envelope = build_envelope(terms, account, id, now_ms, None)
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms=None)
     return validate_encoding(SetCalendar(*envelope, asset, tuple(days), calendar_digest(current)))
 
 
 def find_calendar_conflict(
-    current: CalendarRecord, days: tuple[BusinessDay, ...], now_ms: int
+    calendar: CalendarRecord, days: tuple[BusinessDay, ...], now_ms: int
 ) -> str | None:
     """Return why the ledger would reject `days` with CALENDAR_CONFLICT, or None."""
-    if apply_calendar_days(current, days, now_ms) is not None:
+    if apply_calendar_days(calendar, days, now_ms) is not None:
         return None
     if days[-1].close_ms <= now_ms:
         return f"every day has already closed; the last is {date_from_number(days[-1].date)}"
@@ -108,9 +110,10 @@ def find_calendar_conflict(
             f"business day {date_from_number(long_day.date)} would stay open for more than "
             f"{bounds.OPEN_DAYS_MAX} days; check its opening and its close"
         )
-    latest_day = [day for day in current.days if day.open_ms <= now_ms][-1]
+    opened_days = [day for day in calendar.days if day.open_ms <= now_ms]
+    latest_date = date_from_number(opened_days[-1].date)
     return (
-        f"business day {date_from_number(latest_day.date)} has already opened, so it can only be extended; "
+        f"business day {latest_date} has already opened, so it can only be extended; "
         "start the new calendar on a later date, after that day's close"
     )
 
@@ -119,7 +122,7 @@ def find_calendar_conflict(
 def build_day_extension(
     terms: Terms,
     asset: str,
-    current: CalendarRecord,
+    calendar: CalendarRecord,
     day: BusinessDay,
     delays_ms: tuple[int, int],
     *,
@@ -132,26 +135,26 @@ def build_day_extension(
 
     `delays_ms` postpones the customer cut-off, and the interbank cut-off with the close.
     """
-    customer_ms, interbank_ms = delays_ms
-    if interbank_ms <= 0:
+    customer_delay_ms, interbank_delay_ms = delays_ms
+    if interbank_delay_ms <= 0:
         raise Refused(RejectReason.BAD_FIELD, "an extension must be a positive duration")
     if cosigner == account:
         raise Refused(RejectReason.BAD_FIELD, "the cosigner must not be the sending account")
     draft = ExtendDay(
-        *build_envelope(terms, account, id, now_ms, None),
+        *build_envelope(terms, account, id, now_ms, valid_for_ms=None),
         asset=asset,
         date=day.date,
-        customer_cutoff_ms=day.customer_cutoff_ms + customer_ms,
-        interbank_cutoff_ms=day.interbank_cutoff_ms + interbank_ms,
-        close_ms=day.close_ms + interbank_ms,
+        customer_cutoff_ms=day.customer_cutoff_ms + customer_delay_ms,
+        interbank_cutoff_ms=day.interbank_cutoff_ms + interbank_delay_ms,
+        close_ms=day.close_ms + interbank_delay_ms,
         cosigner=cosigner,
     )
     if error := find_queue_transaction_error(draft):
         raise Refused(RejectReason.BAD_FIELD, error)
-    if apply_day_extension(current, draft, now_ms) is None:
+    if apply_day_extension(calendar, draft, now_ms) is None:
         detail = (
-            f"business day {date_from_number(day.date)} must close before the next day's customer cut-off; "
-            "choose a shorter extension"
+            f"business day {date_from_number(day.date)} must close before the next day's "
+            "customer cut-off; choose a shorter extension"
         )
         raise Refused(RejectReason.CALENDAR_CONFLICT, detail)
     return validate_encoding(draft)

@@ -57,10 +57,9 @@ def is_reformatted(before: str, after: str) -> bool:
     if before.casefold() == after.casefold():
         return True
     if before.isdigit() and after.isdigit():
-        significant = before[:DIGITS_MAX]  # spreadsheets replace later digits with zeros
-        return before.lstrip("0") == after.lstrip("0") or after == significant.ljust(
-            len(before), "0"
-        )
+        # Spreadsheets keep only the leading digits, and replace the others with zeros.
+        truncated_id = before[:DIGITS_MAX].ljust(len(before), "0")
+        return before.lstrip("0") == after.lstrip("0") or after == truncated_id
     if _DECIMAL.fullmatch(before):
         return after == before.strip("0").rstrip(".") or after == before.rstrip("0").rstrip(".")
     return _is_same_date(before, after)
@@ -79,7 +78,9 @@ def lookup_forms(id_text: str) -> frozenset[str]:
     if _DECIMAL.fullmatch(id_text):
         forms |= {id_text.strip("0").rstrip("."), id_text.rstrip("0").rstrip(".")}
     values = sorted(map(_parse_date_part, _split_date_parts(id_text)))
-    for parts in (values, *(values[:index] + values[index + 1 :] for index in range(len(values)))):
+    # A spreadsheet may add one part to a date, such as the year, so also leave out each in turn.
+    partial_dates = [values[:index] + values[index + 1 :] for index in range(len(values))]
+    for parts in (values, *partial_dates):
         if len(parts) >= 2:
             forms.add("/".join(map(str, parts)))
     return frozenset(forms)
@@ -97,8 +98,10 @@ def iter_former_spellings(id_text: str) -> Iterator[str]:
         spellings += (number.zfill(width) for width in range(len(number), PADDED_WIDTH_MAX + 1))
     elif _DECIMAL.fullmatch(id_text):
         whole, _, decimals = id_text.partition(".")
-        significant = decimals.rstrip("0")
-        spellings += (f"{whole}.{significant.ljust(width, '0')}".rstrip(".") for width in range(5))
+        significant_digits = decimals.rstrip("0")
+        for width in range(5):
+            fraction = significant_digits.ljust(width, "0")
+            spellings.append(f"{whole}.{fraction}".rstrip("."))
     else:
         spellings += (
             spelling
@@ -134,9 +137,9 @@ def _is_same_date(before: str, after: str) -> bool:
     """
     before_parts = _split_date_parts(before)
     after_parts = _split_date_parts(after)
-    if min(len(before_parts), len(after_parts)) < 2 or _date_format_pattern(
-        before
-    ) == _date_format_pattern(after):
+    if len(before_parts) < 2 or len(after_parts) < 2:
+        return False
+    if _date_format_pattern(before) == _date_format_pattern(after):
         return False
     before_counts = Counter(map(_parse_date_part, before_parts))
     after_counts = Counter(map(_parse_date_part, after_parts))
@@ -146,16 +149,15 @@ def _is_same_date(before: str, after: str) -> bool:
     ]
     if not extra_values:
         return True
-    longer = before_parts if len(before_parts) > len(after_parts) else after_parts
+    longer_parts = before_parts if len(before_parts) > len(after_parts) else after_parts
     if len(extra_values) > 1 or len(before_parts) == len(after_parts):
         return False
-    years = [_parse_date_part(part) for part in longer if _YEAR.fullmatch(part)]
+    years = [_parse_date_part(part) for part in longer_parts if _YEAR.fullmatch(part)]
     has_month_name = any(part.isalpha() for part in (*before_parts, *after_parts))
-    return (
-        extra_values[0] in years
-        or (extra_values == [1] and bool(years or has_month_name))
-        or (extra_values == [0] and ":" in before)
-    )
+    (extra_value,) = extra_values
+    is_first_of_month = extra_value == 1 and (bool(years) or has_month_name)
+    is_zero_seconds = extra_value == 0 and ":" in before
+    return extra_value in years or is_first_of_month or is_zero_seconds
 
 
 def _split_date_parts(text: str) -> list[str]:

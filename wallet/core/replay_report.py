@@ -34,13 +34,13 @@ def build_replay_fields(replay: Any, terms: "Terms") -> dict[str, Any]:
             if total.before != total.after
         ],
         "differences": [
-            describe_change(difference)
-            | {
+            {
+                **describe_change(difference),
                 "time_ms": difference.time_ms,
                 "payer": difference.payer.account,
                 "id": difference.id,
+                "may_wait": difference.may_wait,
             }
-            | {"may_wait": difference.may_wait}
             for difference in replay.differences
         ],
     }
@@ -49,23 +49,24 @@ def build_replay_fields(replay: Any, terms: "Terms") -> dict[str, Any]:
 def format_result_lines(replay: dict[str, Any]) -> Iterator[str]:
     """Describe the result of `build_replay_fields` in words."""
     for total in replay["totals"]:
-        after, before = (_VERBS.get(total[name], total[name]) for name in ("after", "before"))
+        after = _VERBS.get(total["after"], total["after"])
+        before = _VERBS.get(total["before"], total["before"])
         count = format_payment_count(total["payments"])
         yield f"  would have {after} {count} ({total['amount']}), {before} under today's rules"
     if not replay["payments"]:
         yield "  there were no payments to replay, so the rules are untested"
     elif not replay["totals"]:
-        scope = " under the rules that were replayed" * bool(replay["not_replayed"])
+        scope = " under the rules that were replayed" if replay["not_replayed"] else ""
         yield f"  no payment would have had a different result{scope}"
     for difference in replay["differences"][:SHOWN_MAX]:
         verb = _VERBS.get(difference["after"], difference["after"])
         if difference["after"] == "HOLD" and difference["may_wait"] is False:
             verb = "declined, because it could not wait"
-        timestamp = (
-            f"{datetime.fromtimestamp(difference['time_ms'] // 1_000, UTC):%Y-%m-%d %H:%M:%S}Z"
-        )
-        yield f"    {timestamp}  {difference['amount']} from {difference['payer']}, id {difference['id']}: {verb}"
-    if (omitted_count := sum(entry["payments"] for entry in replay["totals"]) - SHOWN_MAX) > 0:
+        timestamp = datetime.fromtimestamp(difference["time_ms"] // 1_000, UTC)
+        payment = f"{difference['amount']} from {difference['payer']}, id {difference['id']}"
+        yield f"    {timestamp:%Y-%m-%d %H:%M:%S}Z  {payment}: {verb}"
+    omitted_count = sum(entry["payments"] for entry in replay["totals"]) - SHOWN_MAX
+    if omitted_count > 0:
         yield f"    and {omitted_count:,} more; --json lists up to 200"
     for skipped in replay["not_replayed"]:
         name = skipped["measure"].replace("_", " ")

@@ -63,9 +63,9 @@ def iter_retry_ids(id_text: str, payment_id: PaymentId) -> Iterator[PaymentId]:
     a retry.
     """
     attempts_done = 0
-    if (match := _RETRY_ID_PATTERN.fullmatch(plain(id_text))) and _is_reference(
-        match[0], payment_id
-    ):
+    match = _RETRY_ID_PATTERN.fullmatch(plain(id_text))
+    if match and _is_reference(match.group(), payment_id):
+        # Continue from this retry's number, with the original payment's id.
         id_text = match[1].strip()
         attempts_done = int(match[2])
         try:

@@ -106,38 +106,37 @@ class RulePlanner(ChangePlanner):
         """Return the limit sets that the file changes. The caller must fetch their current rows."""
         return {key for entry in self._entries for key in self._iter_set_keys(entry)}
 
-    def limit_sets(self, now: GovernanceState) -> tuple[LimitSet, ...]:
+    def limit_sets(self, state: GovernanceState) -> tuple[LimitSet, ...]:
         """Return each changed set with all of its rows. Raises `Refused` with the line number if a
         row is invalid, contradicts another, or does not fit.
         """
-        entries: dict[SetKey, list[Entry]] = {}
+        entries_by_key: dict[SetKey, list[Entry]] = {}
         for entry in self._entries:
             for key in self._iter_set_keys(entry):
-                entries.setdefault(key, []).append(entry)
-                if len(entries) > bounds.LIMIT_SETS_CHANGED_MAX:
+                entries_by_key.setdefault(key, []).append(entry)
+                if len(entries_by_key) > bounds.LIMIT_SETS_CHANGED_MAX:
                     entry.fault(
                         "",
                         f"a change can set the rules of at most {bounds.LIMIT_SETS_CHANGED_MAX} "
                         "tiers and accounts, counted per asset: split the file here",
                     )
-        return tuple(self._build_limit_set(key, entries[key], now) for key in sorted(entries))
+        return tuple(
+            self._build_limit_set(key, entries_by_key[key], state) for key in sorted(entries_by_key)
+        )
 
     def build_bank_roles(self, state: GovernanceState) -> tuple[NewRole, ...]:
         """Return the bank roles that the file assigns. `state.roles` must hold the bank's roles."""
+        role_choices = {name.replace("-", " "): name for name in BANK_ROLES}
         assignments = []
         for entry in self._entries_in_table("bank_role"):
-            role = _parse_choice(
-                entry, "role", {name.replace("-", " "): name for name in BANK_ROLES}
-            )
+            role = _parse_choice(entry, "role", role_choices)
             holder = self._parse_holder(entry)
             self._check_account_exists(entry, "holder", holder, state)
-            assignments.append(
-                (entry, NewRole(role, holder, 0, setting_digest(state.roles.get(role))))
-            )
+            replaced_digest = setting_digest(state.roles.get(role))
+            assignments.append((entry, NewRole(role, holder, after_ms=0, replaces=replaced_digest)))
         check_no_duplicates([(entry, f"role {new_role.role}") for entry, new_role in assignments])
-        return tuple(
-            sorted((new_role for _, new_role in assignments), key=lambda new_role: new_role.role)
-        )
+        new_roles = [new_role for _, new_role in assignments]
+        return tuple(sorted(new_roles, key=lambda new_role: new_role.role))
 
     def _parse_score_limit(self, entry: Entry, before: Limit | None) -> int | None:
         return None if before is None or before.limit_minor == SCORES_OFF else SCORES_OFF
@@ -159,17 +158,21 @@ class RulePlanner(ChangePlanner):
     def _build_limit_set(
         self, key: SetKey, entries: Sequence[Entry], state: GovernanceState
     ) -> LimitSet:
-        stored = state.limit_sets.get(key)
-        rows = {_row_identity(row): row for row in (() if stored is None else stored.rows)}
+        """Apply the entries to a stored limit set: first the removals, then the additions."""
+        asset, tier, holder = key
+        stored_set = state.limit_sets.get(key)
+        stored_rows = () if stored_set is None else stored_set.rows
+        rows = {_row_identity(row): row for row in stored_rows}
         edits: list[_RowEdit] = []
         for entry in entries:
             if entry.table == "limit":
                 edits += _build_score_edits(entry, key, tuple(rows.values()), state)
             else:
-                edits.append(self._parse_edit(entry, key[0]))
+                edits.append(self._parse_edit(entry, asset))
         additions = [edit for edit in edits if not edit.removes]
-        self._check_consistent(additions, key[0])
-        for entry, row, _ in (edit for edit in edits if edit.removes):
+        removals = [edit for edit in edits if edit.removes]
+        self._check_consistent(additions, asset)
+        for entry, row, _ in removals:
             if rows.pop(_row_identity(row), None) is None:
                 entry.fault(
                     "remove",
@@ -184,15 +187,15 @@ class RulePlanner(ChangePlanner):
                     f"a tier or account can have at most {bounds.LIMIT_ROWS_MAX} rules per asset, "
                     "including those already on the ledger: remove one",
                 )
-        asset, tier, holder = key
         return LimitSet(
-            asset, tier, AccountId(holder), tuple(rows.values()), limit_set_digest(stored)
+            asset, tier, AccountId(holder), tuple(rows.values()), limit_set_digest(stored_set)
         )
 
     def _parse_edit(self, entry: Entry, asset: str) -> _RowEdit:
+        """Parse a rule's table into the row that it adds or removes."""
         values = entry.values
         measure = _parse_choice(entry, "measure", _MEASURES)
-        removes = _parse_choice(entry, "remove", _SWITCH, False)
+        removes = _parse_choice(entry, "remove", _SWITCH, default=False)
         if len(measure.periods) > 1 and "per" not in values:
             periods = ", ".join(period.name.lower() for period in measure.periods)
             entry.fault("", f"a rule on the {measure.noun} needs per ({periods})")
@@ -202,25 +205,24 @@ class RulePlanner(ChangePlanner):
                 f"a rule on a {measure.noun} needs if_missing ({', '.join(_ACTIONS)}), which "
                 "applies if the service does not answer",
             )
+        action_choices = {name: number for name, number in _ACTIONS.items() if number != _ALLOW}
+        default_wait_ms = WAIT_MS if measure.attested else 0
         row = LimitRow(
-            measure.number,
-            int(_parse_choice(entry, "per", _PERIODS, Period.PAYMENT)),
-            _parse_choice(entry, "scope", _SCOPES, False),
-            0 if removes else self._parse_threshold(entry, measure, asset),
-            _parse_choice(
-                entry,
-                "action",
-                {name: number for name, number in _ACTIONS.items() if number != _ALLOW},
-            ),
-            _parse_choice(entry, "if_missing", _ACTIONS, _ALLOW),
-            _parse_wait_ms(entry) if "wait" in values else WAIT_MS * measure.attested,
-            _parse_choice(entry, "visible", _SWITCH, False),
+            measure=measure.number,
+            period=int(_parse_choice(entry, "per", _PERIODS, default=Period.PAYMENT)),
+            per_customer=_parse_choice(entry, "scope", _SCOPES, default=False),
+            threshold=0 if removes else self._parse_threshold(entry, measure, asset),
+            action=_parse_choice(entry, "action", action_choices),
+            if_missing=_parse_choice(entry, "if_missing", _ACTIONS, default=_ALLOW),
+            wait_ms=_parse_wait_ms(entry) if "wait" in values else default_wait_ms,
+            visible=_parse_choice(entry, "visible", _SWITCH, default=False),
         )
         if (error := find_row_error(row)) is not None:
             entry.fault("", error)
         return _RowEdit(entry, row, removes)
 
     def _parse_threshold(self, entry: Entry, measure: Measure, asset: str) -> int:
+        """Parse a rule's threshold in the measure's unit. Return 0 if the measure has none."""
         if not measure.threshold_max:
             if "threshold" in entry.values:
                 entry.fault("threshold", f"a rule on a {measure.noun} has no threshold: remove it")
@@ -228,7 +230,7 @@ class RulePlanner(ChangePlanner):
         if "threshold" not in entry.values:
             entry.fault("", f"a rule on the {measure.noun} needs threshold")
         if measure.unit is Unit.MINOR:
-            return self._parse_amount_field(entry, "threshold", asset, 0)
+            return self._parse_amount_field(entry, "threshold", asset, minimum_minor=0)
         if measure.unit is Unit.BASIS_POINTS:
             return parse_basis_points(entry, "threshold")
         text = entry.values["threshold"]
@@ -244,14 +246,14 @@ class RulePlanner(ChangePlanner):
             first_entry = first_entries.setdefault(_row_identity(row), entry)
             if first_entry is not entry:
                 entry.fault("", f"this rule already appears in line {first_entry.lines.get('', 0)}")
-        for (entry, row, _), (other_entry, stricter, _) in permutations(edits, 2):
-            if _is_shadowed(row, stricter):
-                shadowed_text, stricter_text = (
-                    format_limit_row(limit_row, asset, self._terms) for limit_row in (row, stricter)
-                )
+        for edit, other_edit in permutations(edits, 2):
+            if _is_shadowed(edit.row, other_edit.row):
+                shadowed_text = format_limit_row(edit.row, asset, self._terms)
+                stricter_text = format_limit_row(other_edit.row, asset, self._terms)
+                stricter_line = other_edit.entry.lines.get("", 0)
                 raise_line_error(
-                    entry.lines.get("threshold", 0),
-                    f'"{shadowed_text}" can never apply, because line {other_entry.lines.get("", 0)} says '
+                    edit.entry.lines.get("threshold", 0),
+                    f'"{shadowed_text}" can never apply, because line {stricter_line} says '
                     f'"{stricter_text}": correct one of them',
                 )
 
@@ -290,31 +292,46 @@ def _build_score_edits(
     ):
         entry.fault("from_block", "fraud score settings apply immediately: remove from_block")
     score_rows = [score_row for score_row in rows if score_row.measure == FRAUD_SCORE.number]
-    current = max(
+    current_row = max(
         (candidate for candidate in score_rows if candidate.action != _REJECT),
         key=lambda candidate: candidate.action,
         default=None,
     )
-    legacy_limit = latest_limits(state.limits).get((change_description.FRAUD_SCORE, key[0], key[1]))
+    asset, tier, _ = key
+    legacy_limit = latest_limits(state.limits).get((change_description.FRAUD_SCORE, asset, tier))
     current_limit = None if legacy_limit is None else legacy_limit.limit_minor
-    if current is not None:
-        holds = current.action == _HOLD, current.if_missing == _HOLD
-        wait_ms = min(current.wait_ms, SCORE_WITHIN_MS_MAX)
-        current_limit = ScoreRule(current.threshold, *holds, wait_ms).limit
-        yield _RowEdit(entry, current, removes=True)
+    if current_row is not None:
+        current_rule = ScoreRule(
+            high_points=current_row.threshold,
+            high_waits=current_row.action == _HOLD,
+            none_waits=current_row.if_missing == _HOLD,
+            within_ms=min(current_row.wait_ms, SCORE_WITHIN_MS_MAX),
+        )
+        current_limit = current_rule.limit
+        yield _RowEdit(entry, current_row, removes=True)
     rule = ScoreRule.of(encode_score_rule(entry, current_limit))
     if rule is None:
-        yield from (
-            _RowEdit(entry, score_row, True) for score_row in score_rows if score_row is not current
-        )
+        for score_row in score_rows:
+            if score_row is not current_row:
+                yield _RowEdit(entry, score_row, removes=True)
         return
     if_missing = _HOLD if rule.none_waits else _ALLOW
     wait_ms = rule.within_ms
-    if current is not None:
-        if_missing = if_missing if "no_score" in entry.values else current.if_missing
-        wait_ms = wait_ms if "score_within" in entry.values else current.wait_ms
+    if current_row is not None:
+        if "no_score" not in entry.values:
+            if_missing = current_row.if_missing
+        if "score_within" not in entry.values:
+            wait_ms = current_row.wait_ms
     action = _HOLD if rule.high_waits else _REPORT
-    row = LimitRow(FRAUD_SCORE.number, 0, False, rule.high_points, action, if_missing, wait_ms)
+    row = LimitRow(
+        measure=FRAUD_SCORE.number,
+        period=0,
+        per_customer=False,
+        threshold=rule.high_points,
+        action=action,
+        if_missing=if_missing,
+        wait_ms=wait_ms,
+    )
     yield _RowEdit(entry, row)
 
 
@@ -323,17 +340,14 @@ def _parse_choice(entry: Entry, name: str, choices: Mapping[str, T], default: T 
     if name not in entry.values and default is not None:
         return default
     text = entry.values[name]
-    normalized = " ".join(re.split(r"[\s_-]+", text.lower()))
-    normalized = _SYNONYMS.get(normalized, normalized)
-    if normalized not in choices:
-        suggestions = get_close_matches(
-            normalized,
-            [*choices, *(synonym for synonym in _SYNONYMS if _SYNONYMS[synonym] in choices)],
-            1,
-        )
+    choice = " ".join(re.split(r"[\s_-]+", text.lower()))
+    choice = _SYNONYMS.get(choice, choice)
+    if choice not in choices:
+        synonyms = [synonym for synonym, target in _SYNONYMS.items() if target in choices]
+        suggestions = get_close_matches(choice, [*choices, *synonyms], n=1)
         hint = f" (did you mean {suggestions[0]}?)" if suggestions else ""
         entry.fault(name, f"{name} must be one of {', '.join(choices)}, not {text!r}{hint}")
-    return choices[normalized]
+    return choices[choice]
 
 
 def _parse_wait_ms(entry: Entry) -> int:

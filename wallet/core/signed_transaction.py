@@ -55,14 +55,10 @@ def encode_signed(transaction: Transaction, digester: Digester) -> Signed:
     if transaction.chain != digester.domain.chain:
         raise Refused(RejectReason.WRONG_CHAIN)
     raw = encode(transaction)
-    decoded = decode(raw)
+    decoded = decode(raw)  # decoding validates the fields
     reference = Reference(decoded.account, decoded.id, digester.digest(decoded), body_id(raw))
-    return Signed(
-        raw,
-        reference,
-        decoded.valid_until_ms,
-        decoded.asset if isinstance(decoded, MovesMoney) else "",
-    )
+    asset = decoded.asset if isinstance(decoded, MovesMoney) else ""
+    return Signed(raw, reference, decoded.valid_until_ms, asset)
 
 
 @own_errors

@@ -66,8 +66,11 @@ def parse_signing_limits(amounts: LimitAmounts, terms: Terms) -> tuple[SigningLi
         if not _is_pair(pair):
             detail = f"give two amounts for {asset}: per payment and per 24 hours"
             raise Refused(RejectReason.BAD_FIELD, detail)
-        minor_amounts = (terms.minor(amount, asset) for amount in pair)
-        limits.append(SigningLimit(terms.known_asset(asset), *minor_amounts))
+        code = terms.known_asset(asset)
+        per_payment, per_day = pair
+        limits.append(
+            SigningLimit(code, terms.minor(per_payment, asset), terms.minor(per_day, asset))
+        )
     return tuple(sorted(limits, key=lambda limit: limit.asset))
 
 
@@ -76,13 +79,10 @@ def describe_signing_limits(transaction: SetSigningLimits, terms: Terms) -> list
     account = f"account {transaction.account.hex()}"
     if not transaction.limits:
         return [f"Remove the signing limits of {account}: no key can pay alone."]
-    return [
-        f"Replace the signing limits of {account}. One key alone can pay:",
-        *(
-            f"  up to {format_grouped_amount(limit.per_payment_minor, limit.asset, terms)} per "
-            f"payment and {format_grouped_amount(limit.per_day_minor, limit.asset, terms)} in "
-            "24 hours"
-            for limit in transaction.limits
-        ),
-        "Everything else needs the account's full number of signatures.",
-    ]
+    lines = [f"Replace the signing limits of {account}. One key alone can pay:"]
+    for limit in transaction.limits:
+        per_payment = format_grouped_amount(limit.per_payment_minor, limit.asset, terms)
+        per_day = format_grouped_amount(limit.per_day_minor, limit.asset, terms)
+        lines.append(f"  up to {per_payment} per payment and {per_day} in 24 hours")
+    lines.append("Everything else needs the account's full number of signatures.")
+    return lines

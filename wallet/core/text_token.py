@@ -83,13 +83,12 @@ class ShortText(Generic[T]):
     def _decode_body(self, body: str) -> T | None:
         """Decode a base32 body, or return None if it is malformed or its checksum is wrong."""
         try:
-            data = base64.b32decode(body + "=" * (-len(body) % 8))
+            padding = "=" * (-len(body) % 8)
+            data = base64.b32decode(body + padding)
             raw, checksum = data[:-_CHECKSUM_BYTES], data[-_CHECKSUM_BYTES:]
-            return (
-                self._codec.decode(raw)
-                if self._tag.hash(raw)[:_CHECKSUM_BYTES] == checksum
-                else None
-            )
+            if self._tag.hash(raw)[:_CHECKSUM_BYTES] != checksum:
+                return None
+            return self._codec.decode(raw)
         except binascii.Error:
             return None
         except Refused as error:

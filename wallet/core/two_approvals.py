@@ -28,10 +28,13 @@ async def are_keys_trusted(
     if not by_authority and (is_root or isinstance(transaction, Seize)):
         return is_root
     role = (await read_record(f"role/{GOVERNOR}")).value
-    if transaction.account == (founding_governor if role is None else ROLE.decode(role).holder):
+    governor = founding_governor if role is None else ROLE.decode(role).holder
+    if transaction.account == governor:
         return True
-    authority_keys = (await read_record("authority-keys")).value if by_authority else None
-    return (
-        authority_keys is not None
-        and len(set(KEYS.decode(authority_keys).keys).intersection(keys)) >= 2
-    )
+    if not by_authority:
+        return False
+    keys_record = await read_record("authority-keys")
+    if keys_record.value is None:
+        return False
+    authority_keys = set(KEYS.decode(keys_record.value).keys)
+    return len(authority_keys.intersection(keys)) >= 2

@@ -305,9 +305,8 @@ def build_replace_keys(
     """
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms, payload_root)
     check_account("holder", holder)
-    return validate_encoding(
-        ReplaceKeys(*envelope, holder, validate_account_keys(keys, threshold), threshold)
-    )
+    sorted_keys = validate_account_keys(keys, threshold)
+    return validate_encoding(ReplaceKeys(*envelope, holder, sorted_keys, threshold))
 
 
 @own_errors
@@ -330,8 +329,9 @@ def build_activate_spare(
     bank. The bank's root account sends the transaction.
     """
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
-    spare_fields = (NodeId(member), NodeId(spare), vote_key, tls_key_hash)
-    draft = ActivateSpare(*envelope, *spare_fields, tuple(checkpoint_keys))
+    draft = ActivateSpare(
+        *envelope, NodeId(member), NodeId(spare), vote_key, tls_key_hash, tuple(checkpoint_keys)
+    )
     return _check_fields(validate_encoding(draft))
 
 
@@ -378,8 +378,8 @@ def build_change(
     if valid_for_ms is None:
         valid_for_ms = _conservative_validity_ms(terms)
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
-    change_lists = parts.limits, parts.tiers, parts.assets, parts.roles
-    return _check_fields(validate_encoding(Change(*envelope, *change_lists)))
+    draft = Change(*envelope, parts.limits, parts.tiers, parts.assets, parts.roles)
+    return _check_fields(validate_encoding(draft))
 
 
 @own_errors
@@ -407,8 +407,10 @@ def build_raise_level(
         valid_for_ms = _conservative_validity_ms(terms)
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
     draft = RaiseLevel(*envelope, ready.level, ready.meaning, ready.ready)
+    # The upgrade must not outlive the readiness signatures.
     until_ms = min(draft.valid_until_ms, ready.until_ms)
-    return _check_fields(validate_encoding(msgspec.structs.replace(draft, valid_until_ms=until_ms)))
+    draft = msgspec.structs.replace(draft, valid_until_ms=until_ms)
+    return _check_fields(validate_encoding(draft))
 
 
 def _check_fields(draft: T) -> T:
@@ -457,9 +459,10 @@ def _normalize_payment(transaction: Transaction) -> Transaction:
 
 
 def _clear_volatile_fields(transaction: Transaction) -> Transaction:
+    """Return a copy without the fields that can differ between attempts of one operation."""
     if isinstance(transaction, OpenAccount | ReplaceSeed):
         transaction = msgspec.structs.replace(transaction, seed=bytes(16))
-    # after it settles, the same change replaces different values
+    # After it settles, the same change replaces different values.
     if isinstance(transaction, Appoint | ChangeAsset | ChangeBank | SetCalendar):
         transaction = msgspec.structs.replace(transaction, replaces=ZERO)
     if isinstance(transaction, Change | ChangePolicy):

@@ -185,40 +185,36 @@ def verify_readiness(
     covers a different definition of the level than most others. `absence_reasons` gives the reasons
     for validators that did not respond.
     """
-    missing = {int(member): "its node was not queried" for member in members.ids} | dict(
-        absence_reasons or {}
-    )
-    verified: dict[int, ReadyAnswer] = {}
+    errors = {int(member): "its node was not queried" for member in members.ids}
+    errors.update(absence_reasons or {})
+    valid_answers: dict[int, ReadyAnswer] = {}
     # Signatures for `level` come last, so that their errors are the ones reported.
     for answer in sorted(answers, key=lambda answer: answer.level == level):
         error = _find_signature_error(answer, level, members, chain, lane, now_ms)
         if error is None:
-            verified[answer.member] = max(
-                answer,
-                verified.get(answer.member, answer),
-                key=lambda candidate: candidate.until_ms,
-            )
-        elif answer.member in missing and answer.member not in verified:
-            missing[answer.member] = error
-    meaning_counts = Counter(answer.meaning for answer in verified.values())
-    meaning = max(
-        sorted(meaning_counts), key=lambda level_hash: meaning_counts[level_hash], default=""
-    )
+            previous_answer = valid_answers.get(answer.member)
+            if previous_answer is None or answer.until_ms >= previous_answer.until_ms:
+                valid_answers[answer.member] = answer
+        elif answer.member in errors and answer.member not in valid_answers:
+            errors[answer.member] = error
+    # Only signatures for the most common definition of the level count.
+    hash_counts = Counter(answer.meaning for answer in valid_answers.values())
+    level_hash = max(sorted(hash_counts), key=lambda digest: hash_counts[digest], default="")
     signatures = []
-    for member, answer in sorted(verified.items()):
-        if answer.meaning == meaning:
+    for member, answer in sorted(valid_answers.items()):
+        if answer.meaning == level_hash:
             signatures.append(
                 Ready(NodeId(member), answer.until_ms, bytes.fromhex(answer.signature))
             )
-            missing.pop(member, None)
+            errors.pop(member, None)
         else:
-            missing[member] = f"its release defines level {level} differently from the others"
+            errors[member] = f"its release defines level {level} differently from the others"
     missing_reasons = {
-        member: missing[member] for member in sorted(missing) if NodeId(member) in members
+        member: errors[member] for member in sorted(errors) if NodeId(member) in members
     }
     return Readiness(
         level,
-        bytes.fromhex(meaning),
+        bytes.fromhex(level_hash),
         tuple(signatures),
         missing_reasons,
         required_ready_count(members),
@@ -239,11 +235,11 @@ def _find_signature_error(
         return f"it signed for level {answer.level}"
     if answer.until_ms <= now_ms:
         return "its signature has expired; request a new one"
-    meaning = bytes.fromhex(answer.meaning)
+    level_hash = bytes.fromhex(answer.meaning)
     signature = bytes.fromhex(answer.signature)
-    if len(meaning) != 32 or len(signature) != 64:
+    if len(level_hash) != 32 or len(signature) != 64:
         return "its signature is invalid"
-    message = ready_message(chain, lane, level, meaning, answer.until_ms)
+    message = ready_message(chain, lane, level, level_hash, answer.until_ms)
     return None if verify_vote(key, message, signature) else "its signature is invalid"
 
 

@@ -173,9 +173,11 @@ class ApprovalsClient:
     async def _request(
         self, path: str, response_type: type[T], fields: Mapping[str, str] | None = None
     ) -> T:
+        """Return the first response of any books instance. `fields` makes the request a POST."""
         if not self._books.all:
             raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
-        method, body = ("GET", None) if fields is None else ("POST", msgspec.json.encode(fields))
+        method = "GET" if fields is None else "POST"
+        body = None if fields is None else msgspec.json.encode(fields)
         for endpoint in self._books.ordered():
             try:
                 response = await self._books.call(

@@ -7,7 +7,6 @@ the service responds once it has indexed that block.
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import urlencode
 
@@ -142,9 +141,12 @@ class BooksQueries:
         cursor_param = "before" if newest_first else "after"
         query = {**filters, "order": "newest" if newest_first else "oldest"}
         # Request whole positions, which is all that an earlier books service accepts.
-        after, before = (parse_numbered_cursor(filters.get(name)) for name in ("after", "before"))
-        query |= {"after": after.previous_position} if after else {}
-        query |= {"before": before.next_position} if before else {}
+        after = parse_numbered_cursor(filters.get("after"))
+        before = parse_numbered_cursor(filters.get("before"))
+        if after:
+            query["after"] = after.previous_position
+        if before:
+            query["before"] = before.next_position
         while len(entries) < limit:
             query["limit"] = min(PAGE_MAX, limit - len(entries))
             page = await self._get_json(f"/v1/accounts/{account.hex()}/history", query, PageAnswer)
@@ -152,27 +154,30 @@ class BooksQueries:
             if receipts:
                 lines = await self._attach_receipts(lines)
             for line in lines:
-                entry = (
-                    await self._checker.run(verify_history_line, self._checker, account, line)
-                    if receipts
-                    else line_to_entry(line)
-                )
-                order = entry_sort_key(entry)
-                if (after is None or order > after) and (before is None or order < before):
+                if receipts:
+                    entry = await self._checker.run(
+                        verify_history_line, self._checker, account, line
+                    )
+                else:
+                    entry = line_to_entry(line)
+                sort_key = entry_sort_key(entry)
+                if (after is None or sort_key > after) and (before is None or sort_key < before):
                     entries.append(entry)
             self.known_ms = page.as_of.time_ms
             if page.next is None:
                 break
             query[cursor_param] = page.next
-        positions = [parse_position(item.place) for item in entries]
-        in_order = all(
-            earlier >= later if newest_first else earlier <= later
-            for earlier, later in pairwise(positions)
-        )
-        legs = {(position, item.leg) for position, item in zip(positions, entries, strict=True)}
-        if not in_order or len(legs) < len(entries):
-            raise Untrusted("the books service returned duplicate or out-of-order payments")
+        self._check_order(entries, newest_first)
         return entries
+
+    @staticmethod
+    def _check_order(entries: Sequence[Entry], newest_first: bool) -> None:
+        """Raise `Untrusted` if history entries are repeated or out of order."""
+        positions = [parse_position(entry.place) for entry in entries]
+        is_ordered = positions == sorted(positions, reverse=bool(newest_first))
+        legs = {(position, entry.leg) for position, entry in zip(positions, entries, strict=True)}
+        if not is_ordered or len(legs) < len(entries):
+            raise Untrusted("the books service returned duplicate or out-of-order payments")
 
     async def fetch_request_payments(
         self, account: "AccountId", commitment: bytes, receipts: bool, ledger_height: int
@@ -186,21 +191,26 @@ class BooksQueries:
         """
         path = f"/v1/accounts/{account.hex()}/requests/{commitment.hex()}"
         entries: list[Entry] = []
-        last_position, after = (-1, -1, 0), None
+        last_position = (-1, -1, 0)  # height, index and leg; precedes every entry
+        after = None
         while True:
             page = await self._get_json(
                 path, {"after": after}, RequestPaymentsAnswer, ledger_height
             )
             lines = [decode_line(raw_line) for raw_line in page.lines]
-            for line in await self._attach_receipts(lines) if receipts else lines:
-                entry = (
-                    await self._checker.run(verify_history_line, self._checker, account, line)
-                    if receipts
-                    else line_to_entry(line)
-                )
-                if (*parse_position(entry.place), entry.leg) <= last_position:
+            if receipts:
+                lines = await self._attach_receipts(lines)
+            for line in lines:
+                if receipts:
+                    entry = await self._checker.run(
+                        verify_history_line, self._checker, account, line
+                    )
+                else:
+                    entry = line_to_entry(line)
+                position = (*parse_position(entry.place), entry.leg)
+                if position <= last_position:
                     raise Untrusted("the books service returned duplicate or out-of-order payments")
-                last_position = (*parse_position(entry.place), entry.leg)
+                last_position = position
                 if entry.status not in STATUSES:
                     log_unverifiable_entry(entry)
                     continue
@@ -210,18 +220,18 @@ class BooksQueries:
                         "service listed a payment that belongs to another request"
                     )
                 entries.append(entry)
-            if page.next is None or not lines:
+            if page.next is None or not page.lines:
                 return RequestPayments(tuple(entries), page.processing, page.as_of)
             after = page.next
 
     async def fetch_pending(
-        self, account: "AccountId", request: bytes | None, reached: int
+        self, account: "AccountId", request: bytes | None, ledger_height: int
     ) -> tuple[list[PendingAnswer], int]:
         """Return the unverified list of pending instructions that involve an account, and the
         ledger time as of which it is complete.
         """
         query = {"account": account.hex(), "request": None if request is None else request.hex()}
-        page = await self._get_json("/v1/pending", query, PendingPageAnswer, reached)
+        page = await self._get_json("/v1/pending", query, PendingPageAnswer, ledger_height)
         instructions = list(page.pending)
         last_position = (0, 0)
         time_ms = page.as_of.time_ms
@@ -260,6 +270,8 @@ class BooksQueries:
         return completed_lines
 
     async def _attach_receipt(self, line: LineAnswer) -> LineAnswer:
+        """Return a line with its receipt. If the books service denies access, ask the nodes."""
+
         def parse_response(_: Endpoint, response: HttpAnswer) -> LineAnswer:
             return replace(line, receipt=read_json(response, dict[str, Any]))
 
@@ -290,9 +302,8 @@ class BooksQueries:
         def verify_response(endpoint: Endpoint, response: HttpAnswer) -> dict[str, Any]:
             document = read_json(response, dict[str, Any])
             receipt = self._checker.receipt_of_place(endpoint.name, document).receipt
-            if receipt is None or (receipt.outcome.height, receipt.outcome.index) != parse_position(
-                line.place
-            ):
+            position = None if receipt is None else (receipt.outcome.height, receipt.outcome.index)
+            if position is None or position != parse_position(line.place):
                 raise NotFound(
                     f"{endpoint.name} returned the receipt of a different transaction with the "
                     "same id"
@@ -439,8 +450,8 @@ class BooksQueries:
             return None
         reason_suffix = f" ({payment.reason})" if payment.reason else ""
         message = (
-            f"The books service reports that this id was used before: {payment.status}{reason_suffix} at "
-            f"{payment.place}."
+            "The books service reports that this id was used before: "
+            f"{payment.status}{reason_suffix} at {payment.place}."
         )
         raise Archived(message, hint=NO_RECEIPTS_HINT)
 
@@ -464,11 +475,13 @@ class BooksQueries:
             held_payments += page.cases
         return tuple(held_payments)
 
-    async def fetch_held_payment(self, digest: bytes, reached: int) -> CaseAnswer:
+    async def fetch_held_payment(self, digest: bytes, ledger_height: int) -> CaseAnswer:
         """Return the unverified record of a payment that is or was held. Raise `NotFound` if there
         is none.
         """
-        matches = (await self._fetch_held_payments_page({"digest": digest.hex()}, reached)).cases
+        matches = (
+            await self._fetch_held_payments_page({"digest": digest.hex()}, ledger_height)
+        ).cases
         if not matches:
             raise NotFound("The books service has no held payment with this digest.")
         return matches[0]
@@ -502,6 +515,7 @@ class BooksQueries:
     async def _get_json(
         self, path: str, filters: Filters, response_type: type[T], ledger_height: int = 0
     ) -> T:
+        """Query the books service. Retry once if it may not have indexed the account yet."""
         if not self._endpoints.all:
             raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
         query = {name: value for name, value in filters.items() if value is not None}
@@ -517,10 +531,10 @@ class BooksQueries:
         except (Denied, NotFound) as error:
             if ledger_height or not path.startswith("/v1/accounts/"):
                 raise
-            height = await self.fetch_retry_height(error)
-            if height <= min_height:
+            retry_height = await self.fetch_retry_height(error)
+            if retry_height <= min_height:
                 raise
-        return await self._get_json(path, filters, response_type, height)
+        return await self._get_json(path, filters, response_type, retry_height)
 
     async def fetch_retry_height(self, error: Denied | NotFound) -> int:
         """Return the block height that the books service should reach before a failed query is

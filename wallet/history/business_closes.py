@@ -33,9 +33,10 @@ async def fetch_early_closes(
         proofs = await asyncio.gather(*(nodes.record(f"calendar/{code}") for code in codes))
     except (Refused, WalletError, LookupError, ValueError, OSError):
         return {}
+    last_date = end - timedelta(days=1)
     return {
         calendar.asset: day.close_ms
         for calendar in map(decode_calendar, proofs, codes)
         for day in calendar.record.days
-        if calendar.time_ms < end_ms and date_from_number(day.date) == end - timedelta(days=1)
+        if calendar.time_ms < end_ms and date_from_number(day.date) == last_date
     }

@@ -275,18 +275,18 @@ class BooksClient:
     ) -> Incoming:
         """Return a stream of an account's incoming payments. See `Wallet.incoming`."""
 
-        async def open_stream(place: str | None) -> AsyncGenerator[Entry]:
-            credentials, patience = self._endpoints.credentials, self._endpoints.patience
-            event_stream = BooksEventStream(
-                await self._find_instances(account), credentials, patience
-            )
+        async def open_stream(cursor: str | None) -> AsyncGenerator[Entry]:
+            credentials = self._endpoints.credentials
+            timeouts = self._endpoints.patience
+            instances = await self._find_instances(account)
+            event_stream = BooksEventStream(instances, credentials, timeouts)
             min_height = 0
             while True:
                 payment_stream = stream_incoming(
                     event_stream,
                     self._checker,
                     account,
-                    place,
+                    cursor,
                     asset,
                     receipts,
                     min_height,
@@ -295,12 +295,15 @@ class BooksClient:
                 try:
                     async with aclosing(payment_stream) as payments:
                         async for payment in payments:
-                            place = payment.place if payment.received else place
+                            if payment.received:
+                                cursor = payment.place
                             yield self.orders.label_entry(payment)
                 except (Denied, NotFound) as error:
-                    if min_height or not (
-                        min_height := await self._queries.fetch_retry_height(error)
-                    ):
+                    # The account may not be indexed yet. Retry once, with a minimum height.
+                    if min_height:
+                        raise
+                    min_height = await self._queries.fetch_retry_height(error)
+                    if not min_height:
                         raise
                 else:
                     return
@@ -313,14 +316,14 @@ class BooksClient:
         """Stream the events of an account's authorizations and deals. See
         `Wallet.pending_events`.
         """
-        start = after or await self._fetch_latest_cursor()
-        credentials, patience = self._endpoints.credentials, self._endpoints.patience
+        start_cursor = after or await self._fetch_latest_cursor()
+        credentials = self._endpoints.credentials
+        timeouts = self._endpoints.patience
         # The books service would report an account that it has not indexed yet as foreign.
         await self._queries.wait_for_height(account, 0)
-        stream = BooksEventStream(await self._find_instances(account), credentials, patience)
-        async with aclosing(
-            stream_verified_events(stream, self._checker, account, start)
-        ) as events:
+        stream = BooksEventStream(await self._find_instances(account), credentials, timeouts)
+        events = stream_verified_events(stream, self._checker, account, start_cursor)
+        async with aclosing(events):
             async for event in events:
                 yield event
 
@@ -348,9 +351,8 @@ class BooksClient:
             self._endpoints.patience,
         )
         start_cursor = parse_numbered_cursor(after)
-        async with aclosing(
-            event_stream.stream_lines(stream_path(account), stream_start_position(after))
-        ) as lines:
+        lines = event_stream.stream_lines(stream_path(account), stream_start_position(after))
+        async with aclosing(lines):
             async for line in lines:
                 entry = line_to_entry(line)
                 if start_cursor is None or entry_sort_key(entry) > start_cursor:

@@ -200,30 +200,32 @@ class Entry:
             return f"entry {self.place} ({self.status}): upgrade tallystick to read it"
         if self.is_marker:
             return f"entry {self.place}: a marker, not a payment"
-        verb = "from" if self.received else "to"
-        no_party_label = "redeemed" if self.kind == "redeem" else "issued"
-        party_text = (
-            no_party_label if self.counterparty is None else f"{verb} {self.counterparty.hex()}"
-        )
-        fallback_reason = (
-            "it may still settle" if self.status in OPEN_STATUSES else "no money moved"
-        )
-        status_text = (
-            ""
-            if self.status == "settled"
-            else f" ({self.status}: {self.reason or fallback_reason})"
-        )
-        status_text += ", seized" if self.kind == "seize" else ""
+        if self.counterparty is None:
+            party_text = "redeemed" if self.kind == "redeem" else "issued"
+        else:
+            direction = "from" if self.received else "to"
+            party_text = f"{direction} {self.counterparty.hex()}"
+
+        details = ""
+        if self.order:
+            details += f", {self.order}"
+        if self.refunds:
+            details += f", refund of {self.refunds}"
+        if self.status != "settled":
+            is_open = self.status in OPEN_STATUSES
+            default_reason = "it may still settle" if is_open else "no money moved"
+            details += f" ({self.status}: {self.reason or default_reason})"
+        if self.kind == "seize":
+            details += ", seized"
+
         amount = self.moved or self.amount
-        if self.moved > 0 and not self.received:
-            is_capture = self.status == "settled"
-            status_text += (
-                f", {self.moved} not captured" if is_capture else ", reserved funds returned"
-            )
-            amount = self.amount if is_capture else amount
-        reference_text = f", {self.order}" if self.order else ""
-        reference_text += f", refund of {self.refunds}" if self.refunds else ""
-        return f"{amount} {self.asset} {party_text}{reference_text}{status_text}, balance {self.balance}"
+        returns_reserved_funds = self.moved > 0 and not self.received
+        if returns_reserved_funds and self.status == "settled":
+            details += f", {self.moved} not captured"
+            amount = self.amount
+        elif returns_reserved_funds:
+            details += ", reserved funds returned"
+        return f"{amount} {self.asset} {party_text}{details}, balance {self.balance}"
 
     @property
     def received(self) -> bool:
@@ -283,13 +285,15 @@ class Statement:
 
 def line_to_entry(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
     """Convert a history line from the books service to an `Entry`."""
-    other = line.other
+    counterparty = line.other
     entry = Entry(
         place=line.place,
         time_ms=line.time_ms,
         account=AccountId(bytes.fromhex(line.account)),
-        counterparty=None if other is None else AccountId(bytes.fromhex(other.account)),
-        bank="" if other is None else other.bank,
+        counterparty=None
+        if counterparty is None
+        else AccountId(bytes.fromhex(counterparty.account)),
+        bank="" if counterparty is None else counterparty.bank,
         asset=line.asset,
         amount=minor_to_decimal(line.amount_minor, line.exponent),
         moved=minor_to_decimal(line.moved_minor, line.exponent),

@@ -58,15 +58,19 @@ class BooksEventStream:
         """
         if not self._endpoints:
             raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
-        self.place, failures, pause_s = after, 0, self._timeouts.pause_s
+        self.place = after
+        failures = 0
+        pause_s = self._timeouts.pause_s
         loop = asyncio.get_running_loop()
         last_event_s = loop.time()
         while True:
             endpoint = self._endpoints[failures % len(self._endpoints)]
-            reason = self._close_reason = "the server closed the stream"
+            self._close_reason = "the server closed the stream"
             try:
                 async for document in self._read_connection(endpoint, path, types):
-                    failures, pause_s, last_event_s = 0, self._timeouts.pause_s, loop.time()
+                    failures = 0
+                    pause_s = self._timeouts.pause_s
+                    last_event_s = loop.time()
                     if document is not None:
                         yield document
                 reason = self._close_reason
@@ -89,16 +93,14 @@ class BooksEventStream:
         headers = {"Accept": "text/event-stream"}
         if self.place is not None:
             headers["Last-Event-ID"] = self.place
-        async with open_stream(
-            endpoint, path, self._credentials, self._timeouts, headers
-        ) as content:
-            async for name, data, event_id in _parse_sse_events(content, endpoint.name):
-                if name == "end":
-                    self._close_reason = error_from_http_response(
-                        HttpAnswer(endpoint.name, 503, "", data)
-                    ).message
+        stream = open_stream(endpoint, path, self._credentials, self._timeouts, headers)
+        async with stream as content:
+            async for event_type, data, event_id in _parse_sse_events(content, endpoint.name):
+                if event_type == "end":
+                    error_response = HttpAnswer(endpoint.name, 503, "", data)
+                    self._close_reason = error_from_http_response(error_response).message
                     return
-                if data and name in types:
+                if data and event_type in types:
                     response = HttpAnswer(endpoint.name, 200, "application/json", data)
                     yield read_json(response, dict[str, Any])
                 else:
@@ -114,7 +116,7 @@ async def _parse_sse_events(
     """
     event_type = ""
     event_id = ""
-    data = list[bytes]()
+    data: list[bytes] = []
     size = 0
     buffer = b""
     async for chunk in content.iter_any():
@@ -122,10 +124,11 @@ async def _parse_sse_events(
         if size > EVENT_BYTES_MAX:
             raise Untrusted(f"{node} sent an event that exceeds the size limit")
         *lines, buffer = (buffer + chunk).split(b"\n")
-        for raw in lines:
-            name, _, value = raw.rstrip(b"\r").partition(b":")
+        for raw_line in lines:
+            line = raw_line.rstrip(b"\r")
+            name, _, value = line.partition(b":")
             value = value.removeprefix(b" ")
-            if not raw.rstrip(b"\r"):
+            if not line:  # a blank line ends the event
                 yield event_type, b"\n".join(data), event_id
                 event_type = ""
                 event_id = ""

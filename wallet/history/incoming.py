@@ -120,30 +120,30 @@ async def stream_incoming(
     `include_unknown` it is also yielded, whatever asset it claims.
     """
     query = {"receipts": "true" if receipts else "", "min_height": min_height}
-    text = urlencode({name: value for name, value in query.items() if value})
-    path = stream_path(account) + (f"?{text}" if text else "")
-    last = Cursor(-1, -1, 0) if after is None else parse_cursor(after)
-    reported = None
+    query_string = urlencode({name: value for name, value in query.items() if value})
+    path = stream_path(account) + (f"?{query_string}" if query_string else "")
+    last_position = Cursor(-1, -1, 0) if after is None else parse_cursor(after)
+    last_logged_position = None
     async with aclosing(stream.stream_lines(path, stream_start_position(after))) as lines:
         async for line in lines:
             entry = line_to_entry(line)
-            if entry.status in STATUSES and not _is_wanted(entry, asset):
+            if entry.status in STATUSES and not _is_received_in_asset(entry, asset):
                 continue
             if receipts:
                 entry = await checker.run(verify_history_line, checker, account, line)
             position = entry_sort_key(entry)
-            if position <= last:
+            if position <= last_position:
                 continue
-            if _is_wanted(entry, asset):
-                last = position
+            if _is_received_in_asset(entry, asset):
+                last_position = position
                 yield entry
-            elif entry.status not in STATUSES and position != reported:
-                # `last` stays, or a false position could hide the real payments before it.
-                reported = position
+            elif entry.status not in STATUSES and position != last_logged_position:
+                # Keep `last_position`, or a false position could hide the real payments before it.
+                last_logged_position = position
                 log_unverifiable_entry(entry)
                 if include_unknown:
                     yield mark_as_unknown(entry)
 
 
-def _is_wanted(entry: Entry, asset: str | None) -> bool:
+def _is_received_in_asset(entry: Entry, asset: str | None) -> bool:
     return entry.received and asset in (None, entry.asset)

@@ -37,13 +37,14 @@ def decode_line(document: Mapping[str, Any]) -> LineAnswer:
     """
     with suppress(msgspec.ValidationError):
         return msgspec.convert(document, LineAnswer)
-    valid: dict[str, Any] = {}
+    valid_fields: dict[str, Any] = {}
     for field in fields(LineAnswer):
         with suppress(KeyError, msgspec.ValidationError):
-            valid[field.name] = msgspec.convert(document[field.name], field.type)
-    if "place" not in valid:
+            valid_fields[field.name] = msgspec.convert(document[field.name], field.type)
+    if "place" not in valid_fields:
         raise Untrusted("the books service returned an entry without a valid position")
-    has_party = "other" in valid or "other" not in document
-    if has_party and _PLACEHOLDERS.keys() <= valid.keys():
-        return LineAnswer(**valid)
-    return LineAnswer(**{**_PLACEHOLDERS, **valid, "status": UNKNOWN, "moved_minor": "0"})
+    is_counterparty_valid = "other" in valid_fields or "other" not in document
+    has_required_fields = _PLACEHOLDERS.keys() <= valid_fields.keys()
+    if is_counterparty_valid and has_required_fields:
+        return LineAnswer(**valid_fields)
+    return LineAnswer(**{**_PLACEHOLDERS, **valid_fields, "status": UNKNOWN, "moved_minor": "0"})

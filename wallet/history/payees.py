@@ -152,7 +152,8 @@ class Payees:
             Unreachable: The books service did not respond.
         """
         matches: dict[str, Meant] = {}
-        for batch in _batched(list(dict.fromkeys(texts))):
+        unique_texts = list(dict.fromkeys(texts))
+        for batch in _batched(unique_texts):
             response = await self._request(
                 "POST", "/v1/payees/find", {"texts": batch}, _FindResponse
             )

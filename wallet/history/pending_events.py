@@ -75,27 +75,32 @@ async def stream_verified_events(
 
 
 def _verify_event(checker: Checker, account: AccountId, document: dict[str, Any]) -> PendingEvent:
+    """Build an event from its verified receipt. Raise `Untrusted` if it is not the account's."""
     try:
         response = msgspec.convert(document, _EventAnswer)
     except msgspec.ValidationError:
         raise Untrusted("the books service returned an event without its receipt") from None
     outcome = checker.receipt_of_place("the books service", response.receipt)
     receipt = require_present(outcome.receipt, "an event has no receipt")
-    signed = get_instruction(outcome)
+    instruction = get_instruction(outcome)
     result = receipt.outcome
-    had_reserved = result.status == Status.HELD or result.cause != Cause.TRANSACTION
-    type_ = event_type(signed, result.status) if signed is not None and had_reserved else None
-    if signed is None or type_ is None or account not in all_parties(signed):
+    had_reserved_funds = result.status == Status.HELD or result.cause != Cause.TRANSACTION
+    type_ = (
+        event_type(instruction, result.status)
+        if instruction is not None and had_reserved_funds
+        else None
+    )
+    if instruction is None or type_ is None or account not in all_parties(instruction):
         raise Untrusted(
             "the books service returned an event whose receipt is not that of one of this "
             "account's authorizations or deals"
         )
     return PendingEvent(
         type=type_,
-        cursor=f"{result.height}-{result.index}.{event_number(signed, account)}",
+        cursor=f"{result.height}-{result.index}.{event_number(instruction, account)}",
         time_ms=receipt.block.header.time_ms,
-        payer=signed.account,
-        request=get_payment_reference(signed),
-        until_ms=signed.settle_by_ms,
+        payer=instruction.account,
+        request=get_payment_reference(instruction),
+        until_ms=instruction.settle_by_ms,
         outcome=outcome,
     )

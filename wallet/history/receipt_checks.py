@@ -100,6 +100,7 @@ def verify_history_line(checker: "Checker", account: "AccountId", line: LineAnsw
 
 
 def _verify_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
+    """Compare a line with its receipt. Mark it as unknown if it needs a newer release."""
     if line.status not in STATUSES:
         return _build_entry_from_receipt(checker, account, line)
     if line.receipt is None:
@@ -114,25 +115,26 @@ def _verify_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> 
         return mark_as_unknown(line_to_entry(line))
     outcome = checker.receipt_of_place("the books service", line.receipt)
     receipt = require_present(outcome.receipt, "a proven history line has no receipt")
-    reported = line_to_entry(line, receipt)
-    is_later_kind = unknown_kind_number(receipt.transaction) is not None
-    is_elsewhere = (receipt.outcome.height, receipt.outcome.index) != parse_position(line.place)
-    if is_elsewhere and (is_later_kind or not _is_known_cause(receipt)):
+    reported_entry = line_to_entry(line, receipt)
+    is_unknown_kind = unknown_kind_number(receipt.transaction) is not None
+    receipt_position = (receipt.outcome.height, receipt.outcome.index)
+    has_wrong_position = receipt_position != parse_position(line.place)
+    if has_wrong_position and (is_unknown_kind or not _is_known_cause(receipt)):
         raise Untrusted("the books service returned the receipt of another ledger position")
-    if is_later_kind:
-        return mark_as_unknown(reported)
-    verified = _apply_receipt(reported, outcome, account)
-    if verified == reported:
-        return _with_request_fields(verified, decode(receipt.transaction))
+    if is_unknown_kind:
+        return mark_as_unknown(reported_entry)
+    proven_entry = _apply_receipt(reported_entry, outcome, account)
+    if proven_entry == reported_entry:
+        return _with_request_fields(proven_entry, decode(receipt.transaction))
     if not _is_known_cause(receipt):
-        return mark_as_unknown(reported)
+        return mark_as_unknown(reported_entry)
     field_names = (entry_field.name for entry_field in fields(Entry) if entry_field.compare)
-    mismatched = [
-        name for name in field_names if getattr(verified, name) != getattr(reported, name)
+    mismatched_fields = [
+        name for name in field_names if getattr(proven_entry, name) != getattr(reported_entry, name)
     ]
     raise Untrusted(
         "the books service returned a payment that does not match its receipt: "
-        f"{', '.join(mismatched) or 'another one'}"
+        f"{', '.join(mismatched_fields) or 'another one'}"
     )
 
 
@@ -192,22 +194,20 @@ def log_unverifiable_entry(entry: Entry) -> None:
     )
 
 
-def _with_request_fields(entry: Entry, signed: Transaction) -> Entry:
+def _with_request_fields(entry: Entry, transaction: Transaction) -> Entry:
     """Fill in which payment request a history entry pays, or which payment it refunds, from the
     signed transaction.
 
     The books service is trusted on whether the refunded payment belongs to this account.
     """
-    entry = replace(entry, is_marker=is_marker(signed))
-    commitment = get_payment_reference(signed)
+    entry = replace(entry, is_marker=is_marker(transaction))
+    commitment = get_payment_reference(transaction)
     refunded_position = decode_refund_reference(commitment)
     if refunded_position is None:
         return replace(entry, request=commitment, refunds="")
-    return replace(
-        entry,
-        request=b"",
-        refunds=entry.refunds and f"{refunded_position[0]}-{refunded_position[1]}",
-    )
+    height, index = refunded_position
+    refunds = f"{height}-{index}" if entry.refunds else ""
+    return replace(entry, request=b"", refunds=refunds)
 
 
 def check_period(
@@ -223,7 +223,8 @@ def check_period(
     extend to block `indexed_height`, or to the close in `closes_ms` of every asset that it
     contains.
     """
-    first, last = (statement.records[index].block.header for index in (0, -1))
+    first_header = statement.records[0].block.header
+    last_header = statement.records[-1].block.header
     try:
         tz = UTC if zone == "UTC" else ZoneInfo(zone)
     except (LookupError, ValueError, OSError):
@@ -232,58 +233,64 @@ def check_period(
             message, hint="Install the time zone database: `pip install tzdata`."
         ) from None
     with convert_refusals():
-        begin_ms, end_ms = (midnight_ms(day, tz) for day in parse_period(period))
+        start_date, end_date = parse_period(period)
+        begin_ms = midnight_ms(start_date, tz)
+        end_ms = midnight_ms(end_date, tz)
     # No certified state precedes block 1, so its payments are part of the opening balance.
-    starts_at_genesis = first.height == 1
+    covers_start = first_header.height == 1 or first_header.time_ms < begin_ms
     if closes_ms:
         ends_ms = (
             closes_ms.get(totals.asset, end_ms) for totals in compute_asset_totals(statement)
         )
         end_ms = min(end_ms, max(ends_ms, default=end_ms))
-    if (starts_at_genesis or first.time_ms < begin_ms) and (
-        last.time_ms >= end_ms or 0 < indexed_height <= last.height
-    ):
+    covers_end = last_header.time_ms >= end_ms or 0 < indexed_height <= last_header.height
+    if covers_start and covers_end:
         return
-    times = (datetime.fromtimestamp(header.time_ms // 1000, tz) for header in (first, last))
+    times = (
+        datetime.fromtimestamp(header.time_ms // 1000, tz) for header in (first_header, last_header)
+    )
     covered_range = " to ".join(f"{timestamp:%Y-%m-%d %H:%M}" for timestamp in times)
     raise Untrusted(
-        f"the books service returned a statement for {covered_range}, which does not cover all of {period}",
+        f"the books service returned a statement for {covered_range}, "
+        f"which does not cover all of {period}",
         hint="If the network was stopped for over 24 hours after the period, its end cannot be "
         "proven. Otherwise, contact the operator of the books service.",
     )
 
 
-def _apply_receipt(reported: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> Entry:
+def _apply_receipt(entry: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> Entry:
     """Return the entry with every field that the receipt proves replaced by the proven value."""
     receipt, payment = outcome.receipt, outcome.payment
     if receipt is not None and receipt.outcome.kind in map(NUMBER_BY_KIND.get, _KINDS):
-        return _apply_receipt_to_leg(reported, outcome, receipt, account)
+        return _apply_receipt_to_leg(entry, outcome, receipt, account)
     if receipt is None or payment is None or account not in (payment.payer, payment.payee):
         raise Untrusted("the books service returned another account's payment")
-    settled = isinstance(outcome, Settled)
-    is_incoming = settled and payment.payee == account
+    is_settled = isinstance(outcome, Settled)
+    is_incoming = is_settled and payment.payee == account
     if not is_incoming and payment.payer != account:
         raise Untrusted("the books service returned another account's payment")
     is_issuance = isinstance(decode(receipt.transaction), Issue)
     counterparty = payment.payer if is_incoming else payment.payee
     reason = None if isinstance(outcome, Settled) else outcome.reason
     # An unknown asset has no decimal places, so the amounts cannot be compared.
-    amount = reported.amount if reason is RejectReason.UNKNOWN_ASSET else payment.amount
+    amount = entry.amount if reason is RejectReason.UNKNOWN_ASSET else payment.amount
     result = receipt.outcome
+    if is_incoming:
+        balance_change = amount
+    else:
+        balance_change = _payer_balance_change(outcome, resolves_pending_payment(result), amount)
     return replace(
-        reported,
+        entry,
         place=f"{result.height}-{result.index}",
         time_ms=receipt.block.header.time_ms,
         account=account,
         counterparty=None if is_incoming and is_issuance else counterparty,
         asset=payment.asset,
         amount=amount,
-        moved=amount
-        if is_incoming
-        else _payer_balance_change(outcome, resolves_pending_payment(result), amount),
+        moved=balance_change,
         status=_status_name(outcome),
-        reason=_select_reason_code(reason, reported),
-        advice="" if settled else reported.advice,
+        reason=_select_reason_code(reason, entry),
+        advice="" if is_settled else entry.advice,
         id=payment.id,
         kind="",
         leg=0,
@@ -292,17 +299,17 @@ def _apply_receipt(reported: Entry, outcome: "ReceiptOutcome", account: "Account
 
 
 def _apply_receipt_to_leg(
-    reported: Entry, outcome: "ReceiptOutcome", receipt: Receipt, account: "AccountId"
+    entry: Entry, outcome: "ReceiptOutcome", receipt: Receipt, account: "AccountId"
 ) -> Entry:
     """Return the proven entry for one leg of an instruction, or for a seizure or redemption.
 
     An outcome covers only the legs that its sender pays. The payee has an entry only if it is paid.
     """
-    signed = decode(receipt.transaction)
+    transaction = decode(receipt.transaction)
     result = receipt.outcome
-    legs = {leg.number: leg for leg in decode_payment_event(signed, result).legs}
-    leg = legs.get(reported.leg)
-    settled = isinstance(outcome, Settled)
+    legs = {leg.number: leg for leg in decode_payment_event(transaction, result).legs}
+    leg = legs.get(entry.leg)
+    is_settled = isinstance(outcome, Settled)
     if leg is None:
         raise Untrusted("the books service returned a leg that the receipt does not cover")
     is_payee = account == leg.payee and leg.moved_minor > 0
@@ -312,20 +319,20 @@ def _apply_receipt_to_leg(
     reason = None if isinstance(outcome, Settled) else outcome.reason
     amount = minor_to_decimal(str(leg.amount_minor), exponent)
     return replace(
-        reported,
+        entry,
         place=f"{result.height}-{result.index}",
         time_ms=receipt.block.header.time_ms,
         account=account,
         counterparty=leg.payer if is_payee else leg.payee,
         asset=leg.asset,
         # An unknown asset has no decimal places, so the amounts cannot be compared.
-        amount=reported.amount if reason is RejectReason.UNKNOWN_ASSET else amount,
+        amount=entry.amount if reason is RejectReason.UNKNOWN_ASSET else amount,
         moved=amount if is_payee else minor_to_decimal(str(-leg.debit_minor), exponent),
         status=_status_name(outcome),
-        reason=_select_reason_code(reason, reported),
-        advice="" if settled else reported.advice,
-        id=signed.id,
-        kind=_KINDS[type(signed)],
+        reason=_select_reason_code(reason, entry),
+        advice="" if is_settled else entry.advice,
+        id=transaction.id,
+        kind=_KINDS[type(transaction)],
         side="payee" if is_payee else "payer",
         legs=outcome.legs,
     )

@@ -149,23 +149,24 @@ class ScreeningHits:
         """
         query = {"source": "sanctions", "state": "all" if decided else "open"}
         hits: list[ScreeningHit] = []
-        cursors: set[str] = set()
+        seen_cursors: set[str] = set()
         while True:
             page = await self._request(f"/v1/cases?{urlencode(query)}", _CasePage)
             for case in page.cases:
                 listed_ids = {hit.id for hit in hits}
-                hits += (
+                case_hits = await self.in_case(case.number)
+                hits.extend(
                     hit
-                    for hit in await self.in_case(case.number)
+                    for hit in case_hits
                     if decided or (hit.state == "open" and hit.id not in listed_ids)
                 )
                 if len(hits) >= limit:
                     return hits[:limit]
             if page.next is None:
                 return hits
-            if page.next in cursors:
+            if page.next in seen_cursors:
                 raise Untrusted("the books service returned a cursor that does not advance")
-            cursors.add(page.next)
+            seen_cursors.add(page.next)
             query["cursor"] = page.next
 
     async def in_case(self, case: int) -> list[ScreeningHit]:
@@ -276,28 +277,28 @@ def _group_alerts_by_hit(case: _Case) -> list[ScreeningHit]:
             groups.setdefault((alert.hit, alert.hit_state), []).append(alert)
     hits = []
     details = {hit.id: hit for hit in case.hits}
-    for (id_, state), alerts in groups.items():
-        first = alerts[0]
-        ids = tuple(item.id for item in alerts)
-        detail = details.get(id_) or _Hit(id_)
+    for (hit_id, state), alerts in groups.items():
+        first_alert = alerts[0]
+        alert_ids = tuple(item.id for item in alerts)
+        detail = details.get(hit_id) or _Hit(hit_id)
         decisions = tuple(
             HitDecision(_DECISIONS[event.kind], event.time_ms, event.author, event.text)
             for event in case.history
-            if event.kind in _DECISIONS and event.alert in ids
+            if event.kind in _DECISIONS and event.alert in alert_ids
         )
         hits.append(
             ScreeningHit(
-                id=id_,
+                id=hit_id,
                 case=case.number,
                 state=state,
-                screened_name=first.screened_name,
-                lists=first.title,
-                raised_ms=first.raised_ms,
+                screened_name=first_alert.screened_name,
+                lists=first_alert.title,
+                raised_ms=first_alert.raised_ms,
                 deadline_ms=case.deadline_ms,
-                account=first.account,
-                reasons=first.reasons,
-                facts=first.facts,
-                alerts=ids,
+                account=first_alert.account,
+                reasons=first_alert.reasons,
+                facts=first_alert.facts,
+                alerts=alert_ids,
                 decisions=decisions,
                 first_approver=detail.first_approver,
                 unfrozen_accounts=detail.unfrozen_accounts,

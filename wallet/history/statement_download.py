@@ -30,23 +30,23 @@ async def download_statement(
     """Download a statement from the books service to `file` and return its size in bytes. The file
     extension selects the format.
     """
-    kind = FORMAT_BY_EXTENSION.get(file.suffix.lower())
-    if kind is None:
-        raise BadFile(
-            f"{file}: a statement's file name must end in one of {', '.join(FORMAT_BY_EXTENSION)}",
-            hint=f"Use {file.with_suffix('.xlsx').name} to open it in a spreadsheet."
-            if file.name
-            else "Specify a file name.",
-        )
+    file_format = FORMAT_BY_EXTENSION.get(file.suffix.lower())
+    if file_format is None:
+        if file.name:
+            hint = f"Use {file.with_suffix('.xlsx').name} to open it in a spreadsheet."
+        else:
+            hint = "Specify a file name."
+        extensions = ", ".join(FORMAT_BY_EXTENSION)
+        raise BadFile(f"{file}: a statement's file name must end in one of {extensions}", hint=hint)
     if not books:
         raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
-    query = {name: value for name, value in filters.items() if value is not None} | {"format": kind}
+    query = {name: value for name, value in filters.items() if value is not None}
+    query["format"] = file_format
+    url = f"{path}?{urlencode(query)}"
     last_error: Unreachable | None = None
     for endpoint in books:
         try:
-            async with open_stream(
-                endpoint, f"{path}?{urlencode(query)}", credentials, timeouts, {}
-            ) as content:
+            async with open_stream(endpoint, url, credentials, timeouts, headers={}) as content:
                 return await _write_stream_atomically(content.iter_any(), file)
         except Unreachable as error:
             last_error = error

@@ -59,9 +59,8 @@ async def open_stream(
                 error_response = HttpAnswer(
                     endpoint.name, response.status, response.content_type, body
                 )
-                read_json(
-                    error_response, dict[str, Any]
-                )  # Raises the error in the problem details.
+                # This raises the error that the problem details describe.
+                read_json(error_response, dict[str, Any])
             yield response.content
     except (aiohttp.ClientError, TimeoutError, ConnectionError) as error:
         raise Unreachable(f"{endpoint.name}: {str(error) or type(error).__name__}") from None

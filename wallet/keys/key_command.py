@@ -49,7 +49,8 @@ def run_key_command(key: ExternalKey, action: str, digest: bytes, timeout_s: flo
         except OSError as error:
             raise OperationalError(f"cannot run {key}: {error.strerror}") from None
         try:
-            process.communicate(f"{digest.hex()}\n".encode() if digest else b"", timeout_s)
+            input_line = f"{digest.hex()}\n".encode() if digest else b""
+            process.communicate(input_line, timeout_s)
         except subprocess.TimeoutExpired:
             raise CommandTimeout(f"{key} did not respond within {timeout_s:g} s") from None
         finally:
@@ -61,7 +62,8 @@ def run_key_command(key: ExternalKey, action: str, digest: bytes, timeout_s: flo
         stream.seek(0)
         text = stream.read(OUTPUT_BYTES_MAX).decode("utf-8-sig", "replace")
     if process.returncode:
-        detail = "".join(filter(str.isprintable, " ".join(text.split())))[-ERROR_CHARS_MAX:]
+        single_line = " ".join(text.split())
+        detail = "".join(filter(str.isprintable, single_line))[-ERROR_CHARS_MAX:]
         raise OperationalError(
             f"{key} failed with exit code {process.returncode}: {detail or 'no error output'}"
         )

@@ -90,15 +90,16 @@ def decrypt(document: Mapping[str, Any], password: str) -> bytes:
     """
     variants = password_variants(password)
     try:
-        validated = _validate_document(document)
+        keystore = _validate_document(document)
     except (KeyError, TypeError, ValueError, AttributeError, RecursionError):
         raise BadKeystore(_DECRYPT_ERROR_MESSAGE) from None
-    for secret in variants[: _max_password_attempts(validated["crypto"]["kdfparams"])]:
+    max_attempts = _max_password_attempts(keystore["crypto"]["kdfparams"])
+    for secret in variants[:max_attempts]:
         try:
-            decrypted = _decrypt_validated(validated, secret)
+            plaintext = _decrypt_validated(keystore, secret)
         except Exception:  # noqa: BLE001, S112  # eth-keyfile raises many types; each means the same here
             continue
-        private_key = decrypted.rjust(32, b"\0")  # In 2016, geth omitted leading zeros.
+        private_key = plaintext.rjust(32, b"\0")  # In 2016, geth omitted leading zeros.
         # The MAC does not cover the IV. A modified IV yields a different key, which only the
         # address reveals.
         with contextlib.suppress(BadKeystore):
@@ -231,28 +232,29 @@ def get_stored_address(document: Mapping[str, Any]) -> str:
     )
 
 
-def _decrypt_validated(validated: dict[str, Any], secret: bytes) -> bytes:
+def _decrypt_validated(keystore: dict[str, Any], secret: bytes) -> bytes:
     """Decrypt a validated keystore and return the private key. Raise an exception if the password
     is wrong.
 
     Some old files use scrypt with a large N and a small r, which OpenSSL rejects. eth-keyfile
     decrypts those.
     """
-    crypto = validated["crypto"]
-    if validated["version"] == 1:
+    crypto = keystore["crypto"]
+    if keystore["version"] == 1:
         return keystore_v1.decrypt_private_key(crypto, secret)
     params = crypto["kdfparams"]
     if crypto["kdf"] == "scrypt" and params["n"].bit_length() > 16 * params["r"]:
-        return bytes(_import_eth_keyfile().decode_keyfile_json(validated, secret))
+        return bytes(_import_eth_keyfile().decode_keyfile_json(keystore, secret))
     from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
     from sha3 import keccak_256
 
     ciphertext = bytes.fromhex(crypto["ciphertext"])
-    derived = keystore_v1.derive_key(crypto, secret)
-    if keccak_256(derived[16:] + ciphertext).hexdigest() != crypto["mac"]:
+    derived_key = keystore_v1.derive_key(crypto, secret)
+    aes_key, mac_key = derived_key[:16], derived_key[16:]
+    if keccak_256(mac_key + ciphertext).hexdigest() != crypto["mac"]:
         raise ValueError("mac")
     counter = modes.CTR(bytes.fromhex(crypto["cipherparams"]["iv"]))
-    decryptor = Cipher(algorithms.AES(derived[:16]), counter).decryptor()
+    decryptor = Cipher(algorithms.AES(aes_key), counter).decryptor()
     return decryptor.update(ciphertext) + decryptor.finalize()
 
 
@@ -286,9 +288,9 @@ def _validate_document(document: Mapping[str, Any]) -> dict[str, Any]:
     Old tools wrote `Crypto` with a capital, nested `version` inside it, or wrote short or
     odd-length IVs.
     """
-    outer = {str(name).lower(): value for name, value in document.items()}
-    crypto = {str(name).lower(): value for name, value in outer["crypto"].items()}
-    version = outer.get("version", crypto.get("version"))
+    fields = {str(name).lower(): value for name, value in document.items()}
+    crypto = {str(name).lower(): value for name, value in fields["crypto"].items()}
+    version = fields.get("version", crypto.get("version"))
     if isinstance(version, bool) or version not in (1, "1", 3, "3"):
         raise ValueError("version")
     is_v1 = int(version) == 1
@@ -316,6 +318,7 @@ def _validate_document(document: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _validate_kdf_params(kdf: object, params: Mapping[str, Any]) -> dict[str, Any]:
+    """Return normalized scrypt or PBKDF2 parameters. Raise `ValueError` if they exceed a limit."""
     salt = _parse_hex(params["salt"], SALT_BYTES_MAX).hex()
     if _require_int_in_range(params["dklen"], 32, 32) != 32:
         raise ValueError("dklen")
@@ -323,7 +326,10 @@ def _validate_kdf_params(kdf: object, params: Mapping[str, Any]) -> dict[str, An
         n = _require_int_in_range(params["n"], 2, SCRYPT_MEMORY_BYTES_MAX)
         r = _require_int_in_range(params["r"], 1, SCRYPT_MEMORY_BYTES_MAX)
         p = _require_int_in_range(params["p"], 1, SCRYPT_WORK_MAX)
-        if n & (n - 1) or 128 * n * r > SCRYPT_MEMORY_BYTES_MAX or n * r * p > SCRYPT_WORK_MAX:
+        is_power_of_two = n & (n - 1) == 0
+        memory_bytes = 128 * n * r
+        work = n * r * p
+        if not is_power_of_two or memory_bytes > SCRYPT_MEMORY_BYTES_MAX or work > SCRYPT_WORK_MAX:
             raise ValueError("scrypt")
         return {"dklen": 32, "n": n, "r": r, "p": p, "salt": salt}
     if kdf == "pbkdf2" and params["prf"] == "hmac-sha256":

@@ -25,14 +25,12 @@ def decrypt_private_key(crypto: Mapping[str, Any], secret: bytes) -> bytes:
     derived_key = derive_key(crypto, secret)
     if keccak_256(derived_key[16:] + ciphertext).hexdigest() != crypto["mac"]:
         raise ValueError("mac")
-    key: bytes = keccak_256(derived_key[:16]).digest()[:16]
-    decryptor = Cipher(
-        algorithms.AES(key), modes.CBC(bytes.fromhex(crypto["cipherparams"]["iv"]))
-    ).decryptor()
+    aes_key: bytes = keccak_256(derived_key[:16]).digest()[:16]
+    iv = bytes.fromhex(crypto["cipherparams"]["iv"])
+    decryptor = Cipher(algorithms.AES(aes_key), modes.CBC(iv)).decryptor()
+    padded_key = decryptor.update(ciphertext) + decryptor.finalize()
     unpadder = PKCS7(128).unpadder()
-    return (
-        unpadder.update(decryptor.update(ciphertext) + decryptor.finalize()) + unpadder.finalize()
-    )
+    return unpadder.update(padded_key) + unpadder.finalize()
 
 
 def derive_key(crypto: Mapping[str, Any], secret: bytes) -> bytes:

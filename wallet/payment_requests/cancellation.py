@@ -34,8 +34,9 @@ async def record_cancellation(
 ) -> Receipt:
     """Cancel a request unless it is already cancelled, and return the cancellation's receipt."""
     now_ms = wallet._reference_time_ms()
-    if (earlier := await find_cancellation(wallet, request, timeout_s)) is not None:
-        return earlier
+    earlier_receipt = await find_cancellation(wallet, request, timeout_s)
+    if earlier_receipt is not None:
+        return earlier_receipt
     draft = build_marker(
         wallet.terms,
         account=request.payee,
@@ -46,6 +47,7 @@ async def record_cancellation(
         now_ms=now_ms,
     )
     outcome = await wallet.send_once(draft, timeout_s)
+    # The ledger rejects every marker. It takes effect by using up its id.
     if isinstance(outcome, Rejected) and outcome.reason not in ID_NOT_CONSUMED_REASONS:
         return outcome.receipt
     reason = outcome.reason if isinstance(outcome, Rejected) else RejectReason.PAST_DEADLINE

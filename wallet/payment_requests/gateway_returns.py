@@ -54,55 +54,61 @@ async def fetch_returned_amount(
         Unreachable: Neither the nodes nor the books service can say whether a return exists.
         NotAccepted: With NOT_READY, if only the books service can say, and it is behind.
     """
-    ids = return_ids_of(payment.id)
+    return_ids = return_ids_of(payment.id)
     markers = [outcome for outcome in refund_outcomes if isinstance(outcome, Rejected)]
-    for id_ in ids:  # A return that has missed its value date is sent again under the next id.
-        own_outcome = await wallet.used_ids.outcome_ever(wallet.account, id_, timeout_s)
+    for (
+        return_id
+    ) in return_ids:  # A return that has missed its value date is sent again under the next id.
+        own_outcome = await wallet.used_ids.outcome_ever(wallet.account, return_id, timeout_s)
         if isinstance(own_outcome, Settled | Interim):
             return _to_returned_amount(own_outcome, payment)
         if isinstance(own_outcome, NoOutcome):
-            reserved = [
-                marker.amount_minor or 0 for marker in markers if _get_marker_note(marker) == id_
+            reserved_amounts = [
+                marker.amount_minor or 0
+                for marker in markers
+                if _get_marker_note(marker) == return_id
             ]
-            if reserved or id_ != ids[0]:
-                return ReturnedAmount(pending_minor=max(reserved, default=0))
-            return await _from_other_accounts(wallet, payment, ids)
+            if reserved_amounts or return_id != return_ids[0]:
+                return ReturnedAmount(pending_minor=max(reserved_amounts, default=0))
+            return await _fetch_returns_from_other_accounts(wallet, payment, return_ids)
     return ReturnedAmount()
 
 
-async def _from_other_accounts(
-    wallet: PayingWallet, payment: Entry, ids: Sequence[PaymentId]
+async def _fetch_returns_from_other_accounts(
+    wallet: PayingWallet, payment: Entry, return_ids: Sequence[PaymentId]
 ) -> ReturnedAmount:
     """Return how much of a payment a gateway that pays from another account has sent back."""
-    proven = await _fetch_root_account_return(wallet, payment, ids)
-    if proven is not None and any(proven):
-        return proven
+    proven_amount = await _fetch_root_account_return(wallet, payment, return_ids)
+    if proven_amount is not None and any(proven_amount):
+        return proven_amount
     if not wallet.books.known:
         return ReturnedAmount()
     try:
-        returned = await wallet.books.fetch_returned_amount(wallet.account, payment.payment_place)
+        response = await wallet.books.fetch_returned_amount(wallet.account, payment.payment_place)
     # The token may only submit, or the books service is an older release.
     except (Denied, NotFound):
         return ReturnedAmount()
     except (Unreachable, NotAccepted):
-        if proven is None:
+        if proven_amount is None:
             raise
-        return proven
-    return ReturnedAmount(int(returned.settled_minor), int(returned.pending_minor))
+        return proven_amount
+    return ReturnedAmount(int(response.settled_minor), int(response.pending_minor))
 
 
 async def _fetch_root_account_return(
-    wallet: PayingWallet, payment: Entry, ids: Sequence[PaymentId]
+    wallet: PayingWallet, payment: Entry, return_ids: Sequence[PaymentId]
 ) -> ReturnedAmount | None:
     """Return how much of a payment the bank has sent back to the payer from its own root account.
     Return None if the access token may not look this up or the block was pruned.
     """
     with suppress(Denied, Archived):
         bank = ParticipantId((await wallet.reader.balance(wallet.account)).participant)
-        root = wallet.terms.root_account(bank)
+        root_account = wallet.terms.root_account(bank)
+        if root_account == wallet.account:
+            return ReturnedAmount()
         with suppress(NotFound):
-            for id_ in ids if root != wallet.account else ():
-                outcome = await wallet.reader.resolve(root, id_, None)
+            for return_id in return_ids:
+                outcome = await wallet.reader.resolve(root_account, return_id, digest=None)
                 if not isinstance(outcome, Rejected | Expired):
                     return _to_returned_amount(outcome, payment)
         return ReturnedAmount()

@@ -92,9 +92,10 @@ async def refund(
         refund_reference = encode_refund_reference(height, index, labels[0])
     # A held refund counts as refunded, because the payee takes no further step before it is
     # released.
-    refunded_total_minor = attempt = 0
+    refunded_total_minor = 0
+    attempt = 0
     last_refund: Settled | Interim | None = None
-    cancelled: Rejected | None = None
+    cancelled_refund: Rejected | None = None
     earlier_outcomes: list[ReceiptOutcome] = []
 
     async def fetch_refundable_minor() -> int:
@@ -102,36 +103,45 @@ async def refund(
         return received_minor - refunded_total_minor - sum(returned_amounts)
 
     while attempt < REFUNDS_MAX:
-        id_ = refund_id(height, index, attempt)
+        attempt_id = refund_id(height, index, attempt)
         now_ms = wallet._reference_time_ms()
-        earlier = await _fetch_refund_outcome(wallet, payment, id_, now_ms, timeout_s)
-        if earlier is not None:
+        earlier_refund = await _fetch_refund_outcome(wallet, payment, attempt_id, now_ms, timeout_s)
+        if earlier_refund is not None:
             attempt += 1
-            earlier_outcomes.append(earlier)
-            if isinstance(earlier, Settled | Interim) and _is_same_leg(earlier, payment):
-                earlier_minor = _read_refund_amount_minor(earlier)
-                if _has_label(earlier, payment, name, labels):
+            earlier_outcomes.append(earlier_refund)
+            if isinstance(earlier_refund, Settled | Interim) and _is_same_leg(
+                earlier_refund, payment
+            ):
+                earlier_minor = _read_refund_amount_minor(earlier_refund)
+                if _has_label(earlier_refund, payment, name, labels):
                     expected_minor = requested_minor or await fetch_refundable_minor()
-                    same_refund = _check_same_amount(earlier, expected_minor, name)
+                    same_refund = _check_same_amount(earlier_refund, expected_minor, name)
                     return _replay_earlier_refund(same_refund, allow_hold)
                 refunded_total_minor += earlier_minor
-                last_refund = last_refund if isinstance(last_refund, Interim) else earlier
-            elif isinstance(earlier, Rejected) and _is_cancelled_refund(
-                earlier, payment, refund_reference
+                if not isinstance(last_refund, Interim):
+                    last_refund = earlier_refund
+            elif isinstance(earlier_refund, Rejected) and _is_cancelled_refund(
+                earlier_refund, payment, refund_reference
             ):
-                cancelled = earlier
+                cancelled_refund = earlier_refund
             continue
-        if cancelled is not None:
-            return cancelled  # A late retry must not undo the cancellation.
+        if cancelled_refund is not None:
+            return cancelled_refund  # A late retry must not undo the cancellation.
         is_fully_refunded = refunded_total_minor >= received_minor
         if last_refund is not None and is_fully_refunded and requested_minor is None and not name:
             # Named refunds already cover the full amount.
             return _replay_earlier_refund(last_refund, allow_hold)
-        refund_minor = _resolve_refund_amount(
-            wallet, payment, requested_minor, await fetch_refundable_minor()
-        )
+        refundable_minor = await fetch_refundable_minor()
+        refund_minor = _resolve_refund_amount(wallet, payment, requested_minor, refundable_minor)
         draft = _build_refund(
-            wallet, payer, refund_minor, payment.asset, id_, now_ms, refund_reference, allow_hold
+            wallet,
+            payer,
+            refund_minor,
+            payment.asset,
+            attempt_id,
+            now_ms,
+            refund_reference,
+            allow_hold,
         )
         outcome = await _send_refund(wallet, draft, timeout_s, allow_hold)
         if not (isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN):
@@ -281,11 +291,11 @@ async def _fetch_proven_payment(
         raise NotSent(RejectReason.BAD_FIELD, NOT_RECEIVED_MESSAGE)
     if payment.receipt is not None:
         return payment
-    proven = await _fetch_entry_at_position(wallet, payment.place, payment.leg)
-    reported = payment.counterparty, payment.moved, payment.asset
-    if reported != (proven.counterparty, proven.moved, proven.asset):
+    proven_entry = await _fetch_entry_at_position(wallet, payment.place, payment.leg)
+    reported_fields = payment.counterparty, payment.moved, payment.asset
+    if reported_fields != (proven_entry.counterparty, proven_entry.moved, proven_entry.asset):
         raise Untrusted(NOT_PROVEN_MESSAGE)
-    return proven
+    return proven_entry
 
 
 async def _fetch_entry_at_position(
@@ -302,10 +312,12 @@ async def _fetch_entry_at_position(
             RejectReason.BAD_FIELD,
             f"{position!r} is not a valid position; expected a value such as 48210-17",
         )
-    height = int(match[1])
-    index = int(match[2])
-    if match[3] is not None:
-        if leg not in (None, position_leg := int(match[3]) // 2):
+    height_text, index_text, entry_number = match.group(1, 2, 3)
+    height = int(height_text)
+    index = int(index_text)
+    if entry_number is not None:
+        position_leg = int(entry_number) // 2  # each leg has a payer's and a payee's entry
+        if leg is not None and leg != position_leg:
             raise NotSent(
                 RejectReason.BAD_FIELD, f"{position} is leg {position_leg}, not leg {leg}"
             )
@@ -363,7 +375,7 @@ def _build_refund_labels(
     """
     position = payment.payment_place
     if not (payment.request and name):
-        return [refund_label(position, name, b"")]
+        return [refund_label(position, name, secret=b"")]
     unkeyed_labels = [unkeyed_label(position, name)] if len(payment.legs) > 1 else []
     payment_request = request or wallet.books.orders.find(payment.request)
     if payment_request is not None and payment_request.commitment == payment.request:
@@ -373,18 +385,16 @@ def _build_refund_labels(
     return unkeyed_labels
 
 
-def _has_label(earlier: Settled | Interim, payment: Entry, name: str, labels: list[bytes]) -> bool:
+def _has_label(outcome: Settled | Interim, payment: Entry, name: str, labels: list[bytes]) -> bool:
     """Return whether an earlier refund has this name. Raise `NotSent` if only the payment request's
     secret could tell.
     """
-    refund_reference = get_payment_reference(decode(earlier.receipt.transaction))
-    if refund_reference in (
-        encode_refund_reference(*parse_position(payment.place), label) for label in labels
-    ):
+    refund_reference = get_payment_reference(decode(outcome.receipt.transaction))
+    height, index = parse_position(payment.place)
+    if any(refund_reference == encode_refund_reference(height, index, label) for label in labels):
         return True
-    if labels == [unkeyed_label(payment.payment_place, name)] and is_keyed(
-        refund_reference[-LABEL_BYTES:]
-    ):
+    lacks_secret = labels == [unkeyed_label(payment.payment_place, name)]
+    if lacks_secret and is_keyed(refund_reference[-LABEL_BYTES:]):
         raise NotSent(RejectReason.BAD_FIELD, REQUEST_REQUIRED_MESSAGE)
     return False
 
@@ -402,7 +412,7 @@ def _resolve_refund_amount(
 
 
 def _check_same_amount(
-    outcome: Settled | Interim, requested_minor: int, name: str
+    outcome: Settled | Interim, requested_minor: int, idempotency_key: str
 ) -> Settled | Interim:
     """Check that a repeated refund has the same amount as the earlier refund with the same name,
     and return the earlier outcome.
@@ -412,7 +422,7 @@ def _check_same_amount(
     """
     if requested_minor == outcome.amount_minor:
         return outcome
-    name_text = "under this key" if name else "without a key"
+    key_note = "under this key" if idempotency_key else "without a key"
     held_note = " (held for manual review)" if isinstance(outcome, Interim) else ""
-    detail = f"{outcome.amount} {outcome.asset} was already refunded {name_text}{held_note}"
+    detail = f"{outcome.amount} {outcome.asset} was already refunded {key_note}{held_note}"
     raise NotSent(RejectReason.ID_TAKEN, detail, hint=NEW_NAME_HINT)

@@ -126,9 +126,8 @@ async def pay_request(
     payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
     if payment_request.form > 1 or review_until is not None:
         await wallet._require_instructions("This payment")
-    if (
-        earlier_outcome := await verify_unless_paid(wallet, payment_request, id_, timeout_s)
-    ) is not None:
+    earlier_outcome = await verify_unless_paid(wallet, payment_request, id_, timeout_s)
+    if earlier_outcome is not None:
         return earlier_outcome
     await wallet._ensure_asset_known(payment_request.asset)
     with convert_refusals():
@@ -151,12 +150,15 @@ async def pay_request(
                 attempt_id,
                 timeout_s,
                 allow_hold,
-                not random_id,
-                review_until,
+                may_repeat=not random_id,
+                review_until=review_until,
             )
         except WalletError as error:
             if random_id and error.reference is not None:
-                error.hint = f"Each call pays this request again. To retry this payment, pass id={random_id!r}."
+                error.hint = (
+                    "Each call pays this request again. "
+                    f"To retry this payment, pass id={random_id!r}."
+                )
                 error.add_note(f"hint: {error.hint}")
             raise
         if not has_failed_earlier(outcome):
@@ -190,9 +192,11 @@ async def verify_unless_paid(
         if error.reason is not RejectReason.BAD_SIGNATURE or (request.several and id_ is None):
             raise
         idempotency_key = parse_or_generate_id(id_) if request.several else b""
-        latest = await _fetch_latest_attempt(wallet, request, idempotency_key, 0, timeout_s)
-        if isinstance(latest, Settled):
-            return latest
+        latest_outcome = await _fetch_latest_attempt(
+            wallet, request, idempotency_key, first_number=0, timeout_s=timeout_s
+        )
+        if isinstance(latest_outcome, Settled):
+            return latest_outcome
         raise
     return None
 
@@ -207,18 +211,17 @@ async def _fetch_latest_attempt(
     """Return the outcome of the payer's latest attempt with at least the number `first_number`, or
     None if there is no such attempt. Raise `Held` if it is not final.
     """
-    latest = None
+    latest_outcome = None
     wallet.used_ids.expire_cached_height()
     for number in range(first_number, ATTEMPTS_MAX):
-        outcome = await fetch_final_outcome_by_id(
-            wallet, request.attempt(wallet.account, number, idempotency_key), timeout_s
-        )
+        attempt_id = request.attempt(wallet.account, number, idempotency_key)
+        outcome = await fetch_final_outcome_by_id(wallet, attempt_id, timeout_s)
         if outcome is None:
             break
-        latest = outcome
-        if isinstance(latest, Settled):
+        latest_outcome = outcome
+        if isinstance(latest_outcome, Settled):
             break
-    return latest
+    return latest_outcome
 
 
 async def _attempt_payment(
@@ -245,32 +248,31 @@ async def _attempt_payment(
     # it prevents a second payment by itself and the lookup is optional. This does not hold for
     # a holdable `Payment`, whose deadline is later.
     is_holdable = allow_hold and not is_instruction
-    if may_repeat and (
-        has_expired
-        or is_holdable
-        or not is_id_still_reserved(wallet, request.made_s * 1_000, now_ms)
-    ):
-        earlier = await fetch_final_outcome_by_id(wallet, attempt_id, timeout_s)
-        if earlier is not None:
-            return earlier
+    created_ms = request.made_s * 1_000
+    is_lookup_required = may_repeat and (
+        has_expired or is_holdable or not is_id_still_reserved(wallet, created_ms, now_ms)
+    )
+    if is_lookup_required:
+        earlier_outcome = await fetch_final_outcome_by_id(wallet, attempt_id, timeout_s)
+        if earlier_outcome is not None:
+            return earlier_outcome
     elif may_repeat and wallet.looks_before_repeating:
         lookup_timeout_s = (
             LOOKUP_TIMEOUT_S if timeout_s is None else min(LOOKUP_TIMEOUT_S, timeout_s)
         )
         with suppress(Unreachable, Archived):  # The ledger prevents a second payment anyway.
-            if (
-                earlier := await fetch_final_outcome_by_id(wallet, attempt_id, lookup_timeout_s)
-            ) is not None:
-                return earlier
+            earlier_outcome = await fetch_final_outcome_by_id(wallet, attempt_id, lookup_timeout_s)
+            if earlier_outcome is not None:
+                return earlier_outcome
     if has_expired:
         raise NotSent(RejectReason.SETTLE_BY_PASSED, EXPIRED_MESSAGE)
-    payment = (
-        _build_instruction(
+    payment: Transaction
+    if is_instruction:
+        payment = _build_instruction(
             wallet, request, amount_minor, attempt_id, now_ms, allow_hold, review_until
         )
-        if is_instruction
-        else _build_payment(wallet, request, amount_minor, attempt_id, now_ms, allow_hold)
-    )
+    else:
+        payment = _build_payment(wallet, request, amount_minor, attempt_id, now_ms, allow_hold)
     wallet._request_expiries.put(attempt_id, request.until_ms)
     with attach_payee_credential(request.badge):
         outcome = await wallet.send_once(payment, timeout_s, "ordered" if allow_hold else "final")

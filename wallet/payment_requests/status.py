@@ -116,7 +116,7 @@ async def fetch_request_status(
     request: PaymentRequest,
     receipts: bool,
     timeout_s: float | None,
-    authorized: Authorizations | None = None,
+    authorizations: Authorizations | None = None,
 ) -> RequestStatus:
     """Implement `Wallet.request_status`."""
     request_payments = await wallet.books.fetch_request_payments(
@@ -126,26 +126,34 @@ async def fetch_request_status(
     cancellation = await find_cancellation(wallet, request, timeout_s)
     if cancellation is not None and cancellation.outcome.height > request_payments.as_of.height:
         cancellation = None  # A payment may have come first that is not listed yet.
-    refunds: list[tuple[int, int]] = []
+    refund_totals: list[tuple[int, int]] = []
     for start in range(0, len(request_payments.entries), LOOKUPS_MAX):
         entries = request_payments.entries[start : start + LOOKUPS_MAX]
-        refunds += await asyncio.gather(
+        refund_totals += await asyncio.gather(
             *(fetch_refund_totals(wallet, entry, timeout_s) for entry in entries)
         )
     payments: list[RequestPayment] = []
     paid_by: str | None = None
-    for entry, (settled_minor, held_minor) in zip(request_payments.entries, refunds, strict=True):
+    for entry, (settled_minor, held_minor) in zip(
+        request_payments.entries, refund_totals, strict=True
+    ):
         verdict = request.verdict(entry, paid_by)
         if verdict and cancellation is not None and _is_too_late(entry, cancellation):
             verdict = RequestVerdict.TOO_LATE
-        paid_by = paid_by or (entry.place if verdict else None)
+        if verdict and not paid_by:
+            paid_by = entry.place
         refunded = _to_decimal(wallet, settled_minor, entry.asset)
         refunding = _to_decimal(wallet, held_minor, entry.asset)
         refundable = max(entry.moved - refunded - refunding, _to_decimal(wallet, 0, entry.asset))
         payments.append(RequestPayment(entry, verdict, refunded, refunding, refundable))
-    authorized = authorized or Authorizations((), request_payments.as_of.time_ms)
+    authorizations = authorizations or Authorizations((), request_payments.as_of.time_ms)
     return _build_request_status(
-        wallet, request, request_payments, payments, authorized, cancellation is not None
+        wallet,
+        request,
+        request_payments,
+        payments,
+        authorizations,
+        cancelled=cancellation is not None,
     )
 
 
@@ -161,38 +169,40 @@ def _build_request_status(
     request: PaymentRequest,
     request_payments: RequestPayments,
     payments: Sequence[RequestPayment],
-    authorized: Authorizations,
+    authorizations: Authorizations,
     cancelled: bool,
 ) -> RequestStatus:
+    """Derive a request's state and totals from its payments and open authorizations."""
     shares = {share.account: share.amount_minor for share in request.split}
-    own_minor = shares.get(request.payee, request.amount_minor)
-    captured = {(payment.entry.counterparty, payment.entry.id) for payment in payments}
+    payee_share_minor = shares.get(request.payee, request.amount_minor)
+    captured_ids = {(payment.entry.counterparty, payment.entry.id) for payment in payments}
     open_authorizations = tuple(
         authorization
-        for authorization in authorized.items
-        if (authorization.payer, authorization.outcome.reference.id) not in captured
+        for authorization in authorizations.items
+        if (authorization.payer, authorization.outcome.reference.id) not in captured_ids
     )
     processing_minor = sum(
         int(pending.amount_minor)
         for pending in request_payments.processing
-        if pending.asset == request.asset and own_minor in (0, int(pending.amount_minor))
+        if pending.asset == request.asset and payee_share_minor in (0, int(pending.amount_minor))
     )
     valid_payments = [payment for payment in payments if payment.verdict]
     zero = _to_decimal(wallet, 0, request.asset)
     refunding = sum((payment.refunding for payment in valid_payments), zero)
     refundable = sum((payment.refundable for payment in valid_payments), zero)
+    accepts_payment = request.several or not valid_payments
     if refundable:
         state = RequestState.PAID
-    elif open_authorizations and not cancelled and (request.several or not valid_payments):
+    elif open_authorizations and not cancelled and accepts_payment:
         state = RequestState.AUTHORIZED
-    elif processing_minor and (request.several or not valid_payments):
+    elif processing_minor and accepts_payment:
         state = RequestState.PROCESSING
     elif valid_payments:
         state = RequestState.REFUNDING if refunding else RequestState.REFUNDED
     elif cancelled:
         state = RequestState.CANCELLED
     else:
-        has_expired = min(request_payments.as_of.time_ms, authorized.time_ms) > request.until_ms
+        has_expired = min(request_payments.as_of.time_ms, authorizations.time_ms) > request.until_ms
         state = RequestState.EXPIRED if has_expired else RequestState.OPEN
     return RequestStatus(
         state=state,

@@ -47,10 +47,9 @@ class BankLookup:
             return bank
         called_s = time.monotonic()
         async with self._get_lock():
-            if (
-                not self._checker.banks.find(name_or_id)
-                and self._failed_search_started_s <= called_s
-            ):
+            # Another caller may have searched while this one waited for the lock.
+            has_search_failed = self._failed_search_started_s > called_s
+            if not self._checker.banks.find(name_or_id) and not has_search_failed:
                 await self._search(name_or_id)
         return self._checker.banks.find(name_or_id)
 
@@ -62,7 +61,8 @@ class BankLookup:
             if not self._checker.banks.find(name_or_id):
                 raise NotFound(f"{endpoint.name} does not list the bank")
 
-        await asyncio.sleep(self._failed_search_started_s + SEARCH_INTERVAL_S - time.monotonic())
+        next_search_s = self._failed_search_started_s + SEARCH_INTERVAL_S
+        await asyncio.sleep(next_search_s - time.monotonic())
         started_s = time.monotonic()
         try:
             await self._reader.query_nodes(_PATH, require_bank)

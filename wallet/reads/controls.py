@@ -112,12 +112,9 @@ async def read_usage(reader: Reader, terms: Terms, account: AccountId) -> Report
         )
     except NotFound:
         return ReportedUsage()
-    return ReportedUsage(
-        tuple(_to_rule_usage(row, terms) for row in limits.limits),
-        tuple(
-            (deferred.asset, deferred.hour, deferred.amount_minor) for deferred in limits.deferred
-        ),
-    )
+    rules = tuple(_to_rule_usage(row, terms) for row in limits.limits)
+    deferred_amounts = tuple((row.asset, row.hour, row.amount_minor) for row in limits.deferred)
+    return ReportedUsage(rules, deferred_amounts)
 
 
 def _to_rule_usage(row: _UsageRow, terms: Terms) -> RuleUsage:

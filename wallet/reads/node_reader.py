@@ -193,20 +193,19 @@ class Reader:
             if isinstance(error, Denied) and error.reason is not RejectReason.FOREIGN_ACCOUNT:
                 raise
             try:
-                archived = await self.fetch_archived_outcome(account, id_, digest)
+                archived_outcome = await self.fetch_archived_outcome(account, id_, digest)
             except NotFound:
                 if isinstance(error, Archived):
                     raise
-                archived = None
-            if archived is None:
+                archived_outcome = None
+            if archived_outcome is None:
                 raise error from None
-            return archived
+            return archived_outcome
         if isinstance(outcome, Pending) and outcome.state == "waiting":
             with suppress(NotFound):
-                if (
-                    archived := await self.fetch_archived_outcome(account, id_, digest)
-                ) is not None:
-                    return archived
+                archived_outcome = await self.fetch_archived_outcome(account, id_, digest)
+                if archived_outcome is not None:
+                    return archived_outcome
         return outcome
 
     async def fetch_archived_outcome(
@@ -219,22 +218,23 @@ class Reader:
         """
         if self._archive is None:
             return None
-        reached_height = await self.height(self._endpoints.patience.answer_s)
+        ledger_height = await self.height(self._endpoints.patience.answer_s)
         try:
-            outcome = await self._archive(account, id_, max(reached_height, self._checker.height))
+            outcome = await self._archive(account, id_, max(ledger_height, self._checker.height))
         except WalletError:
             return None
-        if outcome is None and reached_height:
+        if outcome is None and ledger_height:
             raise NotFound(
                 "No transaction with this id has been ordered.", hint=MAY_STILL_BE_ORDERED_HINT
             )
-        return (
-            outcome if outcome is not None and digest in (None, outcome.reference.digest) else None
-        )
+        if outcome is None or digest not in (None, outcome.reference.digest):
+            return None
+        return outcome
 
     async def _resolve_at_nodes(
         self, account: AccountId, id_: PaymentId, digest: bytes | None
     ) -> Outcome:
+        """Ask the nodes for a transaction's receipt, or else for its pending state."""
         path = f"{account.hex()}/{id_.hex()}"
         query = "" if digest is None else f"?digest={digest.hex()}"
         interim_outcomes: list[Interim] = []
@@ -249,7 +249,8 @@ class Reader:
 
         def parse_pending(endpoint: Endpoint, response: HttpAnswer) -> Outcome:
             state = read_json(response, TransactionResponse)
-            known_digest = TxDigest(bytes.fromhex(state.digest or "") or (digest or b""))
+            reported_digest = bytes.fromhex(state.digest or "")
+            known_digest = TxDigest(reported_digest or digest or b"")
             body_id = BodyId(bytes.fromhex(state.body_id or ""))
             return Pending(Reference(account, id_, known_digest, body_id), state.state)
 
@@ -295,23 +296,26 @@ class Reader:
         overrides the network's terms, to include assets added since genesis.
         """
         terms = terms or self._terms
-        path = f"/v1/accounts/{account.hex()}{'?read=quorum' if confirmed else ''}"
+        query = "?read=quorum" if confirmed else ""
+        path = f"/v1/accounts/{account.hex()}{query}"
 
         async def parse_response(endpoint: Endpoint, response: HttpAnswer) -> Balance:
             account_response = read_account_response(response)
-            verified = await self._checker.run(
+            proven_account = await self._checker.run(
                 self._checker.account, endpoint.name, account_response, account
             )
-            await self.confirm_records(endpoint, response, path, verified.unconfirmed)
-            record, header = verified.record, verified.header
+            await self.confirm_records(endpoint, response, path, proven_account.unconfirmed)
+            record, header = proven_account.record, proven_account.header
             balances_minor = dict(record.balances)
-            texts = {code: self._terms.text(value, code) for code, value in balances_minor.items()}
+            amount_texts = {
+                code: self._terms.text(value, code) for code, value in balances_minor.items()
+            }
             return Balance(
                 account=account,
                 height=header.height,
                 time_ms=header.time_ms,
                 amounts=Holdings(
-                    {code: Decimal(text) for code, text in texts.items()},
+                    {code: Decimal(text) for code, text in amount_texts.items()},
                     {code: Decimal(terms.text(0, code)) for code in terms.exponents},
                 ),
                 minor=Holdings(balances_minor, dict.fromkeys(terms.exponents, 0)),
@@ -383,7 +387,7 @@ class Reader:
     ) -> T:
         """Like `fetch_newest`, with an asynchronous callback."""
         min_height = self._checker.height
-        stale_results = list[T]()
+        stale_results: list[T] = []
 
         async def parse_if_recent(endpoint: Endpoint, response: HttpAnswer) -> T:
             result = await parse(endpoint, response)
@@ -407,7 +411,8 @@ class Reader:
 
         def check_genesis_hash(endpoint: Endpoint, response: HttpAnswer) -> None:
             status = read_json(response, StatusAnswer)
-            node_hash, self.greeted_level = status.genesis_hash, status.level
+            self.greeted_level = status.level
+            node_hash = status.genesis_hash
             if node_hash != expected_hash:
                 raise WrongNetwork(
                     f"{endpoint.name} belongs to another network: its genesis hash is "
@@ -431,14 +436,10 @@ class Reader:
                     await self._collect_heights(heights, required_count, timeout_s)
         except TimeoutError:
             return 0
-        known_keys = frozenset[bytes]().union(
-            *(endpoint.entry.pins for endpoint in self._endpoints.all)
-        )
-        return (
-            min(heights.values(), default=0)
-            if len(heights) >= min(required_count, len(known_keys))
-            else 0
-        )
+        known_keys = {pin for endpoint in self._endpoints.all for pin in endpoint.entry.pins}
+        if len(heights) < min(required_count, len(known_keys)):
+            return 0
+        return min(heights.values(), default=0)
 
     async def _collect_heights(
         self, heights: dict[bytes, int], required_count: int, timeout_s: float
@@ -448,21 +449,25 @@ class Reader:
 
         The heights are added to `heights`, by TLS key, until it has `required_count` entries.
         """
-        remaining = self._endpoints.ordered()
+        untried_nodes = self._endpoints.ordered()
         concurrency = required_count
-        running: set[asyncio.Task[tuple[bytes, int | None]]] = set()
+        tasks: set[asyncio.Task[tuple[bytes, int | None]]] = set()
         try:
-            while len(heights) < required_count and (running or remaining):
-                while remaining and len(running) + len(heights) < concurrency:
-                    running.add(asyncio.create_task(self._fetch_node_height(remaining.pop(0))))
-                done, running = await asyncio.wait(
-                    running, timeout=timeout_s / 2, return_when=asyncio.FIRST_COMPLETED
+            while len(heights) < required_count and (tasks or untried_nodes):
+                while untried_nodes and len(tasks) + len(heights) < concurrency:
+                    endpoint = untried_nodes.pop(0)
+                    tasks.add(asyncio.create_task(self._fetch_node_height(endpoint)))
+                done, tasks = await asyncio.wait(
+                    tasks, timeout=timeout_s / 2, return_when=asyncio.FIRST_COMPLETED
                 )
-                concurrency += 0 if done else len(running)
-                results = (task.result() for task in done)
-                heights.update((key, height) for key, height in results if height is not None)
+                if not done:
+                    concurrency += len(tasks)  # ask one more node for each slow one
+                for task in done:
+                    key, height = task.result()
+                    if height is not None:
+                        heights[key] = height
         finally:
-            for task in running:
+            for task in tasks:
                 task.cancel()
 
     async def _fetch_node_height(self, endpoint: Endpoint) -> tuple[bytes, int | None]:
@@ -523,7 +528,8 @@ class Reader:
                 self._endpoints.well(endpoint)
                 # `Archived` takes precedence: a node that does not know the transaction cannot rule
                 # out that it was ordered.
-                best_error = best_error if isinstance(best_error, Archived) else error
+                if not isinstance(best_error, Archived):
+                    best_error = error
             except WalletError as error:
                 self._endpoints.failed(endpoint, error.message)
                 best_error = best_error or error

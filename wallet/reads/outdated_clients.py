@@ -71,12 +71,11 @@ async def read_outdated_clients(
     )
     servers = nodes.like(entries)
     try:
-        responses = await asyncio.gather(
-            *(
-                _query_clients(servers, server, server.entry in network.observers)
-                for server in servers.all
-            )
-        )
+        queries = [
+            _query_clients(servers, server, is_observer=server.entry in network.observers)
+            for server in servers.all
+        ]
+        responses = await asyncio.gather(*queries)
     finally:
         await servers.close()
     gaps = [
@@ -84,16 +83,17 @@ async def read_outdated_clients(
         for server, response in zip(servers.all, responses, strict=True)
         if (gap := _describe_gap(response, level))
     ]
-    received = [response for response in responses if isinstance(response, _ClientsResponse)]
-    clients = [client for response in received for client in response.clients]
-    latest = {
+    reports = [response for response in responses if isinstance(response, _ClientsResponse)]
+    clients = [client for response in reports for client in response.clients]
+    # If several servers report the same client, the most recent report wins.
+    clients_by_key = {
         (client.participant or 0, client.subject, client.level or 0): client
         for client in sorted(clients, key=lambda client: client.last_seen_ms)
         if client.level is None or client.level < level
     }
-    since_ms = max((response.since_ms for response in received), default=None)
-    merged = tuple(latest[key] for key in sorted(latest))
-    return OutdatedClients(level, merged, since_ms, tuple(gaps))
+    since_ms = max((response.since_ms for response in reports), default=None)
+    outdated_clients = tuple(clients_by_key[key] for key in sorted(clients_by_key))
+    return OutdatedClients(level, outdated_clients, since_ms, tuple(gaps))
 
 
 async def _query_clients(

@@ -93,14 +93,15 @@ def build_network_level(nodes: Sequence[NodeStatus], members: MemberSet) -> Netw
     for node in nodes:
         status = node.status
         if status is None:
-            node_levels.append(NodeLevel(node.name, None, "", 0, False, node.error))
+            node_levels.append(
+                NodeLevel(node.name, node=None, release="", knows=0, votes=False, error=node.error)
+            )
             continue
         is_validator = status.role == "member" and status.node in members
-        node_levels.append(
-            NodeLevel(
-                node.name, status.node, status.release, status.level_newest, is_validator, None
-            )
+        node_level = NodeLevel(
+            node.name, status.node, status.release, status.level_newest, is_validator, error=None
         )
+        node_levels.append(node_level)
     levels = sorted((node.status.level for node in nodes if node.status is not None), reverse=True)
     level = levels[min(members.faults, len(levels) - 1)] if levels else 1
     return NetworkLevel(
@@ -124,18 +125,18 @@ async def collect_readiness(
         *(_request_readiness(endpoints, node, level) for node in nodes)
     )
     if any(isinstance(response, ReadyAnswer) for response in responses):
-        pairs = zip(nodes, responses, strict=True)
-        responses = await asyncio.gather(
-            *(_retry_until_caught_up(endpoints, *pair, level) for pair in pairs)
-        )
+        retries = [
+            _retry_until_caught_up(endpoints, node, response, level)
+            for node, response in zip(nodes, responses, strict=True)
+        ]
+        responses = await asyncio.gather(*retries)
     failure_reasons = {
         endpoint.entry.node: response.message
         for endpoint, response in zip(nodes, responses, strict=True)
         if isinstance(response, WalletError) and endpoint.entry.node is not None
     }
-    return tuple(
-        response for response in responses if isinstance(response, ReadyAnswer)
-    ), failure_reasons
+    signatures = tuple(response for response in responses if isinstance(response, ReadyAnswer))
+    return signatures, failure_reasons
 
 
 async def wait_for_lagging_nodes(endpoints: Endpoints, level: int) -> None:
@@ -145,14 +146,16 @@ async def wait_for_lagging_nodes(endpoints: Endpoints, level: int) -> None:
     """
     deadline_s = time.monotonic() + CATCH_UP_TIMEOUT_S
     nodes = list(endpoints.nodes)
-    is_reached = False
+    has_any_upgraded = False
     while nodes and time.monotonic() < deadline_s:
         statuses = await asyncio.gather(*(_fetch_status(endpoints, node) for node in nodes))
-        is_reached = is_reached or any(status and status.level >= level for status in statuses)
+        has_any_upgraded = has_any_upgraded or any(
+            status and status.level >= level for status in statuses
+        )
         nodes = [
             node
             for node, status in zip(nodes, statuses, strict=True)
-            if is_reached and status and status.level < level <= status.level_newest
+            if has_any_upgraded and status and status.level < level <= status.level_newest
         ]
         if nodes:
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -194,6 +197,7 @@ async def _fetch_status(endpoints: Endpoints, endpoint: Endpoint) -> StatusAnswe
 async def _request_readiness(
     endpoints: Endpoints, endpoint: Endpoint, level: int
 ) -> ReadyAnswer | WalletError:
+    """Return a node's readiness signature, or the error that explains why there is none."""
     try:
         response = await endpoints.call(endpoint, "POST", f"{READY_PATH}?level={level}")
         return read_json(response, ReadyAnswer)

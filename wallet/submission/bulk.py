@@ -108,6 +108,7 @@ class BulkSubmission:
             return await self._submit_all()
 
     async def _submit_all(self) -> list[FinalOutcome | WalletError]:
+        """Submit the chunks, then retry each transaction that is still unfinished on its own."""
         worker_count = min(len(self._queue), WORKERS_PER_NODE * len(self._endpoints.all))
         async with asyncio.TaskGroup() as group:
             for worker_index in range(worker_count):
@@ -124,11 +125,11 @@ class BulkSubmission:
         ]
 
     async def _run_worker(self, worker_index: int) -> None:
+        """Submit chunks from the queue, and requeue their unfinished transactions."""
         while self._queue or self._in_flight:
             if not self._queue:
-                await asyncio.sleep(
-                    self._endpoints.patience.pause_s
-                )  # Another worker may requeue unfinished transactions.
+                # Another worker may requeue unfinished transactions.
+                await asyncio.sleep(self._endpoints.patience.pause_s)
                 continue
             chunk = self._queue.popleft()
             endpoint = self._choose_endpoint(worker_index + chunk.round)
@@ -143,7 +144,8 @@ class BulkSubmission:
                 position for position in chunk.positions if self._results[position] is None
             ]
             chunk.round += 1
-            chunk.rounds_without_outcome += not at_capacity and len(chunk.positions) == count_before
+            if not at_capacity and len(chunk.positions) == count_before:
+                chunk.rounds_without_outcome += 1
             if self._progress is not None:
                 self._progress(sum(result is not None for result in self._results))
             if not chunk.positions:
@@ -208,7 +210,7 @@ class BulkSubmission:
             self._record_refusal(chunk.positions, response.key, denial)
             self._endpoints.failed(endpoint, denial.message)
         except WalletError as error:
-            self._mark_sent(chunk, True)
+            self._mark_sent(chunk, sent=True)
             self._endpoints.failed(endpoint, error.message, self._endpoints.patience.rest_s_max)
         else:
             self._endpoints.well(endpoint)
@@ -229,7 +231,7 @@ class BulkSubmission:
         )
 
     def _record_bulk_response(
-        self, chunk: _Chunk, endpoint: Endpoint, key: bytes, response: BulkResponse
+        self, chunk: _Chunk, endpoint: Endpoint, tls_key: bytes, response: BulkResponse
     ) -> bool:
         """Record the outcome of each transaction in a bulk response. Return True if the node lacked
         capacity for any of them.
@@ -259,7 +261,7 @@ class BulkSubmission:
         last_error: Untrusted | None = None
         for position, result in results_by_height:
             try:
-                self._record_result(position, endpoint, key, result, items_by_position)
+                self._record_result(position, endpoint, tls_key, result, items_by_position)
             except Untrusted as error:
                 self._trackers[position].sent = True
                 last_error = error
@@ -275,24 +277,23 @@ class BulkSubmission:
         self,
         position: int,
         endpoint: Endpoint,
-        key: bytes,
+        tls_key: bytes,
         result: BulkResult,
         items_by_position: dict[tuple[int, int], tuple[Bundle, BundleItem]],
     ) -> None:
+        """Apply one node's result to the transaction at `position`, and finish it if possible."""
         tracker = self._trackers[position]
         if result.state == _REFUSED:
             reason = BY_NUMBER.get(result.reason)
             if reason is RejectReason.BELOW_SNAPSHOT:
-                tracker.sent = (
-                    # This node has pruned the transaction's block; other nodes may still have it.
-                    True
-                )
+                # This node has pruned the transaction's block; other nodes may still have it.
+                tracker.sent = True
                 return
             error = self._checker.refusal(endpoint.name, reason.code if reason else "", "")
             if isinstance(error, NotAccepted) and error.retryable:
                 tracker.retryable_error = error
             else:
-                self._record_refusal([position], key, error)
+                self._record_refusal([position], tls_key, error)
             return
         tracker.sent = True
         if result.state != _FINAL:
@@ -320,16 +321,15 @@ class BulkSubmission:
             remaining_s = None
             if self._timeout_s is not None:
                 remaining_s = max(0.0, self._timeout_s - (time.monotonic() - self._started_s))
-            signed, sent = self._signed[position], self._trackers[position].sent
             submission = RetryingSubmission(
                 self._endpoints,
                 self._checker,
-                signed,
+                self._signed[position],
                 self._wait,
-                remaining_s,
-                self._now_ms,
-                sent,
-                self._height_before,
+                give_up_s=remaining_s,
+                now_ms=self._now_ms,
+                sent_before=self._trackers[position].sent,
+                height_before=self._height_before,
             )
             try:
                 outcome = await submission.run()

@@ -78,16 +78,18 @@ class IdempotencyCheck:
             OutcomeUnknown: The earlier payment is held.
             WalletError: See `UsedIds.outcome_ever`.
         """
-        earlier = await self._used_ids.outcome_ever(transaction.account, transaction.id, timeout_s)
-        if isinstance(earlier, NoOutcome):
+        earlier_outcome = await self._used_ids.outcome_ever(
+            transaction.account, transaction.id, timeout_s
+        )
+        if isinstance(earlier_outcome, NoOutcome):
             return None
-        if _is_same_payment(transaction, earlier):
-            return _as_earlier_outcome(earlier)
-        used_at_ms = _require_receipt(earlier).block.header.time_ms
+        if _is_same_payment(transaction, earlier_outcome):
+            return _as_earlier_outcome(earlier_outcome)
+        used_at_ms = _require_receipt(earlier_outcome).block.header.time_ms
         if transaction.valid_until_ms < used_at_ms + 2 * self._max_validity_ms:
             # The ledger still reserves the id and will reject this transaction with a receipt.
             return None
-        detail = f"this id was used for another payment, so nothing was sent: {earlier}"
+        detail = f"this id was used for another payment, so nothing was sent: {earlier_outcome}"
         raise NotSent(RejectReason.ID_TAKEN, detail)
 
     async def outcome(self, transaction: Transaction) -> FinalOutcome | None:
@@ -112,15 +114,19 @@ class IdempotencyCheck:
         Also raises `OutcomeUnknown` if the transaction that consumed the id cannot be found. It may
         be this same payment, and a caller who is told "rejected" would pay again.
         """
-        account, id_ = transaction.account, transaction.id
-        earlier = await self._fetch_outcome_by_id(account, id_)
-        if earlier is None:
-            reference = Reference(account, id_, TxDigest(b""), BodyId(b""))
+        account, payment_id = transaction.account, transaction.id
+        earlier_outcome = await self._fetch_outcome_by_id(account, payment_id)
+        if earlier_outcome is None:
+            reference = Reference(account, payment_id, TxDigest(b""), BodyId(b""))
             message = (
                 "This id was used before, but the transaction that used it could not be retrieved."
             )
             raise OutcomeUnknown(message, reference, hint=ID_TAKEN_HINT)
-        return _as_earlier_outcome(earlier) if _is_same_payment(transaction, earlier) else None
+        return (
+            _as_earlier_outcome(earlier_outcome)
+            if _is_same_payment(transaction, earlier_outcome)
+            else None
+        )
 
     async def _fetch_outcome_by_id(
         self, account: AccountId, id_: PaymentId

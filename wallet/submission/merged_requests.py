@@ -82,23 +82,24 @@ class SubmissionMerger:
 
         Only attempts with the same `request_id` share a request. It is empty if any id will do.
         """
-        endpoint, timeouts = attempt.endpoint, self._endpoints.patience
+        endpoint = attempt.endpoint
+        timeouts = self._endpoints.patience
         if (
             endpoint.calls < UNMERGED_CALLS_MAX
             or attempt.wait not in _WAIT_CODES
             or len(attempt.signed.raw) > MERGED_TRANSACTION_BYTES_MAX
         ):
             return MergedResult(resend=True)
-        limit_s = attempt.limit_s()
-        if limit_s < min(timeouts.first_s, timeouts.attempt_s) / 2:
+        timeout_s = attempt.limit_s()
+        if timeout_s < min(timeouts.first_s, timeouts.attempt_s) / 2:
             return MergedResult(resend=True)  # Its timeout would cut the others' wait short.
         items_max = min(
             MERGED_TRANSACTIONS_MAX, endpoint.transactions_max or MERGED_TRANSACTIONS_MAX
         )
-        key = (id(endpoint), attempt.wait, request_id)
+        batch_key = (id(endpoint), attempt.wait, request_id)
         endpoint.calls += 1  # Timeouts grow with the number of payments, not of requests.
         try:
-            return await self._batcher.submit(key, attempt, items_max, limit_s)
+            return await self._batcher.submit(batch_key, attempt, items_max, timeout_s)
         except QueueTimeout:
             return MergedResult(silence=f"{endpoint.name}: no connection became free in time")
         finally:
@@ -108,45 +109,46 @@ class SubmissionMerger:
         """Send a batch. It keeps collecting transactions while it waits for a connection."""
         if len(batch.waiting) < 2:
             return [MergedResult(resend=True)] * len(batch.seal())
-        first = next(iter(batch.waiting.values()))
-        endpoint = first.endpoint
+        first_attempt = next(iter(batch.waiting.values()))
+        endpoint = first_attempt.endpoint
         try:
             async with self._endpoints.connection(endpoint, self._endpoints.patience.attempt_s):
                 attempts = batch.seal()
                 if not attempts:
                     return []
-                started_s = self._endpoints.asked(endpoint, first.wait)
+                started_s = self._endpoints.asked(endpoint, first_attempt.wait)
                 http_response, timed_out = await self._post_transactions(attempts)
         except Silent as error:
             self._endpoints.silent(endpoint, error)
-            failed = MergedResult(request_ids.current_request_id(), error.sent, silence=str(error))
-            return [failed] * len(batch.seal() if batch.sealed is None else batch.sealed)
+            failure = MergedResult(request_ids.current_request_id(), error.sent, silence=str(error))
+            items = batch.seal() if batch.sealed is None else batch.sealed
+            return [failure] * len(items)
         if http_response.transactions_max is not None:
             endpoint.transactions_max = http_response.transactions_max
         results = await self._verify_response(attempts, http_response, timed_out)
         if not all(result.resend for result in results):
             self._endpoints.well(endpoint)
-            done = any(result.outcome is not None for result in results)
-            self._endpoints.took(endpoint, first.wait, started_s, done=done)
+            has_outcome = any(result.outcome is not None for result in results)
+            self._endpoints.took(endpoint, first_attempt.wait, started_s, done=has_outcome)
         return results
 
     async def _post_transactions(self, attempts: Sequence[Attempt]) -> tuple[HttpAnswer, bool]:
         """Send the request. Return the response, and whether the node used up its time."""
         limit_s = min(ATTEMPT_MS_MAX / 1_000, *(attempt.limit_s() for attempt in attempts))
         raw_transactions = [attempt.signed.raw for attempt in attempts]
+        wait_code = _WAIT_CODES[attempts[0].wait]
         started_s = time.monotonic()
         http_response = await self._endpoints.exchange(
             attempts[0].endpoint,
             "POST",
             "/v1/transactions",
-            body=msgspec.msgpack.encode(
-                (_WAIT_CODES[attempts[0].wait], int(limit_s * 1_000), raw_transactions)
-            ),
+            body=msgspec.msgpack.encode((wait_code, int(limit_s * 1_000), raw_transactions)),
             content_type="application/msgpack",
             timeout_s=limit_s + self._endpoints.patience.answer_s,
         )
         # The node's timer has a resolution of one millisecond and may fire early.
-        return http_response, time.monotonic() - started_s >= limit_s - 0.002
+        timed_out = time.monotonic() - started_s >= limit_s - 0.002
+        return http_response, timed_out
 
     async def _verify_response(
         self, attempts: Sequence[Attempt], http_response: HttpAnswer, timed_out: bool
@@ -154,11 +156,11 @@ class SubmissionMerger:
         """Verify a response and return one result for each attempt."""
         request_id = request_ids.current_request_id()
         endpoint = attempts[0].endpoint
-        unusable = [MergedResult(request_id, sent=True, resend=True)] * len(attempts)
+        resend_results = [MergedResult(request_id, sent=True, resend=True)] * len(attempts)
         try:
             response = read_bulk(http_response)
             if len(response.results) != len(attempts) or len(response.bundles) > len(attempts):
-                return unusable
+                return resend_results
             bundles = [
                 await self._checker.run(self._checker.bundle, endpoint.name, raw)
                 for raw in response.bundles
@@ -168,7 +170,7 @@ class SubmissionMerger:
                 endpoint.transactions_max = error.transactions_max
             return [MergedResult(request_id, resend=True)] * len(attempts)
         except WalletError:
-            return unusable
+            return resend_results
         receipts = {
             (bundle.block.header.height, item.outcome.index): (bundle, item)
             for bundle in bundles
@@ -179,7 +181,8 @@ class SubmissionMerger:
             outcome = self._verify_outcome(attempt, row, receipts)
             # An early response without an outcome means that the receipt did not fit in it.
             resend = outcome is None and (row.state in (_REFUSED, _FINAL) or not timed_out)
-            results.append(MergedResult(request_id, row.state != _REFUSED, outcome, resend))
+            was_sent = row.state != _REFUSED
+            results.append(MergedResult(request_id, was_sent, outcome, resend))
         return results
 
     def _verify_outcome(
@@ -195,8 +198,9 @@ class SubmissionMerger:
         receipt = receipts.get((row.height, row.index)) if row.state == _FINAL else None
         if receipt is None:
             return None
+        bundle, item = receipt
         try:
-            return self._checker.bundle_item(node, *receipt, attempt.signed)
+            return self._checker.bundle_item(node, bundle, item, attempt.signed)
         except Untrusted:
             # An honest node may have a receipt for the same transaction with other signatures.
             # Only a full receipt can show that.

@@ -65,8 +65,10 @@ class OutcomePoller:
                 outcome = await self._query_node(endpoint)
                 if outcome is not None:
                     return outcome
-            if self._is_pruned and (outcome := await self._fetch_archived_outcome()) is not None:
-                return outcome
+            if self._is_pruned:
+                outcome = await self._fetch_archived_outcome()
+                if outcome is not None:
+                    return outcome
             if self._endpoints.closed:
                 raise OutcomeUnknown(
                     "The transaction's outcome is not known yet: the wallet was closed",
@@ -101,7 +103,7 @@ class OutcomePoller:
             return await fetch_non_inclusion_proof(
                 self._endpoints, self._checker, endpoint, self._transaction, self._reference
             )
-        except _Ordered as already_ordered:
+        except _AlreadyOrdered as already_ordered:
             query = f"body_id={already_ordered.body_id}"
         except (Silent, WalletError) as error:
             self._record_error(endpoint, error)
@@ -123,6 +125,7 @@ class OutcomePoller:
             self._endpoints.failed(endpoint, self._last_error)
 
     async def _fetch_receipt(self, endpoint: Endpoint, query: str) -> FinalOutcome | None:
+        """Return a node's verified final outcome, or None. Raise `NotFound` if it is interim."""
         reference = self._reference
         path = receipt_path(reference, self._transaction.valid_until_ms)
         response = await self._endpoints.call(endpoint, "GET", f"{path}&{query}")
@@ -143,7 +146,7 @@ class OutcomePoller:
         return outcome
 
 
-class _Ordered(Exception):
+class _AlreadyOrdered(Exception):
     """Raised when a node cannot give a non-inclusion proof because the transaction was ordered.
     Carries the hash of the ordered bytes, as reported by the node.
     """
@@ -178,9 +181,16 @@ async def fetch_non_inclusion_proof(
     proof = await checker.run(checker.parse_absence, endpoint.name, document)
     if isinstance(proof, SignedAbsenceProof):
         statement = describe_absence(transaction, reference.digest)
-        first = SignedStatements((statement,), proof.epoch_step, proof.signatures)
+        signed_statements = SignedStatements((statement,), proof.epoch_step, proof.signatures)
         (signatures,) = await collect_cosignatures(
-            endpoints, checker, endpoint, response, path, proof.block, first, for_file=True
+            endpoints,
+            checker,
+            endpoint,
+            response,
+            path,
+            proof.block,
+            signed_statements,
+            for_file=True,
         )
         proof = replace(proof, signatures=signatures)
     return await checker.run(checker.absence, endpoint.name, proof, transaction, reference)
@@ -188,6 +198,6 @@ async def fetch_non_inclusion_proof(
 
 def _parse_already_ordered(response: HttpAnswer) -> Exception:
     try:
-        return _Ordered(msgspec.json.decode(response.body, type=Ordered).body_id)
+        return _AlreadyOrdered(msgspec.json.decode(response.body, type=Ordered).body_id)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return Untrusted(f"{response.node} reported the transaction as ordered but gave no body id")

@@ -121,14 +121,15 @@ class SubmissionTracker:
             self.sent = self.reported_late = True
             return None
         self._refusals[key] = refusal
-        if self._has_refusal_quorum(
-            lambda error: not self.sent or error.reason not in TIME_DEPENDENT_REASONS
-        ):
+
+        def is_conclusive(error: NotAccepted | Denied) -> bool:
+            return not self.sent or error.reason not in TIME_DEPENDENT_REASONS
+
+        if self._has_refusal_quorum(is_conclusive):
             return refusal.with_reference(self.signed.reference)
         if self._has_refusal_quorum(lambda error: isinstance(error, Denied)):
-            return self.build_final_error(
-                refusal.message
-            )  # These nodes deny access, so they cannot report the outcome.
+            # These nodes deny access, so they cannot report the outcome.
+            return self.build_final_error(refusal.message)
         return None
 
     def _has_refusal_quorum(self, predicate: Callable[[NotAccepted | Denied], bool]) -> bool:
@@ -218,6 +219,7 @@ class RetryingSubmission:
         return mark_if_earlier(outcome, self._height_before)
 
     async def _retry_until_known(self) -> Outcome:
+        """Try the nodes in turn, with exponential backoff, until one provides the outcome."""
         timeouts = self._endpoints.patience
         pause_s = timeouts.pause_s
         while True:
@@ -228,9 +230,9 @@ class RetryingSubmission:
                 self._raise_if_giving_up()
             is_past_deadline = self._now_ms() > self._signed.valid_until_ms and self._tracker.sent
             if is_past_deadline or self._tracker.reported_late:
-                expired = await prove_expired(self._endpoints, self._checker, self._signed)
-                if expired is not None:
-                    return expired
+                final_outcome = await prove_expired(self._endpoints, self._checker, self._signed)
+                if final_outcome is not None:
+                    return final_outcome
             self._raise_if_past_deadline()
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, timeouts.pause_s_max)
@@ -256,17 +258,18 @@ class RetryingSubmission:
             endpoint, self._signed, self._wait, partial(self._attempt_timeout_s, endpoint)
         )
         keeps_id = self._keeps_request_id or self._attempts > 0
-        result = await self._merger.submit(
-            attempt, request_ids.current_request_id() if keeps_id else ""
-        )
+        request_id = request_ids.current_request_id() if keeps_id else ""
+        result = await self._merger.submit(attempt, request_id)
         if result.request_id:
             request_ids.adopt_request_id(result.request_id)
         self._tracker.sent |= result.sent
         if result.resend:
             return await self._try_node_unmerged(endpoint)
         self._attempts += 1
-        self._last_failure = result.silence or self._last_failure
-        self._reached_any_node |= not result.silence
+        if result.silence:
+            self._last_failure = result.silence
+        else:
+            self._reached_any_node = True
         return self._filter_interim(result.outcome)
 
     def _filter_interim(self, outcome: Outcome | None) -> Outcome | None:
@@ -277,6 +280,7 @@ class RetryingSubmission:
         return outcome
 
     async def _try_node_unmerged(self, endpoint: Endpoint) -> Outcome | None:
+        """Make one attempt at one node, in a request of its own."""
         started_s = self._endpoints.asked(endpoint, self._wait)
         try:
             async with self._endpoints.connection(endpoint, self._attempt_timeout_s(endpoint)):
@@ -304,6 +308,7 @@ class RetryingSubmission:
         return outcome
 
     async def _post_transaction(self, endpoint: Endpoint, attempt_s: float) -> HttpAnswer:
+        """Send the transaction. If the node refuses the payee credential, resend without it."""
         fields = {
             "transactions": [self._signed.raw.hex()],
             "wait": self._wait,
@@ -343,18 +348,15 @@ class RetryingSubmission:
             self._handle_refusal(endpoint, response.key, request_refusal, response.retry_after_s)
             return None
         except Archived:
-            self._tracker.sent = (
-                True  # This node has pruned the transaction's block; other nodes may still have it.
-            )
+            # This node has pruned the transaction's block; other nodes may still have it.
+            self._tracker.sent = True
             self._endpoints.well(endpoint)
             return None
         except Untrusted:
             raise
-        except (
-            WalletError
+        except WalletError as error:
             # For example HTTP 500 or 503: the node received the transaction but cannot report its
             # state.
-        ) as error:
             self._tracker.sent = True
             self._endpoints.failed(endpoint, error.message, response.retry_after_s)
             return None
@@ -364,16 +366,14 @@ class RetryingSubmission:
         if result.state == "refused":
             code = result.reason or ""
             refusal = self._checker.refusal(endpoint.name, code, result.detail)
-            self._handle_refusal(endpoint, response.key, refusal, None)
+            self._handle_refusal(endpoint, response.key, refusal, retry_after_s=None)
             return None
         self._tracker.sent = True
         outcome = self._verify_outcome(endpoint, result)
         self._endpoints.well(endpoint)
-        return (
-            self._filter_interim(outcome)
-            if STATE_RANK[result.state] >= STATE_RANK[self._wait]
-            else None
-        )
+        if STATE_RANK[result.state] < STATE_RANK[self._wait]:
+            return None
+        return self._filter_interim(outcome)
 
     def _verify_outcome(self, endpoint: Endpoint, result: SubmitResult) -> Outcome:
         """Verify a node's submission result and convert it to an outcome."""
@@ -390,6 +390,7 @@ class RetryingSubmission:
         refusal: NotAccepted | Denied,
         retry_after_s: float | None,
     ) -> None:
+        """Record a node's refusal, and raise it once enough validators have refused."""
         if isinstance(refusal, NotAccepted) and refusal.retryable:
             self._tracker.retryable_error = refusal
             self._endpoints.failed(endpoint, refusal.message, retry_after_s)
@@ -451,17 +452,18 @@ async def prove_expired(
     none. Each validator must first show a certified block later than the deadline. By then an
     honest validator has the transaction if it was ever ordered.
     """
+    account = signed.reference.account
+    path = f"/v1/accounts/{account.hex()}"
     # Keyed by TLS key, because one validator may have two addresses.
-    no_receipt: dict[bytes, tuple[str, int, int]] = {}
+    nodes_without_receipt: dict[bytes, tuple[str, int, int]] = {}
     is_held = False
     for endpoint in endpoints.ordered():
         try:
             async with endpoints.open_fresh_connection(endpoint) as pinned_endpoint:
-                response = await endpoints.call(
-                    pinned_endpoint, "GET", f"/v1/accounts/{signed.reference.account.hex()}"
-                )
-                proof, account = read_account_response(response), signed.reference.account
-                header = (await checker.run(checker.account, response.node, proof, account)).header
+                response = await endpoints.call(pinned_endpoint, "GET", path)
+                proof = read_account_response(response)
+                proven_account = await checker.run(checker.account, response.node, proof, account)
+                header = proven_account.header
                 if header.time_ms <= signed.valid_until_ms:
                     continue
                 outcome = await find_receipt(endpoints, checker, pinned_endpoint, signed)
@@ -471,21 +473,23 @@ async def prove_expired(
         except WalletError as error:
             endpoints.failed(endpoint, str(error))
             continue
-        if outcome is not None and is_final(outcome):
-            return outcome
-        is_held |= outcome is not None
+        if outcome is not None:
+            if is_final(outcome):
+                return outcome
+            is_held = True
         if checker.is_member(response.key) and pinned_endpoint.keys == {response.key}:
-            no_receipt[response.key] = (response.node, header.time_ms, header.height)
+            nodes_without_receipt[response.key] = (response.node, header.time_ms, header.height)
     if is_held:
         return None  # It was ordered in time, so the deadline no longer applies.
-    if len(no_receipt) <= checker.members.faults:
+    if len(nodes_without_receipt) <= checker.members.faults:
         # `Wallet.fetch_outcome` can get a proof from any single node once the expiry window closes.
         return None
-    time_ms, height = min((time_ms, height) for _, time_ms, height in no_receipt.values())
-    evidence = DeadlineEvidence(
-        time_ms, height, tuple(sorted(name for name, _, _ in no_receipt.values()))
+    time_ms, height = min(
+        (time_ms, height) for _, time_ms, height in nodes_without_receipt.values()
     )
-    return Expired(signed.reference, None, evidence)
+    node_names = tuple(sorted(name for name, _, _ in nodes_without_receipt.values()))
+    evidence = DeadlineEvidence(time_ms, height, node_names)
+    return Expired(signed.reference, receipt=None, evidence=evidence)
 
 
 async def find_receipt(

@@ -120,7 +120,7 @@ class UsedIds:
         self._books = books
         self._pruned_until_s = self._denied_until_s = -math.inf
         self._height = 0
-        self._height_s = -math.inf
+        self._height_fetched_s = -math.inf
         self._batcher = Batcher(self._look_up_batch)
         self._unmerged_until_s = -math.inf
         self._lookups = 0
@@ -137,7 +137,7 @@ class UsedIds:
         Call this if "unused" will be reported to the caller. Otherwise a lookup may miss the latest
         blocks, because the ledger rejects a duplicate that is sent.
         """
-        self._height_s = -math.inf
+        self._height_fetched_s = -math.inf
 
     async def outcome_ever(
         self, account: AccountId, id_: PaymentId, timeout_s: float | None = None
@@ -224,7 +224,8 @@ class UsedIds:
         if len(items) < 2:
             return [False] * len(items)
         ids = [id_ for _, id_ in items]
-        lookup = _MergedLookup(self._endpoints, self._checker, items[0][0], ids)
+        account, _ = items[0]
+        lookup = _MergedLookup(self._endpoints, self._checker, account, ids)
         await lookup.ask()
         if lookup.has_unused_quorum:
             return [payment_id.hex() not in lookup.used_ids for payment_id in ids]
@@ -256,7 +257,8 @@ class UsedIds:
         self, account: AccountId, id_: PaymentId
     ) -> ReceiptOutcome | NoOutcome:
         try:
-            outcome = await self._books.outcome(account, id_, await self._fetch_recent_height())
+            min_height = await self._fetch_recent_height()
+            outcome = await self._books.outcome(account, id_, min_height)
         except Archived:
             raise
         except Denied:
@@ -277,12 +279,14 @@ class UsedIds:
         Later blocks need no lookup, because the ledger itself still rejects duplicates of their
         ids.
         """
-        recent_s = min(RECENT_S, self._checker.genesis.parameters.max_validity_ms / 4_000)
-        if time.monotonic() - self._height_s > recent_s:
+        max_validity_s = self._checker.genesis.parameters.max_validity_ms / 1_000
+        max_age_s = min(RECENT_S, max_validity_s / 4)
+        if time.monotonic() - self._height_fetched_s > max_age_s:
             height = await self._reader.height(HEIGHT_WAIT_S)
             if not height:
                 raise Unreachable("too few validators reported the ledger's height")
-            self._height, self._height_s = height, time.monotonic()
+            self._height = height
+            self._height_fetched_s = time.monotonic()
         return max(self._height, self._checker.height)
 
 
@@ -304,11 +308,12 @@ class _ValidatorLookup:
         self._denied_keys: set[bytes] = set()
         self._pruned_use_keys: set[bytes] = set()
         self._responded_keys: set[bytes] = set()
-        self.pruned = self.responded = False
-        self.used_message = self.last_failure = ""
-        """`used` describes a node's report that the id was used in a pruned block; `silence`
-        describes the last failed request.
-        """
+        self.pruned = False
+        self.responded = False
+        self.used_message = ""
+        """A node's report that the id was used in a pruned block."""
+        self.last_failure = ""
+        """Why the last failed request failed."""
 
     @property
     def has_unused_quorum(self) -> bool:
@@ -336,24 +341,24 @@ class _ValidatorLookup:
         """Return the first proven outcome, or None once f+1 validators report none or all nodes
         have been queried.
         """
-        remaining = self._endpoints.ordered()
+        untried_nodes = self._endpoints.ordered()
         concurrency = self._quorum.needed
         pending: set[asyncio.Task[ReceiptOutcome | None]] = set()
         try:
-            while not self.has_unused_quorum and (pending or remaining):
-                while (
-                    remaining
-                    and len(pending) + self._quorum.count_validators(self._unused_keys)
-                    < concurrency
-                ):
-                    pending.add(asyncio.create_task(self._query_node(remaining.pop(0))))
+            while not self.has_unused_quorum and (pending or untried_nodes):
+                unused_count = self._quorum.count_validators(self._unused_keys)
+                while untried_nodes and len(pending) + unused_count < concurrency:
+                    endpoint = untried_nodes.pop(0)
+                    pending.add(asyncio.create_task(self._query_node(endpoint)))
                 done, pending = await asyncio.wait(
                     pending,
-                    timeout=HEDGE_AFTER_S if remaining else None,
+                    timeout=HEDGE_AFTER_S if untried_nodes else None,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
-                concurrency += not done
-                for outcome in [task.result() for task in done]:
+                if not done:
+                    concurrency += 1  # the nodes are slow, so ask one more
+                outcomes = [task.result() for task in done]
+                for outcome in outcomes:
                     if outcome is not None:
                         return outcome
             return None
@@ -393,6 +398,7 @@ class _ValidatorLookup:
         return await self._endpoints.call(endpoint, "GET", path)
 
     def _handle_response(self, response: HttpAnswer) -> ReceiptOutcome | None:
+        """Return the verified outcome in a response, or record why the node has none."""
         try:
             document = read_json(response, dict[str, Any])
         except NotFound:

@@ -49,10 +49,10 @@ async def find_possibly_used(
     used_ids: set[bytes] = set()
     for start in range(0, len(ids), IDS_MAX):
         batch = ids[start : start + IDS_MAX]
-        used = await _fetch_used_ids(endpoints, checker, account, batch)
-        if used is None:
+        used_in_batch = await _fetch_used_ids(endpoints, checker, account, batch)
+        if used_in_batch is None:
             return used_ids | set(ids[start:])
-        used_ids |= used
+        used_ids |= used_in_batch
     return used_ids
 
 
@@ -62,15 +62,17 @@ async def fetch_settled_payments(
     """Return the verified settled payments among `ids`, keyed by id. The result may be incomplete,
     so look up missing ids individually.
     """
-    settled: dict[bytes, Settled] = {}
-    remaining = list(ids)
-    while remaining:
-        batch, remaining = remaining[:IDS_MAX], remaining[IDS_MAX:]
-        fetched = await _fetch_settled_batch(endpoints, checker, digester, account, batch)
-        settled |= fetched
-        if fetched:  # A response holds a limited number of receipts, so request the rest again.
-            remaining += [id_ for id_ in batch if id_ not in fetched]
-    return settled
+    payments: dict[bytes, Settled] = {}
+    remaining_ids = list(ids)
+    while remaining_ids:
+        batch, remaining_ids = remaining_ids[:IDS_MAX], remaining_ids[IDS_MAX:]
+        batch_payments = await _fetch_settled_batch(endpoints, checker, digester, account, batch)
+        payments |= batch_payments
+        if (
+            batch_payments
+        ):  # A response holds a limited number of receipts, so request the rest again.
+            remaining_ids += [id_ for id_ in batch if id_ not in batch_payments]
+    return payments
 
 
 async def _fetch_settled_batch(
@@ -85,31 +87,33 @@ async def _fetch_settled_batch(
                 endpoints, endpoint, account, ids, "?receipts=yes"
             )
             response = read_json(http_response, UsedIdsAnswer)
-            if settled := await checker.run(
+            payments = await checker.run(
                 _verify_settled, endpoint.name, checker, digester, account, response
-            ):
-                return {id_: outcome for id_, outcome in settled.items() if id_ in ids}
+            )
+            if payments:
+                return {id_: outcome for id_, outcome in payments.items() if id_ in ids}
     return {}
 
 
 def _verify_settled(
     node: str, checker: Checker, digester: Digester, account: bytes, response: UsedIdsAnswer
 ) -> dict[bytes, Settled]:
-    signed = [decode_signed(bytes.fromhex(raw), digester) for raw in response.transactions]
-    by_body = {transaction.reference.body_id: transaction for transaction in signed}
-    settled: dict[bytes, Settled] = {}
+    """Verify the receipts in a response, and return the account's settled payments by id."""
+    transactions = [decode_signed(bytes.fromhex(raw), digester) for raw in response.transactions]
+    transactions_by_body_id = {signed.reference.body_id: signed for signed in transactions}
+    payments: dict[bytes, Settled] = {}
     for raw in response.bundles:
         bundle = checker.bundle(node, bytes.fromhex(raw))
         for item in bundle.items:
-            matching = by_body.get(BodyId(item.outcome.body_id))
-            if matching is None or matching.reference.account != account:
+            transaction = transactions_by_body_id.get(BodyId(item.outcome.body_id))
+            if transaction is None or transaction.reference.account != account:
                 continue
-            outcome = checker.bundle_item(node, bundle, item, matching)
+            outcome = checker.bundle_item(node, bundle, item, transaction)
             # Settlement proves that the transaction was authorised. A rejection needs the further
             # checks in `UsedIds`.
             if isinstance(outcome, Settled):
-                settled[matching.reference.id] = outcome
-    return settled
+                payments[transaction.reference.id] = outcome
+    return payments
 
 
 async def _fetch_used_ids(
@@ -119,17 +123,17 @@ async def _fetch_used_ids(
     respond.
     """
     quorum = ResponseQuorum(checker, endpoints)
-    responded_keys = set[bytes]()
-    used = set[bytes]()
+    responded_keys: set[bytes] = set()
+    used_ids: set[bytes] = set()
     for endpoint in _iter_endpoints(endpoints):
         with suppress(Silent, WalletError):
             http_response = await _post_id_lookup(endpoints, endpoint, account, ids)
             response = read_json(http_response, UsedIdsAnswer)
             if response.complete:
                 responded_keys.add(http_response.key)
-                used |= {bytes.fromhex(hex_id) for hex_id in response.used}
+                used_ids |= {bytes.fromhex(hex_id) for hex_id in response.used}
         if quorum.is_reached(responded_keys):
-            return used
+            return used_ids
     return None
 
 

@@ -115,22 +115,21 @@ def normalize_amount(
     match = _AMOUNT_PATTERN.fullmatch(text)
     if match is None:
         return text
-    check_unit(text, (match[1] + match[3]).strip(), asset)
-    number = match[2].strip(_GROUP_SEPARATORS)
+    prefix, number_text, suffix = match[1], match[2], match[3]
+    check_unit(text, (prefix + suffix).strip(), asset)
+    number = number_text.strip(_GROUP_SEPARATORS)
     if number.isdigit():
         return number
-    mark = separator.mark or ("." if prefers_point and "," not in number else "")
-    if not mark and "." not in number and "," not in number:
-        mark = "."
-    if not mark and decimals == 0:  # the asset has no decimals, so this is a thousands separator
-        mark = "," if "." in number else "."
+    mark = separator.mark or _guess_decimal_mark(number, decimals, prefers_point)
     if not mark:
         whole, _, thousandths = number.replace(",", ".").partition(".")
-        as_integer, as_decimal = f"{whole}{thousandths}", f"{whole}.{thousandths}"
-        message = f"{text!r} may mean {as_integer} or {as_decimal}, and no other amount in the file shows which"
-        raise Refused(
-            RejectReason.BAD_FIELD, f"{message}: write {as_integer}.00 or {as_decimal[:-1]}"
+        as_integer = f"{whole}{thousandths}"
+        as_decimal = f"{whole}.{thousandths}"
+        message = (
+            f"{text!r} may mean {as_integer} or {as_decimal}, and no other amount in the file "
+            f"shows which: write {as_integer}.00 or {as_decimal[:-1]}"
         )
+        raise Refused(RejectReason.BAD_FIELD, message)
     whole, _, fraction = number.partition(mark)
     if _is_grouped(whole, mark) and (fraction.isdigit() or mark not in number):
         digits = "".join(filter(str.isdigit, whole))
@@ -138,11 +137,20 @@ def normalize_amount(
     if separator.mark:
         mark_names = {".": "point", ",": "comma"}
         message = (
-            f"{text!r} is inconsistent with {separator.text!r} in line {separator.line}, which has a decimal "
-            f"{mark_names[mark]}"
+            f"{text!r} is inconsistent with {separator.text!r} in line {separator.line}, "
+            f"which has a decimal {mark_names[mark]}"
         )
         raise Refused(RejectReason.BAD_FIELD, f"{message}: use the same format for all amounts")
     return text
+
+
+def _guess_decimal_mark(number: str, decimals: int, prefers_point: bool) -> str:
+    """Return the decimal separator to assume if the file shows none, or "" if it is ambiguous."""
+    if "," not in number and (prefers_point or "." not in number):
+        return "."
+    if decimals == 0:  # the asset has no decimals, so the number has a thousands separator
+        return "," if "." in number else "."
+    return ""
 
 
 def _find_decimal_mark(text: str) -> str:
@@ -153,6 +161,7 @@ def _find_decimal_mark(text: str) -> str:
     number = match[2].strip(_GROUP_SEPARATORS) if match else ""
     points = number.count(".")
     commas = number.count(",")
+    # A repeated mark separates thousands, so the other mark is the decimal separator.
     if points > 1 and not commas:
         return "," if _is_grouped(number, ",") else ""
     if commas > 1 and not points:

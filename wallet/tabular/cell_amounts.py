@@ -25,11 +25,11 @@ def read_cell_amount(number: Number, asset: str, decimals: int) -> str:
     `decimals` is the asset's number of decimal places. A computed 333.3333 that is displayed as
     333.33 is read as 333.33.
     """
-    stored = _SPREADSHEET_CONTEXT.plus(number.stored_value)
-    stored_text = _format_trimmed(stored)
+    stored_amount = _SPREADSHEET_CONTEXT.plus(number.stored_value)
+    stored_text = _format_trimmed(stored_amount)
     displayed = number.displayed
-    payable = _round_to_decimals(stored, decimals)
-    if payable != _round_to_decimals(number.stored_value, decimals):
+    payable_amount = _round_to_decimals(stored_amount, decimals)
+    if payable_amount != _round_to_decimals(number.stored_value, decimals):
         raise _field_error(
             f"the cell contains {number.stored_value:f}, but spreadsheets keep only {DIGITS_MAX} "
             "digits of a number: format the cell as text and enter the amount again"
@@ -39,9 +39,9 @@ def read_cell_amount(number: Number, asset: str, decimals: int) -> str:
         display_phrase = f"shows {displayed.text!r}" if displayed.text else "shows no number"
         raise _field_error(f"the cell {display_phrase} but contains {stored_text}: {hint}")
     check_unit(displayed.text, displayed.adjacent_text, asset)
-    if displayed.number == payable:
-        return f"{payable:f}"
-    if displayed.number == stored:  # the cell displays more decimals than the asset has
+    if displayed.number == payable_amount:
+        return f"{payable_amount:f}"
+    if displayed.number == stored_amount:  # the cell displays more decimals than the asset has
         return stored_text
     raise _field_error(f"the cell shows {displayed.text} but contains {stored_text}: {hint}")
 

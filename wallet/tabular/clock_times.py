@@ -30,13 +30,17 @@ def parse_time_of_day(text: str) -> timedelta:
     """
     normalized = normalize_typed_text(text)
     if match := _TIME.fullmatch(_NAMED_TIMES.get(normalized, normalized)):
-        hours, minutes, seconds = (
-            int(match[unit] or 0) for unit in ("hours", "minutes", "seconds")
-        )
-        is_valid = match["half"] is None or 1 <= hours <= 12
-        if match["half"]:
-            hours = hours % 12 + 12 * (match["half"] == "p")
-        micros = int((match["fraction"] or "")[:6].ljust(6, "0"))
+        hours = int(match["hours"] or 0)
+        minutes = int(match["minutes"] or 0)
+        seconds = int(match["seconds"] or 0)
+        meridiem = match["half"]
+        is_valid = meridiem is None or 1 <= hours <= 12
+        if meridiem:
+            hours %= 12
+        if meridiem == "p":
+            hours += 12
+        fraction = match["fraction"] or ""
+        micros = int(fraction[:6].ljust(6, "0"))
         elapsed = timedelta(hours=hours, minutes=minutes, seconds=seconds, microseconds=micros)
         if is_valid and elapsed <= timedelta(days=1):
             return elapsed

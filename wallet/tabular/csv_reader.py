@@ -66,7 +66,8 @@ class TextTable:
         index = self.first
         while index < len(self.lines):
             line = self.lines[index]
-            line_number, index = index + 1, index + 1
+            index += 1
+            line_number = index
             if not line or line.isspace():
                 continue
             if len(line) > LINE_LENGTH_MAX:
@@ -75,10 +76,9 @@ class TextTable:
             try:
                 row = Row(line_number, next(self._parse_cells([line])))
             except csv.Error as error:
-                joined, extra_lines = self._parse_multiline_row(line_number, one_line)
-                row = joined or Row(
-                    line_number, (), error=f"invalid CSV: {error}; check the quotes in this line"
-                )
+                multiline_row, extra_lines = self._parse_multiline_row(line_number, one_line)
+                message = f"invalid CSV: {error}; check the quotes in this line"
+                row = multiline_row or Row(line_number, (), error=message)
                 index += extra_lines
             if not row.is_blank:
                 yield row
@@ -101,8 +101,10 @@ class TextTable:
             cells = next(self._parse_cells(iter_lines()))
         except csv.Error:
             return None, 0
-        protected = (cell for column, cell in enumerate(cells) if column in single_line_columns)
-        if any("\n" in cell and self.separator in cell for cell in protected):
+        single_line_cells = (
+            cell for column, cell in enumerate(cells) if column in single_line_columns
+        )
+        if any("\n" in cell and self.separator in cell for cell in single_line_cells):
             return None, 0
         return Row(line_number, cells), lines_read - 1
 
@@ -117,7 +119,7 @@ def read_text_tables(content: bytes, encoding: str = "") -> list[TextTable]:
     `Refused` if the file has too many lines or is not valid in the specified encoding.
     """
     text = _decode_unicode(content)
-    is_assumed = text is None and not encoding
+    is_encoding_assumed = text is None and not encoding
     if text is None:
         text = _decode_text(content, encoding) if encoding else content.decode(WESTERN, "replace")
     if text.count("\n") + text.count("\r") > 2 * LINES_MAX:
@@ -125,11 +127,14 @@ def read_text_tables(content: bytes, encoding: str = "") -> list[TextTable]:
     lines = text.replace("\r\n", "\n").replace("\r", "\n").split("\n")
     if len(lines) > LINES_MAX:
         raise _too_many_lines_error()
-    declared = lines[0].strip().strip('"')
-    if declared[:4].lower() == "sep=":  # Excel's separator directive, which it hides
+    first_line = lines[0].strip().strip('"')
+    if first_line[:4].lower() == "sep=":  # Excel's separator directive, which it hides
         separator = lines[0].lstrip(' "')[4:5] or ","
-        return [TextTable(lines, separator, first=1, is_encoding_assumed=is_assumed)]
-    return [TextTable(lines, candidate, is_encoding_assumed=is_assumed) for candidate in SEPARATORS]
+        return [TextTable(lines, separator, first=1, is_encoding_assumed=is_encoding_assumed)]
+    return [
+        TextTable(lines, candidate, is_encoding_assumed=is_encoding_assumed)
+        for candidate in SEPARATORS
+    ]
 
 
 def _too_many_lines_error() -> Refused:

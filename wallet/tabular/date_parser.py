@@ -35,8 +35,8 @@ def parse_timestamp_ms(text: str, localize: Localizer | None = None) -> int:
     `Refused` if the text is invalid or ambiguous.
     """
     if text.isascii() and text.isdigit():
-        value = int(text)
-        if value in _UNLIKELY_MS_RANGE:
+        time_ms = int(text)
+        if time_ms in _UNLIKELY_MS_RANGE:
             raise _field_error(
                 f"{text!r} would be read as milliseconds, a time in January 1970: if it is a "
                 "date, write it like 2027-03-31"
@@ -47,10 +47,10 @@ def parse_timestamp_ms(text: str, localize: Localizer | None = None) -> int:
             if localize is None:
                 raise _field_error(f"{text!r} has no UTC offset: add one, such as Z or +01:00")
             moment = localize(moment)
-        value = (moment - _EPOCH) // timedelta(milliseconds=1)
-    if not 1 <= value <= bounds.TIME_MS_MAX:
+        time_ms = (moment - _EPOCH) // timedelta(milliseconds=1)
+    if not 1 <= time_ms <= bounds.TIME_MS_MAX:
         raise _field_error(f"{text!r} is out of range")
-    return value
+    return time_ms
 
 
 def parse_datetime(text: str, default_time: time = _END_OF_DAY) -> datetime:
@@ -59,14 +59,14 @@ def parse_datetime(text: str, default_time: time = _END_OF_DAY) -> datetime:
     Raises `Refused` if the text is invalid or ambiguous.
     """
     # `datetime.fromisoformat` would read 16.30 as 16:00:00.3, and 2027-03-31+01:00 as one o'clock.
-    day_text, *clock = _DATE_END.split(text.strip(), maxsplit=1)
-    iso = normalize_date(day_text)
+    day_text, *time_parts = _DATE_END.split(text.strip(), maxsplit=1)
+    iso_date = normalize_date(day_text)
     try:
-        day = date.fromisoformat(iso)
-        if not clock:
+        day = date.fromisoformat(iso_date)
+        if not time_parts:
             return datetime.combine(day, default_time)
-        elapsed, zone = parse_zoned_time(clock[0])
-        return datetime.combine(day, time(), zone) + elapsed
+        time_of_day, zone = parse_zoned_time(time_parts[0])
+        return datetime.combine(day, time(), zone) + time_of_day
     except (ValueError, OverflowError, Refused):
         raise _field_error(f"{text!r} is not a time such as 2027-03-31T16:00:00Z") from None
 
@@ -82,10 +82,10 @@ def normalize_date(text: str) -> str:
     match = _DAY.fullmatch(text)
     if match is None:
         return text
-    day = int(match[1])
-    month = int(match[3])
-    year = match[4]
-    if match[2] != ".":
+    day_text, separator, month_text, year = match.group(1, 2, 3, 4)
+    day = int(day_text)
+    month = int(month_text)
+    if separator != ".":  # with other separators, the month may come first
         if day != month and day <= 12 and month <= 12:
             readings = f"{year}-{month:02}-{day:02} or {year}-{day:02}-{month:02}"
             detail = f"{text!r} may be {readings}: write it in one of these forms"

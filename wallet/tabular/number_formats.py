@@ -199,9 +199,11 @@ def _split_sections(code: str) -> Iterator[list[tuple[str, ...]]]:
 
 
 def _parse_section(tokens: list[tuple[str, ...]]) -> _Section:
-    prefix = suffix = between = placeholders = ""
+    """Split one section of a number format into its digit placeholders and the text around them."""
+    prefix = suffix = placeholders = ""
     condition: tuple[str, Decimal] | None = None
-    is_general, is_plain = False, True
+    is_general = False
+    is_plain = True
     for quoted, escaped, currency, bracket, keyword, char in tokens:
         if bracket:
             if match := _CONDITION.fullmatch(bracket):
@@ -210,13 +212,15 @@ def _parse_section(tokens: list[tuple[str, ...]]) -> _Section:
             is_general = True
         elif keyword or (char == "/" and placeholders):
             is_plain = False
-        elif char and (char in "#0?" or (char in ".," and placeholders) or char == "."):
-            is_plain = is_plain and not between.strip(_SEPARATORS)
-            placeholders, suffix, between = placeholders + char, "", ""
+        elif char in ("#", "0", "?", ".") or (char == "," and placeholders):
+            if suffix.strip(_SEPARATORS):  # text between the digits
+                is_plain = False
+            placeholders += char
+            suffix = ""
         else:
             literal = quoted or escaped or currency or char
             if placeholders or is_general:
-                suffix, between = suffix + literal, between + literal
+                suffix += literal
             else:
                 prefix += literal
     if not _PLACEHOLDERS.fullmatch(placeholders):

@@ -88,6 +88,7 @@ class _SheetHandler:
         """The default cell style of each column that is read."""
 
     def start(self, name: str, attributes: Mapping[str, str]) -> None:
+        """Handle an opening XML tag."""
         if name in _NON_CELL_ELEMENTS or self._ignored_depth:
             self._ignored_depth += 1
         elif name in ("style", "default-style"):
@@ -100,17 +101,18 @@ class _SheetHandler:
         elif name == "table":
             self.names.append((attributes.get("name", ""), attributes.get("style-name", "")))
         elif len(self.names) - 1 != self._sheet_index:
-            return
+            return  # the element belongs to another sheet
         elif name == "table-column":
-            first = len(self._column_styles)
-            count = min(
-                _parse_repeat_count(attributes, "number-columns-repeated"), COLUMNS_MAX - first
-            )
+            first_column = len(self._column_styles)
+            repeat_count = _parse_repeat_count(attributes, "number-columns-repeated")
+            count = min(repeat_count, COLUMNS_MAX - first_column)
             if attributes.get("visibility") in _HIDDEN:
-                self._hidden_columns |= set(range(first, first + count))
+                self._hidden_columns |= set(range(first_column, first_column + count))
             self._column_styles += [attributes.get("default-cell-style-name", "")] * count
         elif name == "table-row":
-            self._row_attributes, self._cells, self._column = attributes, [], 0
+            self._row_attributes = attributes
+            self._cells = []
+            self._column = 0
         elif name in ("table-cell", "covered-table-cell"):
             self._cell = _Cell(attributes)
         elif self._cell is not None:
@@ -135,19 +137,16 @@ class _SheetHandler:
             self._cell.texts.append(text)
 
     def end(self, name: str) -> None:
+        """Handle a closing XML tag."""
         if self._ignored_depth:
             self._ignored_depth -= 1
         elif name in ("style", "default-style"):
             self._style = _Style()  # number and list styles also have text properties
         elif len(self.names) - 1 != self._sheet_index:
-            return
+            return  # the element belongs to another sheet
         elif name in ("table-cell", "covered-table-cell") and self._cell is not None:
-            for _ in range(
-                min(
-                    _parse_repeat_count(self._cell.attributes, "number-columns-repeated"),
-                    COLUMNS_MAX,
-                )
-            ):
+            repeat_count = _parse_repeat_count(self._cell.attributes, "number-columns-repeated")
+            for _ in range(min(repeat_count, COLUMNS_MAX)):
                 if self._column < COLUMNS_MAX:
                     self._cells.append((self._column, self._cell))
                 self._column += 1
@@ -156,7 +155,8 @@ class _SheetHandler:
             self._end_row()
 
     def _end_row(self) -> None:
-        count = _parse_repeat_count(self._row_attributes, "number-rows-repeated")
+        """Store the collected cells as a row, once for each repetition, unless they are blank."""
+        repeat_count = _parse_repeat_count(self._row_attributes, "number-rows-repeated")
         texts = [""] * len(self._cells)
         kinds: dict[int, Kind] = {}
         numbers: dict[int, Number] = {}
@@ -166,23 +166,24 @@ class _SheetHandler:
                 kinds[column] = kind
             if number is not None:
                 numbers[column] = number
-        hidden = self._row_attributes.get("visibility") in _HIDDEN
+        is_hidden = self._row_attributes.get("visibility") in _HIDDEN
         hidden_cells = frozenset(self._hidden_columns)
-        struck = frozenset(
+        struck_cells = frozenset(
             column
             for column, cell in self._cells
-            if texts[column]
-            and (
-                cell.struck or self._is_struck(_CELL_FAMILY, self._resolve_cell_style(cell, column))
-            )
+            if texts[column] and self._is_cell_struck(cell, column)
         )
         if any(map(str.strip, texts)):
-            for row_number in range(
-                self._row_number + 1, min(self._row_number + count, ROWS_MAX) + 1
-            ):
-                row = Row(row_number, texts, kinds, "", hidden, hidden_cells, numbers, struck)
+            last_row_number = min(self._row_number + repeat_count, ROWS_MAX)
+            for row_number in range(self._row_number + 1, last_row_number + 1):
+                row = Row(
+                    row_number, texts, kinds, "", is_hidden, hidden_cells, numbers, struck_cells
+                )
                 self.rows.append(row)
-        self._row_number += count
+        self._row_number += repeat_count
+
+    def _is_cell_struck(self, cell: _Cell, column: int) -> bool:
+        return cell.struck or self._is_struck(_CELL_FAMILY, self._resolve_cell_style(cell, column))
 
     def _resolve_cell_style(self, cell: _Cell, column: int) -> str:
         """Return a cell's style name, falling back to the default of its row and then of its
@@ -247,7 +248,7 @@ def read_ods_sheets(archive: ZipFile) -> list[OdsSheet]:
         for part in ("styles.xml", "content.xml"):
             if part in archive.namelist() or part == "content.xml":
                 for _ in read(archive, part, handler):
-                    pass
+                    pass  # the handler collects the styles and the sheet names
     except CORRUPT_FILE_ERRORS:
         raise invalid_workbook_error() from None
     return [
@@ -273,7 +274,8 @@ def _read_cell(cell: _Cell) -> tuple[str, Kind | None, Number | None]:
         case "time":
             return text, Kind.DATE, None
         case "" if attributes.get("formula") and not text:
-            return f"={attributes['formula'].partition('=')[2]}", Kind.FORMULA, None
+            _, _, expression = attributes["formula"].partition("=")
+            return f"={expression}", Kind.FORMULA, None
         case _:
             return text or attributes.get("string-value", ""), None, None
 
@@ -302,20 +304,17 @@ def _parse_displayed_number(value: Decimal, text: str) -> DisplayedNumber:
     match = _DISPLAYED_NUMBER.fullmatch(text)
     if match is None:
         return DisplayedNumber(text, None)
-    digits = re.sub(r"[\s'’]", "", match[2])
+    prefix, number_text, suffix = match.group(1, 2, 3)
+    digits = re.sub(r"[\s'’]", "", number_text)
+    readings = [Decimal(re.sub("[.,]", "", digits))]
     separator_index = max(digits.rfind("."), digits.rfind(","))
-    whole = re.sub("[.,]", "", digits)
-    readings = [Decimal(whole)]
     if separator_index >= 0:
-        readings.insert(
-            0,
-            Decimal(
-                f"{re.sub('[.,]', '', digits[:separator_index])}.{digits[separator_index + 1 :]}"
-            ),
-        )
-    consistent = (reading for reading in readings if _round_like(value, reading) == reading)
-    affixes = " ".join(filter(None, (match[1].strip(), match[3].strip())))
-    return DisplayedNumber(text, next(consistent, readings[0]), affixes)
+        whole = re.sub("[.,]", "", digits[:separator_index])
+        fraction = digits[separator_index + 1 :]
+        readings.insert(0, Decimal(f"{whole}.{fraction}"))
+    matching_readings = (reading for reading in readings if _round_like(value, reading) == reading)
+    affixes = " ".join(filter(None, (prefix.strip(), suffix.strip())))
+    return DisplayedNumber(text, next(matching_readings, readings[0]), affixes)
 
 
 def _round_like(value: Decimal, displayed: Decimal) -> Decimal:

@@ -72,14 +72,14 @@ def build_workbook(name: str, widths: Sequence[int], rows: Iterable[Sequence[Cel
                 sheet.write_number(row_index, column, cell)
             elif isinstance(cell, Decimal):
                 text = f"{cell:f}"
-                places = len(text.partition(".")[2])
+                _, _, fraction = text.partition(".")
+                places = len(fraction)
                 if len(cell.as_tuple().digits) <= DIGITS_MAX and places <= _PLACES_MAX:
                     sheet.write_number(row_index, column, cell, formats[places])
                 else:
                     sheet.write_string(row_index, column, text)
             elif cell:
-                sheet.write_string(
-                    row_index, column, _SURROGATE.sub("\N{REPLACEMENT CHARACTER}", cell)
-                )
+                text = _SURROGATE.sub("\N{REPLACEMENT CHARACTER}", cell)
+                sheet.write_string(row_index, column, text)
     book.close()
     return content.getvalue()

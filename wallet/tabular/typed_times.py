@@ -45,28 +45,33 @@ def parse_date(text: str, order: DateOrder = "") -> date:
     Raises `Refused` if the text has no date or several, or an ambiguous one such as 03/04/2027
     without `order`. For an ambiguous date, its facts include `ambiguous`.
     """
-    prefix, *suffixes = DATE.split(normalized := normalize_typed_text(text))
+    normalized_text = normalize_typed_text(text)
+    prefix, *suffixes = DATE.split(normalized_text)
     if len(suffixes) != 1 or any(map(str.isdigit, prefix)) or not _is_time_or_words(suffixes[0]):
         raise _field_error(f"{text!r} is not one date such as 2027-03-31")
-    date_text = normalized[len(prefix) : len(normalized) - len(suffixes[0])]
+    date_text = normalized_text[len(prefix) : len(normalized_text) - len(suffixes[0])]
     numbers = re.findall(r"\d+", date_text)
     if all(len(number) < 4 for number in numbers):
         raise _field_error(f"{text!r} has a short year: write the date like 2027-03-31")
-    if months := [word for word in re.findall(r"[^\W\d]+", date_text) if word in MONTH_NUMBERS]:
-        iso = f"{numbers[1]}-{MONTH_NUMBERS[months[0]]:02}-{int(numbers[0]):02}"
+    months = [word for word in re.findall(r"[^\W\d]+", date_text) if word in MONTH_NUMBERS]
+    if months:
+        day_text, year_text = numbers[0], numbers[1]
+        iso_date = f"{year_text}-{MONTH_NUMBERS[months[0]]:02}-{int(day_text):02}"
     elif order and _YEAR_LAST.fullmatch(date_text):
-        day_text, month_text = numbers[:2] if order == "dmy" else numbers[1::-1]
-        iso = f"{numbers[2]}-{month_text:0>2}-{day_text:0>2}"
+        day_text, month_text, year_text = numbers[:3]
+        if order != "dmy":
+            day_text, month_text = month_text, day_text
+        iso_date = f"{year_text}-{month_text:0>2}-{day_text:0>2}"
     else:
-        iso = normalize_date("/".join(numbers) if len(numbers[0]) == 4 else date_text)
+        starts_with_year = len(numbers[0]) == 4
+        iso_date = normalize_date("/".join(numbers) if starts_with_year else date_text)
     try:
-        day = date.fromisoformat(iso)
+        day = date.fromisoformat(iso_date)
     except ValueError:
         day = date.min
     if day.year not in _YEARS:
-        raise _field_error(
-            f"there is no date {text!r}" + (f" in the order {order}" if order else "")
-        )
+        order_note = f" in the order {order}" if order else ""
+        raise _field_error(f"there is no date {text!r}{order_note}")
     return day
 
 

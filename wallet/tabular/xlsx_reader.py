@@ -100,34 +100,36 @@ class SheetTable:
 def read_xlsx_sheets(archive: ZipFile) -> list[SheetTable]:
     """Return the visible sheets in order. Raises `Refused` if the file is not a workbook."""
     try:
-        (main,) = _read_relationships(archive, "", "officeDocument").values()
-        texts = [
+        (main_part,) = _read_relationships(archive, "", "officeDocument").values()
+        shared_strings = [
             shared_string
-            for part in _read_relationships(archive, main, "sharedStrings").values()
+            for part in _read_relationships(archive, main_part, "sharedStrings").values()
             for shared_string in _read_shared_strings(archive, part)
         ]
-        styles = _read_relationships(archive, main, "styles").values()
+        style_parts = _read_relationships(archive, main_part, "styles").values()
         settings = {
             name: attributes
-            for name, attributes, _ in iter_elements(archive, main)
+            for name, attributes, _ in iter_elements(archive, main_part)
             if name in ("workbookPr", "calcPr")
         }
-        from_1904 = settings.get("workbookPr", {}).get("date1904") in _TRUE
+        uses_1904_dates = settings.get("workbookPr", {}).get("date1904") in _TRUE
         book = _Workbook(
             archive,
-            [text for text, _ in texts],
-            frozenset(number for number, (_, struck) in enumerate(texts) if struck),
-            [style for part in styles for style in _read_styles(archive, part)],
-            _DAY_ZERO + timedelta(days=_DAYS_TO_1904 if from_1904 else 0),
-            settings.get("calcPr", {}).get("fullCalcOnLoad") in _TRUE,
+            texts=[text for text, _ in shared_strings],
+            struck_texts=frozenset(
+                index for index, (_, struck) in enumerate(shared_strings) if struck
+            ),
+            styles=[style for part in style_parts for style in _read_styles(archive, part)],
+            day_zero=_DAY_ZERO + timedelta(days=_DAYS_TO_1904 if uses_1904_dates else 0),
+            is_stale=settings.get("calcPr", {}).get("fullCalcOnLoad") in _TRUE,
         )
-        sheets = _read_relationships(archive, main, "worksheet")
+        sheet_parts = _read_relationships(archive, main_part, "worksheet")
         return [
-            SheetTable(book, sheets[attributes["id"]], attributes["name"])
-            for name, attributes, _ in iter_elements(archive, main)
+            SheetTable(book, sheet_parts[attributes["id"]], attributes["name"])
+            for name, attributes, _ in iter_elements(archive, main_part)
             if name == "sheet"
             and attributes.get("state", "visible") == "visible"
-            and attributes["id"] in sheets
+            and attributes["id"] in sheet_parts
         ]
     except CORRUPT_FILE_ERRORS:
         raise invalid_workbook_error() from None
@@ -150,18 +152,18 @@ def _read_shared_strings(archive: ZipFile, part: str) -> Iterator[tuple[str, boo
     differently formatted runs.
     """
     pieces: list[str] = []
-    struck = False
+    is_struck = False
     for name, attributes, text in iter_elements(archive, part):
         if name == "t":
             pieces.append(text)
         elif name == "rPh":  # phonetic guide for Japanese text
             pieces.pop()
         elif name == "strike":
-            struck = struck or _is_flag_set(attributes)
+            is_struck = is_struck or _is_flag_set(attributes)
         elif name == "si":
-            yield _unescape_text("".join(pieces)), struck
+            yield _unescape_text("".join(pieces)), is_struck
             pieces.clear()
-            struck = False
+            is_struck = False
 
 
 def _is_flag_set(attributes: Mapping[str, str]) -> bool:
@@ -174,25 +176,25 @@ def _unescape_text(text: str) -> str:
 
 def _read_styles(archive: ZipFile, part: str) -> list[_Style]:
     """Return the cell styles in index order."""
-    codes: dict[int, str] = {}
+    format_codes: dict[int, str] = {}
     struck_fonts: list[bool] = []
     styles: list[Mapping[str, str]] = []
-    struck = False
+    is_struck = False
     for name, attributes, _ in iter_elements(archive, part):
         if name == "numFmt":
-            codes[int(attributes["numFmtId"])] = attributes["formatCode"]
+            format_codes[int(attributes["numFmtId"])] = attributes["formatCode"]
         elif name == "strike":
-            struck = _is_flag_set(attributes)
+            is_struck = _is_flag_set(attributes)
         elif name == "font":
-            struck_fonts.append(struck)
-            struck = False
+            struck_fonts.append(is_struck)
+            is_struck = False
         elif name == "xf":
             styles.append(attributes)
         elif name == "cellStyleXfs":  # the base formats; the cells' own styles follow
             styles.clear()
         elif name == "cellXfs":
             break
-    return [_build_style(attributes, codes, struck_fonts) for attributes in styles]
+    return [_build_style(attributes, format_codes, struck_fonts) for attributes in styles]
 
 
 def _build_style(
@@ -208,27 +210,28 @@ def _build_style(
 
 
 def _read_rows(book: _Workbook, part: str) -> Iterator[Row]:
+    """Yield a worksheet's rows. Each XML element arrives after its children."""
     cells: dict[int, str] = {}
     kinds: dict[int, Kind] = {}
     numbers: dict[int, Number] = {}
-    struck: set[int] = set()
+    struck_cells: set[int] = set()
     pieces: list[str] = []
     formula = ""
     is_struck = False
-    number = column = 0
-    hidden: frozenset[int] = frozenset()
+    row_number = column = 0
+    hidden_columns: frozenset[int] = frozenset()
     struck_columns: set[int] = set()
-    unstyled: set[int] = set()
+    unstyled_cells: set[int] = set()
     for name, attributes, text in iter_elements(book.archive, part):
-        if name in ("v", "t"):
+        if name in ("v", "t"):  # a cell's value or inline text
             pieces.append(text)
-        elif name == "rPh":
+        elif name == "rPh":  # phonetic guide for Japanese text
             pieces.pop()
         elif name == "strike":
             is_struck = is_struck or _is_flag_set(attributes)
         elif name == "f":
             formula = f"={text}"
-        elif name == "c":
+        elif name == "c":  # the end of a cell
             column = _parse_column_number(attributes["r"]) if "r" in attributes else column + 1
             cell = _parse_cell(book, attributes, "".join(pieces))
             if formula and (not pieces or book.is_stale):
@@ -240,13 +243,14 @@ def _read_rows(book: _Workbook, part: str) -> Iterator[Row]:
                 if cell.number is not None:
                     numbers[column - 1] = cell.number
                 if cell.struck or is_struck:
-                    struck.add(column - 1)
+                    struck_cells.add(column - 1)
                 if "s" not in attributes:
-                    unstyled.add(column - 1)
+                    unstyled_cells.add(column - 1)
             pieces.clear()
-            formula, is_struck = "", False
+            formula = ""
+            is_struck = False
         elif name == "row":
-            number = int(attributes["r"]) if "r" in attributes else number + 1
+            row_number = int(attributes["r"]) if "r" in attributes else row_number + 1
             width = max(cells, default=-1) + 1
             texts = [cells.get(index, "") for index in range(width)]
             is_hidden = attributes.get("hidden") in _TRUE
@@ -255,13 +259,27 @@ def _read_rows(book: _Workbook, part: str) -> Iterator[Row]:
             is_row_struck = (
                 attributes.get("customFormat") in _TRUE and _get_style(book, attributes, "s").struck
             )
-            struck |= unstyled if is_row_struck else unstyled & struck_columns
-            unstyled.clear()
-            yield Row(number, texts, kinds, "", is_hidden, hidden, numbers, frozenset(struck))
-            cells, kinds, numbers, struck, column = {}, {}, {}, set(), 0
+            if is_row_struck:
+                struck_cells |= unstyled_cells
+            else:
+                struck_cells |= unstyled_cells & struck_columns
+            unstyled_cells.clear()
+            yield Row(
+                row_number,
+                texts,
+                kinds,
+                "",
+                is_hidden,
+                hidden_columns,
+                numbers,
+                frozenset(struck_cells),
+            )
+            cells, kinds, numbers = {}, {}, {}
+            struck_cells = set()
+            column = 0
         elif name == "col":  # these come before the rows
             if attributes.get("hidden") in _TRUE:
-                hidden |= _parse_column_range(attributes)
+                hidden_columns |= _parse_column_range(attributes)
             if "style" in attributes and _get_style(book, attributes, "style").struck:
                 struck_columns |= _parse_column_range(attributes)
 
@@ -298,9 +316,10 @@ class _Cell:
 
 
 def _parse_cell(book: _Workbook, attributes: Mapping[str, str], value: str) -> _Cell:
+    """Convert a cell's raw value according to its type, which is in the `t` attribute."""
     style = _get_style(book, attributes, "s")
     match attributes.get("t", "n"):
-        case "s" if value:
+        case "s" if value:  # an index into the shared strings
             struck = style.struck or int(value) in book.struck_texts
             return _Cell(book.texts[int(value)], struck=struck)
         case "inlineStr":
@@ -318,15 +337,17 @@ def _parse_cell(book: _Workbook, attributes: Mapping[str, str], value: str) -> _
 def _parse_numeric_cell(book: _Workbook, value: str, style: _Style) -> _Cell:
     """Convert a numeric cell to text, and flag it if its format displays it differently."""
     try:
-        stored = Decimal(value)
+        stored_value = Decimal(value)
     except InvalidOperation:
         return _Cell(value, struck=style.struck)
-    if not stored.is_finite() or abs(stored.adjusted()) > 32:
+    if not stored_value.is_finite() or abs(stored_value.adjusted()) > 32:
         return _Cell(value, Kind.FORMATTED, struck=style.struck)
     if style.code == _DATE:
-        return _Cell(_format_serial_date(stored, book.day_zero), Kind.DATE, struck=style.struck)
-    text = f"{_ROUNDING_CONTEXT.plus(stored).normalize(_ROUNDING_CONTEXT):f}"
-    number = Number(stored, style.code)
+        return _Cell(
+            _format_serial_date(stored_value, book.day_zero), Kind.DATE, struck=style.struck
+        )
+    text = f"{_ROUNDING_CONTEXT.plus(stored_value).normalize(_ROUNDING_CONTEXT):f}"
+    number = Number(stored_value, style.code)
     if text.isdigit() and _PADDED.fullmatch(style.code):
         return _Cell(text.zfill(len(style.code)), Kind.NUMBER, number, style.struck)
     is_plain = style.code in _PLAIN_FORMATS and len(text) <= DIGITS_MAX

@@ -107,25 +107,26 @@ def invalid_workbook_error() -> Refused:
     )
 
 
-def read(archive: ZipFile, part: str, hearer: XmlHandler) -> Iterator[None]:
+def read(archive: ZipFile, part: str, handler: XmlHandler) -> Iterator[None]:
     """Parse one XML file in a zipped workbook and pass its events to a handler. Yield after each
     chunk, so that the caller can process the results incrementally.
     """
-    depth = count = 0
+    depth = element_count = 0
 
     def on_start(name: str, attributes: dict[str, str]) -> None:
-        nonlocal depth, count
-        depth, count = depth + 1, count + 1
+        nonlocal depth, element_count
+        depth += 1
+        element_count += 1
         if depth > DEPTH_MAX:
             raise invalid_workbook_error()
         if any(" " in key for key in attributes):
-            attributes = {key.rpartition(" ")[2]: text for key, text in attributes.items()}
-        hearer.start(name.rpartition(" ")[2], attributes)
+            attributes = {_strip_namespace(key): text for key, text in attributes.items()}
+        handler.start(_strip_namespace(name), attributes)
 
     def on_end(name: str) -> None:
         nonlocal depth
         depth -= 1
-        hearer.end(name.rpartition(" ")[2])
+        handler.end(_strip_namespace(name))
 
     def refuse_doctype(*_: object) -> None:
         raise invalid_workbook_error()
@@ -134,15 +135,19 @@ def read(archive: ZipFile, part: str, hearer: XmlHandler) -> Iterator[None]:
     parser.buffer_text = True
     parser.StartElementHandler = on_start
     parser.EndElementHandler = on_end
-    parser.CharacterDataHandler = hearer.text
+    parser.CharacterDataHandler = handler.text
     parser.StartDoctypeDeclHandler = refuse_doctype
     with archive.open(part) as file:
         while chunk := file.read(_CHUNK_BYTES):
             parser.Parse(chunk)
-            if count > ELEMENTS_MAX:
+            if element_count > ELEMENTS_MAX:
                 raise workbook_error(f"the sheet has more than {ELEMENTS_MAX} elements: split it")
             yield
-    parser.Parse(b"", True)
+    parser.Parse(b"", True)  # signals the end of the document
+
+
+def _strip_namespace(name: str) -> str:
+    return name.rpartition(" ")[-1]
 
 
 class _ElementCollector:

@@ -63,11 +63,15 @@ class AppToken:
         """
         import asyncio
 
-        self.issuer, self.client, self.scope = issuer, client, scope
+        self.issuer = issuer
+        self.client = client
+        self.scope = scope
         self.certificate = certificate
-        self._secret, self._authority, self._clock_s = secret, authority, clock_s
+        self._secret = secret
+        self._authority = authority
+        self._clock_s = clock_s
         self._issuer_client: Issuer | None = None
-        self._granted: TokenResponse | None = None
+        self._grant: TokenResponse | None = None
         self._granted_at_s = self._last_attempt_s = float("-inf")
         self._lock = asyncio.Lock()
 
@@ -105,9 +109,9 @@ class AppToken:
         for name in ("issuer", "client"):
             if name not in settings:
                 raise BadFile(f"{path}: {name} is missing", hint=hint)
-        if ("certificate" in settings) != ("key" in settings) or not {"secret", "key"} & set(
-            settings
-        ):
+        has_incomplete_pair = ("certificate" in settings) != ("key" in settings)
+        has_credential = "secret" in settings or "key" in settings
+        if has_incomplete_pair or not has_credential:
             raise BadFile(f"{path}: set either secret, or both certificate and key", hint=hint)
         files = {
             name: path.parent / settings[name]
@@ -115,13 +119,13 @@ class AppToken:
             if name in settings
         }
         secret = read_secret_text(files["secret"]).strip() if "secret" in files else ""
-        pair = (files["certificate"], files["key"]) if "key" in files else None
+        certificate_and_key = (files["certificate"], files["key"]) if "key" in files else None
         return cls(
             settings["issuer"],
             settings["client"],
             secret,
             authority=files.get("authority"),
-            certificate=pair,
+            certificate=certificate_and_key,
             scope=settings.get("scope", ""),
         )
 
@@ -156,25 +160,25 @@ class AppToken:
         """
         async with self._lock:
             age_s = self._clock_s() - self._granted_at_s
-            granted = self._granted
-            remaining_s = 0.0 if granted is None else granted.lasts_s - age_s
-            if granted is not None and remaining_s > granted.lasts_s * RENEW_FRACTION:
-                return granted.token
+            grant = self._grant
+            remaining_s = 0.0 if grant is None else grant.lasts_s - age_s
+            if grant is not None and remaining_s > grant.lasts_s * RENEW_FRACTION:
+                return grant.token
             if (
-                granted is not None
+                grant is not None
                 and remaining_s > 0
                 and self._clock_s() - self._last_attempt_s < RETRY_INTERVAL_S
             ):
-                return granted.token
+                return grant.token
             self._last_attempt_s = self._clock_s()
             try:
-                self._granted = await self._request_token()
+                self._grant = await self._request_token()
             except OperationalError:
-                if granted is None or remaining_s <= 0:
+                if grant is None or remaining_s <= 0:
                     raise
-                return granted.token
+                return grant.token
             self._granted_at_s = self._last_attempt_s
-            return self._granted.token
+            return self._grant.token
 
     def refused(self, token: str) -> None:
         """Discard a cached token that a node has rejected, so that the next call fetches a new one.
@@ -182,8 +186,8 @@ class AppToken:
         Args:
             token: The rejected token.
         """
-        if self._granted is not None and self._granted.token == token:
-            self._granted = None
+        if self._grant is not None and self._grant.token == token:
+            self._grant = None
 
     async def _request_token(self) -> "TokenResponse":
         from tallystick.network.openid_client import Client, Issuer

@@ -8,6 +8,7 @@ network file, never from the response.
 import base64
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -69,30 +70,20 @@ class ShardedEndpoints(Endpoints):
 
         A shard refuses before it does anything, so any request can be sent again.
         """
-        send = super().call
+        send = partial(super().call, body=body, content_type=content_type, timeout_s=timeout_s)
 
         async def send_with_failover(candidates: Sequence[Endpoint]) -> HttpAnswer:
-            *others, last = candidates
-            for candidate in others:
+            *first_candidates, last_candidate = candidates
+            for candidate in first_candidates:
                 try:
-                    return await send(
-                        candidate,
-                        method,
-                        path,
-                        body=body,
-                        content_type=content_type,
-                        timeout_s=timeout_s,
-                    )
+                    return await send(candidate, method, path)
                 except Silent as error:
                     self.silent(candidate, error)
-            return await send(
-                last, method, path, body=body, content_type=content_type, timeout_s=timeout_s
-            )
+            return await send(last_candidate, method, path)
 
         await self._select_shard_by_token()
-        response = await send_with_failover(
-            [endpoint] if _is_among(endpoint, self._selected) else self.ordered()
-        )
+        targets = [endpoint] if _is_among(endpoint, self._selected) else self.ordered()
+        response = await send_with_failover(targets)
         refusal = _parse_shard_refusal(response)
         if refusal is not None and self._select_shard(refusal.bank):
             return await send_with_failover(self.ordered())

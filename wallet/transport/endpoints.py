@@ -265,20 +265,22 @@ class Endpoints:
         balancers = self.ordered(work) if self.balanced and self._direct else []
         return self._rank_endpoints(self.nodes, work) + balancers
 
-    def _rank_endpoints(self, endpoints: Sequence[Endpoint], work: str) -> list[Endpoint]:
+    def _rank_endpoints(self, endpoints: Sequence[Endpoint], request_type: str) -> list[Endpoint]:
+        """Order the endpoints: fast ones, then slow ones by latency, then those in backoff."""
         now_s = self._clock_s()
         healthy = [endpoint for endpoint in endpoints if endpoint.rests_until_s <= now_s]
         backing_off = [endpoint for endpoint in endpoints if endpoint.rests_until_s > now_s]
-        slow_s = self._slow_threshold_s(healthy, work)
+        slow_threshold_s = self._slow_threshold_s(healthy, request_type)
 
         def rank(endpoint: Endpoint) -> float:
-            pace = endpoint.pace(work)
-            slow = (pace.seconds or 0.0) > slow_s and now_s - pace.asked_s < SLOW_NODE_PROBE_S
-            return (pace.seconds or 0.0) if slow else 0.0
+            latency = endpoint.pace(request_type)
+            latency_s = latency.seconds or 0.0
+            is_probe_due = now_s - latency.asked_s >= SLOW_NODE_PROBE_S
+            return latency_s if latency_s > slow_threshold_s and not is_probe_due else 0.0
 
-        return sorted(healthy, key=rank) + sorted(
-            backing_off, key=lambda failed: failed.rests_until_s
-        )
+        healthy.sort(key=rank)
+        backing_off.sort(key=lambda endpoint: endpoint.rests_until_s)
+        return healthy + backing_off
 
     def quick(self, work: str) -> list[Endpoint]:
         """Return the healthy endpoints that are not slow, for spreading load. The list may be
@@ -290,11 +292,11 @@ class Endpoints:
             for endpoint in self.ordered(work)
             if endpoint.rests_until_s <= now_s and not endpoint.failures
         ]
-        slow_s = self._slow_threshold_s(healthy, work)
+        slow_threshold_s = self._slow_threshold_s(healthy, work)
         return [
             endpoint
             for endpoint in healthy
-            if (endpoint.pace(work).seconds or 0.0) <= slow_s
+            if (endpoint.pace(work).seconds or 0.0) <= slow_threshold_s
             or now_s - endpoint.pace(work).asked_s >= SLOW_NODE_PROBE_S
         ]
 
@@ -305,15 +307,14 @@ class Endpoints:
         `asked` is the number of earlier attempts.
         """
         fastest_s = self._fastest_latency_s(self._all, work)
-        slow_s = self._slow_threshold_s(self._all, work)
-        if (endpoint.pace(work).seconds or 0.0) > slow_s:
-            return min(
-                self.patience.attempt_s, slow_s
-            )  # Probing a slow node delays only one payment.
+        slow_threshold_s = self._slow_threshold_s(self._all, work)
+        if (endpoint.pace(work).seconds or 0.0) > slow_threshold_s:
+            # Probing a slow node delays only one payment.
+            return min(self.patience.attempt_s, slow_threshold_s)
         # Concurrent payments take longer, and resending them all to other nodes would add load.
         load_factor = max(1.0, endpoint.calls / BASE_CONCURRENCY)
-        first_s = max(self.patience.first_s * load_factor, 4 * (fastest_s or 0.0))
-        backoff_s: float = first_s * 2 ** min(asked, 16)
+        base_delay_s = max(self.patience.first_s * load_factor, 4 * (fastest_s or 0.0))
+        backoff_s: float = base_delay_s * 2 ** min(asked, 16)
         return min(self.patience.attempt_s, backoff_s)
 
     def asked(self, endpoint: Endpoint, work: str) -> float:
@@ -333,13 +334,13 @@ class Endpoints:
         A faster measurement replaces the estimate. A slower one is averaged with it, because any
         node can be slow once.
         """
-        pace = endpoint.pace(work)
-        seconds = self._clock_s() - since_s
-        estimate_s = pace.seconds
-        if estimate_s is None or (done and seconds < estimate_s):
-            pace.seconds = seconds
-        elif seconds > estimate_s:
-            pace.seconds = (estimate_s + seconds) / 2
+        latency = endpoint.pace(work)
+        elapsed_s = self._clock_s() - since_s
+        estimate_s = latency.seconds
+        if estimate_s is None or (done and elapsed_s < estimate_s):
+            latency.seconds = elapsed_s
+        elif elapsed_s > estimate_s:
+            latency.seconds = (estimate_s + elapsed_s) / 2
 
     def _slow_threshold_s(self, endpoints: Sequence[Endpoint], request_type: str) -> float:
         """Return the latency in seconds above which a node counts as slow."""
@@ -450,18 +451,18 @@ class Endpoints:
             request_headers = (
                 headers | request_ids.request_id_headers() | authorization_header(token)
             )
-            return token, await self._send_request(
+            response = await self._send_request(
                 endpoint, method, path, body, request_headers, timeout_s
             )
+            return token, response
 
         token, response = await send_with_token()
         if response.status == 401 and self.credentials.refused(token):
             try:
                 _, response = await send_with_token()
             except Silent as error:
+                # If the retry was not sent, return the 401: the node did receive the first request.
                 if error.sent:
-                    # If the retry was not sent, return the 401: the node did receive the first
-                    # request.
                     raise
         return response
 
@@ -474,6 +475,7 @@ class Endpoints:
         headers: dict[str, str],
         timeout_s: float,
     ) -> HttpAnswer:
+        """Perform one HTTP exchange over pinned TLS. Raise `Silent` if it fails."""
         import aiohttp
 
         from tallystick.wallet.transport.http import (

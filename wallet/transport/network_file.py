@@ -175,10 +175,10 @@ class NetworkFile(Struct, frozen=True):
             document.endpoints,
             document.observers,
             books,
-            _build_balancers(balancer_urls.endpoints, document.endpoints),
-            _build_balancers(balancer_urls.books, books),
-            shards,
-            document.confidential is True,
+            balancers=_build_balancers(balancer_urls.endpoints, document.endpoints),
+            books_balancers=_build_balancers(balancer_urls.books, books),
+            book_shards=shards,
+            confidential=document.confidential is True,
         )
 
 
@@ -209,18 +209,19 @@ def resolve_bank_numbers(banks: Iterable[int | str], genesis: Genesis) -> tuple[
         ValueError: No founding bank has such a name.
     """
     founders = Banks.of(genesis)
-    resolved = set()
-    for text in (str(bank).strip() for bank in banks):
+    bank_ids = set()
+    for name_or_id in banks:
+        text = str(name_or_id).strip()
         if bank := founders.find(text):
-            resolved.add(int(bank.id))
+            bank_ids.add(int(bank.id))
         elif re.fullmatch("[0-9]{1,10}", text) and int(text) < 2**32:
-            resolved.add(int(text))
+            bank_ids.add(int(text))
         else:
             raise ValueError(
                 f"there is no bank {text!r}; the network's banks are {founders.describe()}. "
                 "For a bank that is admitted later, give its number"
             )
-    return tuple(sorted(resolved))
+    return tuple(sorted(bank_ids))
 
 
 def _parse_books(raw: Any) -> tuple[EndpointEntry, ...]:

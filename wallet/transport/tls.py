@@ -105,8 +105,7 @@ def spki_hash(certificate_der: bytes) -> bytes:
 
     try:
         key = x509.load_der_x509_certificate(certificate_der).public_key()
-        return hashlib.sha256(
-            key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-        ).digest()
+        key_der = key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+        return hashlib.sha256(key_der).digest()
     except Exception:  # noqa: BLE001  # cryptography has many types for an unreadable certificate
         raise ssl.SSLCertVerificationError("the node's TLS certificate is malformed") from None

@@ -63,12 +63,14 @@ def save_trust(genesis: Genesis) -> Path | None:
         trust.add_admission(receipt)
     try:
         # A block's hash covers all earlier blocks, so the last shared step stands for the rest.
-        trust.extend(stored_steps[max(0, min(trust.epoch, len(stored_steps)) - 1) :])
+        shared_count = min(trust.epoch, len(stored_steps))
+        last_shared_index = max(0, shared_count - 1)
+        trust.extend(stored_steps[last_shared_index:])
         steps = [to_document(trust.get_step(epoch + 1)) for epoch in range(trust.epoch)]
     except Refused as error:
         raise BadFile(f"{path} cannot be updated: {error.detail}") from None
     admissions = [receipt_to_document(receipt) for receipt in trust.admissions]
-    is_unchanged = (len(steps), len(admissions)) == (len(stored_steps), len(stored_admissions))
+    is_unchanged = len(steps) == len(stored_steps) and len(admissions) == len(stored_admissions)
     if is_unchanged and path.exists():
         return path
     document = _Document("tallystick/trust", 1, genesis_hash(genesis).hex(), steps, admissions)

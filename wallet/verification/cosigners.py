@@ -63,20 +63,27 @@ async def confirm_records(
 
     See `collect_cosignatures` for the arguments and errors.
     """
-    signed = [record for record in records if isinstance(record, SignedRecord)]
-    if not signed:
+    signed_records = [record for record in records if isinstance(record, SignedRecord)]
+    if not signed_records:
         return records
-    first = SignedStatements(
-        tuple(map(describe_record, signed)),
-        signed[0].epoch_step,
-        tuple(signature for record in signed for signature in record.signatures),
+    statements = SignedStatements(
+        tuple(map(describe_record, signed_records)),
+        signed_records[0].epoch_step,
+        tuple(signature for record in signed_records for signature in record.signatures),
     )
     signatures = await collect_cosignatures(
-        endpoints, checker, origin, response, path, signed[0].block, first, for_file=for_file
+        endpoints,
+        checker,
+        origin,
+        response,
+        path,
+        signed_records[0].block,
+        statements,
+        for_file=for_file,
     )
     return [
-        replace(record, epoch_step=first.epoch_step, signatures=record_signatures)
-        for record, record_signatures in zip(signed, signatures, strict=True)
+        replace(record, epoch_step=statements.epoch_step, signatures=record_signatures)
+        for record, record_signatures in zip(signed_records, signatures, strict=True)
     ]
 
 
@@ -87,23 +94,23 @@ async def collect_cosignatures(
     response: HttpAnswer,
     path: str,
     block: BlockProof,
-    first: SignedStatements,
+    statements: SignedStatements,
     *,
     for_file: bool,
 ) -> list[Cosignatures]:
     """Return f+1 verified signatures for each statement, or a quorum's if `for_file` is True.
 
-    `origin` answered `path` with `response`, which has the verified `block` and `first`.
+    `origin` answered `path` with `response`, which has the verified `block` and `statements`.
 
     Raises:
         Untrusted: The first signature is invalid, or f+1 validators contradict it.
         Superseded: The block or its epoch is too old.
         Unreachable: Too few validators signed.
     """
-    collection = _Collection(endpoints, checker, block, response.node, first)
-    collection.add_statements(origin, response, first)
+    collector = _SignatureCollector(endpoints, checker, block, response.node, statements)
+    collector.add_statements(origin, response, statements)
     members = checker.members
-    needed = members.quorum if for_file else members.faults + 1
+    required_count = members.quorum if for_file else members.faults + 1
     candidates = [
         endpoint
         for endpoint in endpoints.order_cosigners(COSIGN)
@@ -112,12 +119,13 @@ async def collect_cosignatures(
     route, _, query = path.partition("?")
     # The first node has already confirmed the height with a quorum.
     parameters = [part for part in query.split("&") if part not in ("", "read=quorum")]
-    cosigner_path = f"{route}?{'&'.join([*parameters, f'at={block.header.height}'])}"
-    await collection.ask_cosigners(candidates, cosigner_path, needed)
-    return collection.conclude(needed)
+    parameters.append(f"at={block.header.height}")
+    cosigner_path = f"{route}?{'&'.join(parameters)}"
+    await collector.ask_cosigners(candidates, cosigner_path, required_count)
+    return collector.conclude(required_count)
 
 
-class _Collection:
+class _SignatureCollector:
     """The verified statements of one read, grouped by content."""
 
     def __init__(
@@ -128,10 +136,12 @@ class _Collection:
         first_node: str,
         first: SignedStatements,
     ) -> None:
-        self._endpoints, self._checker, self._block = endpoints, checker, block
+        self._endpoints = endpoints
+        self._checker = checker
+        self._block = block
         self._first_node = first_node
         self._groups: defaultdict[tuple[bytes, ...], _Signers] = defaultdict(dict)
-        self._agreeing = self._groups[first.statements]
+        self._agreeing_signers = self._groups[first.statements]
         self._responders: set[bytes] = set()
         self._epoch: int | None = None
         self._is_too_old = False
@@ -143,8 +153,9 @@ class _Collection:
         """Verify and count one validator's statements, or raise `Untrusted` or `Superseded`."""
         node = response.node
         signer, epoch = self._checker.verify_statements(node, self._block, signed)
-        self._epoch = epoch if self._epoch is None else self._epoch
-        if not epoch == self._epoch == self._checker.members.epoch:
+        if self._epoch is None:
+            self._epoch = epoch
+        if epoch != self._epoch or epoch != self._checker.members.epoch:
             raise Superseded(f"{node} signed in epoch {epoch}, but the validator set has changed")
         # Behind a load balancer, one node could otherwise relay several validators' signatures on
         # other statements, and so contradict an honest node.
@@ -154,27 +165,31 @@ class _Collection:
 
     async def ask_cosigners(self, candidates: list[Endpoint], path: str, needed: int) -> None:
         """Ask candidates until `needed` validators agree with the first one, or none is left."""
-        running: set[asyncio.Task[None]] = set()
+        tasks: set[asyncio.Task[None]] = set()
         is_hedging = False
         try:
-            while len(self._agreeing) < needed and (running or candidates):
+            while len(self._agreeing_signers) < needed and (tasks or candidates):
                 if self._epoch != self._checker.members.epoch or self._find_contradiction():
                     return
-                while candidates and (is_hedging or len(self._agreeing) + len(running) < needed):
-                    running.add(asyncio.create_task(self._ask_cosigner(candidates.pop(0), path)))
-                done, running = await asyncio.wait(
-                    running,
+                while candidates and (
+                    is_hedging or len(self._agreeing_signers) + len(tasks) < needed
+                ):
+                    tasks.add(asyncio.create_task(self._ask_cosigner(candidates.pop(0), path)))
+                done, tasks = await asyncio.wait(
+                    tasks,
                     timeout=None if is_hedging else HEDGE_AFTER_S,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
-                is_hedging |= not done
+                if not done:
+                    is_hedging = True  # the nodes are slow, so ask all the others too
                 for task in done:
                     task.result()
         finally:
-            for task in running:
+            for task in tasks:
                 task.cancel()
 
     async def _ask_cosigner(self, endpoint: Endpoint, path: str) -> None:
+        """Request one validator's signatures, and record them or the reason for the failure."""
         endpoints = self._endpoints
         timeout_s = endpoints.patience.answer_s + LAG_ALLOWANCE_S
         started_s = endpoints.asked(endpoint, COSIGN)
@@ -203,7 +218,7 @@ class _Collection:
     def _find_contradiction(self) -> _Signers | None:
         """Return f+1 validators that agree with each other but not with the first one."""
         faults = self._checker.members.faults
-        others = (group for group in self._groups.values() if group is not self._agreeing)
+        others = (group for group in self._groups.values() if group is not self._agreeing_signers)
         return next((group for group in others if len(group) > faults), None)
 
     def conclude(self, needed: int) -> list[Cosignatures]:
@@ -212,21 +227,24 @@ class _Collection:
             raise Superseded("The validator set changed during the read.")
         if (majority := self._find_contradiction()) is not None:
             raise Untrusted(self._report_false_statement(self._first_node, majority))
-        if len(self._agreeing) > self._checker.members.faults:
+        if len(self._agreeing_signers) > self._checker.members.faults:
             for group in self._groups.values():
-                for reply in () if group is self._agreeing else group.values():
-                    message = self._report_false_statement(reply.node, self._agreeing)
+                if group is self._agreeing_signers:
+                    continue
+                for reply in group.values():
+                    message = self._report_false_statement(reply.node, self._agreeing_signers)
                     self._endpoints.failed(reply.endpoint, message)
                     self._failures.append(message)
-        if len(self._agreeing) < needed:
-            raise (Superseded if self._is_too_old else Unreachable)(
-                f"Only {len(self._agreeing)} of the {needed} required validators signed the "
-                f"response of {self._first_node}: "
-                + ("; ".join(self._failures) or "no other validator in network.json agreed"),
+        if len(self._agreeing_signers) < needed:
+            error_type = Superseded if self._is_too_old else Unreachable
+            reasons = "; ".join(self._failures) or "no other validator in network.json agreed"
+            raise error_type(
+                f"Only {len(self._agreeing_signers)} of the {needed} required validators signed the "
+                f"response of {self._first_node}: {reasons}",
                 hint="A read on a confidential network needs several validators. Check that the "
                 "current validators are in network.json and reachable.",
             )
-        by_signer = [reply.signed.signatures for _, reply in sorted(self._agreeing.items())]
+        by_signer = [reply.signed.signatures for _, reply in sorted(self._agreeing_signers.items())]
         return list(zip(*by_signer, strict=True))
 
     def _report_false_statement(self, node: str, majority: _Signers) -> str:

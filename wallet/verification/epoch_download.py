@@ -66,15 +66,17 @@ class EpochFetcher:
                 raise Untrusted(f"a proof cannot be verified: {error.message}") from None
 
 
-async def download_epoch_steps(endpoints: Endpoints, trust: Trust, needed: int | None) -> None:
-    """Extend `trust` from one node after another, until it knows epoch `needed`.
+async def download_epoch_steps(
+    endpoints: Endpoints, trust: Trust, target_epoch: int | None
+) -> None:
+    """Extend `trust` from one node after another, until it knows epoch `target_epoch`.
 
     With None, every node is asked, because any of them may lag. Returning does not imply that the
     nodes had the epoch.
 
     Raises:
-        Untrusted: A node returned a forged or contradicting step, and no node had `needed`. With
-            None, no node returned valid steps.
+        Untrusted: A node returned a forged or contradicting step, and no node had `target_epoch`.
+            With None, no node returned valid steps.
         WalletError: No node responded.
     """
     errors: list[WalletError] = []
@@ -87,11 +89,12 @@ async def download_epoch_steps(endpoints: Endpoints, trust: Trust, needed: int |
             errors.append(Unreachable(f"cannot fetch the validator set changes: {error}"))
         except WalletError as error:
             errors.append(error)
-        if needed is not None and trust.epoch >= needed:
+        if target_epoch is not None and trust.epoch >= target_epoch:
             return
     forgeries = [error for error in errors if isinstance(error, Untrusted)]
-    if len(errors) == len(candidates) or (forgeries and needed is not None):
-        raise (forgeries or errors)[0]
+    have_all_failed = len(errors) == len(candidates)
+    if have_all_failed or (forgeries and target_epoch is not None):
+        raise forgeries[0] if forgeries else errors[0]
 
 
 async def _download_from_node(endpoints: Endpoints, endpoint: Endpoint, trust: Trust) -> None:

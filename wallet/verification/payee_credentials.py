@@ -83,7 +83,7 @@ class Badges:
         """
         if self._is_signed_by_cached_keys(badge):
             return
-        async with self._take_turn(badge.bank, timeout_s) as deadline_s:
+        async with self._lock_bank_lookup(badge.bank, timeout_s) as deadline_s:
             if self._is_signed_by_cached_keys(badge):
                 return
             keys = await self._refresh_keys(badge.bank, deadline_s)
@@ -100,7 +100,7 @@ class Badges:
         """
         if bank in self._checker.banks:
             return
-        async with self._take_turn(bank, timeout_s) as deadline_s:
+        async with self._lock_bank_lookup(bank, timeout_s) as deadline_s:
             if bank not in self._checker.banks:
                 await self._refresh_keys(bank, deadline_s)
 
@@ -110,7 +110,7 @@ class Badges:
         return await self._fetch_keys(bank, deadline_s)
 
     @asynccontextmanager
-    async def _take_turn(self, bank: int, timeout_s: float | None) -> AsyncIterator[float]:
+    async def _lock_bank_lookup(self, bank: int, timeout_s: float | None) -> AsyncIterator[float]:
         """Wait for earlier lookups of a bank, and yield the deadline on the monotonic clock."""
         limit_s = self._endpoints.patience.unreachable_s if timeout_s is None else timeout_s
         deadline_s = time.monotonic() + limit_s
@@ -208,16 +208,18 @@ class _RootKeyQuery:
             raise next(iter(self._denials.values()))
         bank = self._checker.banks.get(self._bank)
         if bank is None or not bank.is_founder:
-            without_bank = self._nodes_without_bank | self._outdated_nodes
-            if not self._nodes_by_keys and self._quorum.is_reached(without_bank):
-                get_issuing_bank(self._checker.banks, self._bank)
+            nodes_without_bank = self._nodes_without_bank | self._outdated_nodes
+            if not self._nodes_by_keys and self._quorum.is_reached(nodes_without_bank):
+                get_issuing_bank(self._checker.banks, self._bank)  # raises for an unknown bank
             return None
         # Older releases cannot report keys. Fall back to the genesis keys, unless any node reports
         # different ones.
         genesis_report = RootKeys.of(bank), ""
-        agreeing = self._outdated_nodes | self._nodes_by_keys.get(genesis_report, set())
+        agreeing_nodes = self._outdated_nodes | self._nodes_by_keys.get(genesis_report, set())
         is_unchanged = self._nodes_by_keys.keys() <= {genesis_report}
-        return RootKeys.of(bank) if is_unchanged and self._quorum.is_reached(agreeing) else None
+        return (
+            RootKeys.of(bank) if is_unchanged and self._quorum.is_reached(agreeing_nodes) else None
+        )
 
     def _add_to_directory(self, name: str) -> None:
         banks = self._checker.banks
@@ -226,11 +228,11 @@ class _RootKeyQuery:
             self._checker.banks = banks.with_updates([summary])
 
     async def _query_node(self, endpoint: Endpoint) -> None:
+        """Ask one node for the bank's keys, and record its report or its error."""
+        path = f"/v1/banks/{self._bank}/keys"
         try:
             async with self._endpoints.open_fresh_connection(endpoint) as connection:
-                response = await self._endpoints.call(
-                    connection, "GET", f"/v1/banks/{self._bank}/keys"
-                )
+                response = await self._endpoints.call(connection, "GET", path)
         except Silent as no_response:
             self._endpoints.silent(endpoint, no_response)
             self.failure_reason = str(no_response)

@@ -95,10 +95,10 @@ def verify_receipt(
     Raises:
         NotSent: `request` is not the text of a payment request.
     """
-    verdict = verifier.verify_receipt(
+    result = verifier.verify_receipt(
         receipt, genesis, payee=payee, payer=payer, amount=amount, asset=asset, reference=reference
     )
-    return verdict if request is None else add_request_check(verdict, receipt, request)
+    return result if request is None else add_request_check(result, receipt, request)
 
 
 def add_request_check(verdict: Verdict, receipt: Receipt, request: PaymentRequest | str) -> Verdict:
@@ -121,28 +121,29 @@ def add_request_check(verdict: Verdict, receipt: Receipt, request: PaymentReques
             get_payment_reference(transaction) == payment_request.commitment,
             "the payment does not refer to this request",
         )
-        received = {
+        received_by_asset = {
             leg.asset: leg.amount_minor for leg in legs if leg.payee == payment_request.payee
         }
-        require_proof(bool(received), "the payment went to another account")
+        require_proof(bool(received_by_asset), "the payment went to another account")
         require_proof(
-            payment_request.asset in received, f"the payment is not in {payment_request.asset}"
+            payment_request.asset in received_by_asset,
+            f"the payment is not in {payment_request.asset}",
         )
-        match = match_payment(
+        match_result = match_payment(
             payment_request,
             transaction,
-            received[payment_request.asset],
+            received_by_asset[payment_request.asset],
             receipt.block.header.time_ms,
         )
         require_proof(
-            match is not RequestVerdict.WRONG_SPLIT, "the payment does not pay every share"
+            match_result is not RequestVerdict.WRONG_SPLIT, "the payment does not pay every share"
         )
         paid_text = (
             f"{verdict.amount} {payment_request.asset}" if verdict.payment else "the payee's leg"
         )
-        is_exact = match not in (RequestVerdict.TOO_LITTLE, RequestVerdict.TOO_MUCH)
+        is_exact = match_result not in (RequestVerdict.TOO_LITTLE, RequestVerdict.TOO_MUCH)
         require_proof(is_exact, f"{paid_text} is not the requested amount")
-        require_proof(bool(match), "the payment settled after the request expired")
+        require_proof(bool(match_result), "the payment settled after the request expired")
         return f"the payment satisfies the request for {payment_request.reference}"
 
     checks = verdict.checks + run_checks([("request", check_request)])

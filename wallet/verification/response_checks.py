@@ -265,14 +265,21 @@ class Checker:
         proof = (
             document if isinstance(document, AbsenceProof) else self.parse_absence(node, document)
         )
-        unsigned = encode(replace(transaction, witnesses=()))
+        unsigned_bytes = encode(replace(transaction, witnesses=()))
         absence = (
-            SignedNonInclusionProof(2, unsigned, ours.digest, proof)
+            SignedNonInclusionProof(2, unsigned_bytes, ours.digest, proof)
             if isinstance(proof, SignedAbsenceProof)
-            else NonInclusionProof(1, unsigned, ours.digest, proof)
+            else NonInclusionProof(1, unsigned_bytes, ours.digest, proof)
         )
         self._require_verified(node, check_absence(self._verifier, absence))
-        return Expired(ours, None, None, (), absence, self._exponents)
+        return Expired(
+            ours,
+            receipt=None,
+            evidence=None,
+            findings=(),
+            absence=absence,
+            exponents=self._exponents,
+        )
 
     def accepted(self, node: str, result: SubmitResult, signed: Signed) -> Accepted:
         """Verify a node's claim that f+1 validators have stored the transaction, by checking their
@@ -310,10 +317,10 @@ class Checker:
         """Verify an account proof and return the account's record, or raise `Untrusted`."""
         key = account_key(account)
         if isinstance(answer, SignedAccountResponse):
-            signed = self.record(node, bytes(answer.record), key)
-            read = partial(account_record.read, signed.value or b"")
-            contents = _parse_or_raise(node, "account record", read)
-            return CheckedAccount(contents, signed.block.header, (signed,))
+            signed_record = self.record(node, bytes(answer.record), key)
+            decode_record = partial(account_record.read, signed_record.value or b"")
+            contents = _parse_or_raise(node, "account record", decode_record)
+            return CheckedAccount(contents, signed_record.block.header, (signed_record,))
         proof = answer.proof
         if proof.key != key.hex() or proof.value is None:
             raise Untrusted(f"{node} did not return a proof of the requested account's record")
@@ -417,13 +424,15 @@ class Checker:
         it skips the signature and digest, and checks only that the block ordered them and that the
         quorum signed this outcome.
         """
-        outcome, header, result = item.outcome, bundle.block.header, bundle.block.result
+        outcome = item.outcome
+        header = bundle.block.header
+        result = bundle.block.result
         reference = signed.reference
-        if (outcome.body_id, outcome.digest, outcome.account, outcome.id) != (
-            reference.body_id,
-            reference.digest,
-            reference.account,
-            reference.id,
+        if (
+            outcome.body_id != reference.body_id
+            or outcome.digest != reference.digest
+            or outcome.account != reference.account
+            or outcome.id != reference.id
         ):
             raise Untrusted(f"{node} returned the receipt of another transaction")
         # A held payment was ordered in an earlier block. This block refers to it only in the
@@ -460,11 +469,13 @@ class Checker:
     def _outcome_for_transaction(
         self, node: str, receipt: Receipt, signed_transaction: Signed
     ) -> ReceiptOutcome:
-        outcome, reference = receipt.outcome, signed_transaction.reference
-        if (outcome.digest, outcome.account, outcome.id) != (
-            reference.digest,
-            reference.account,
-            reference.id,
+        """Check that a verified receipt belongs to the transaction, and return its outcome."""
+        outcome = receipt.outcome
+        reference = signed_transaction.reference
+        if (
+            outcome.digest != reference.digest
+            or outcome.account != reference.account
+            or outcome.id != reference.id
         ):
             raise Untrusted(f"{node} returned the receipt of another transaction")
         is_other_body = receipt.transaction != signed_transaction.raw
@@ -492,22 +503,29 @@ def outcome_from_receipt(
 
     `exponents` maps asset codes to decimal places. Without it, the outcome has no payment details.
     """
-    wire = receipt.outcome
-    reference = _build_reference(wire)
+    outcome = receipt.outcome
+    reference = _build_reference(outcome)
     findings = _extract_findings(receipt)
-    reason = reason_from_number(wire.reason)
-    match wire.status, wire.final:
+    reason = reason_from_number(outcome.reason)
+    match outcome.status, outcome.final:
         case Status.SETTLED, True:
-            opened = AccountId(wire.opened) if wire.opened else None
-            return Settled(reference, receipt, findings, opened, exponents)
+            opened_account = AccountId(outcome.opened) if outcome.opened else None
+            return Settled(reference, receipt, findings, opened_account, exponents)
         case Status.EXPIRED, True:
-            return Expired(reference, receipt, None, findings, None, exponents)
+            return Expired(
+                reference,
+                receipt,
+                evidence=None,
+                findings=findings,
+                absence=None,
+                exponents=exponents,
+            )
         case Status.REJECTED, True if reason is not None:
             return Rejected(reference, receipt, reason, findings, exponents)
         case Status.QUEUED | Status.HELD, False if reason is not None:
-            state = Status(wire.status).name.lower()
+            state = Status(outcome.status).name.lower()
             return Interim(reference, receipt, state, reason, findings, exponents)
-    description = f"status {wire.status}, reason {wire.reason} and final {wire.final}"
+    description = f"status {outcome.status}, reason {outcome.reason} and final {outcome.final}"
     raise Untrusted(f"this release does not support a receipt with {description}")
 
 
@@ -524,7 +542,7 @@ def _extract_findings(receipt: Receipt) -> tuple[RuleFinding, ...]:
     """
     if not isinstance(receipt, Receipt2):
         return tuple([_convert_finding(wire_finding) for wire_finding in receipt.outcome.findings])
-    disclosed = () if receipt.findings is None else receipt.findings.findings
+    findings = () if receipt.findings is None else receipt.findings.findings
     return tuple(
         [
             RuleFinding(
@@ -536,7 +554,7 @@ def _extract_findings(receipt: Receipt) -> tuple[RuleFinding, ...]:
                 finding.headroom,
                 label,
             )
-            for finding, label in zip(disclosed, label_findings(disclosed), strict=True)
+            for finding, label in zip(findings, label_findings(findings), strict=True)
             if finding.unit == Unit.MINOR
         ]
     )

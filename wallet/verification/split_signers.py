@@ -52,14 +52,16 @@ async def check_split_signer(
         try:
             for query in asyncio.as_completed(queries):
                 responses |= await query
-                if quorum.is_reached(
-                    {node for node, response in responses.items() if response is True}
-                ):
+                confirming_nodes = {
+                    node for node, response in responses.items() if response is True
+                }
+                if quorum.is_reached(confirming_nodes):
                     return
         finally:
             for task in queries:
                 task.cancel()
-        if quorum.is_reached({node for node, response in responses.items() if response is False}):
+        rejecting_nodes = {node for node, response in responses.items() if response is False}
+        if quorum.is_reached(rejecting_nodes):
             raise NotSent(RejectReason.BAD_SIGNATURE, NOT_THE_PAYEES)
         denials = {
             node: response for node, response in responses.items() if isinstance(response, Denied)

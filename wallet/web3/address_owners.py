@@ -102,6 +102,7 @@ class AddressVerifier:
         quorum = ResponseQuorum(self._wallet.checker, self._wallet.endpoints)
         path = f"/v1/accounts/{account.hex()}/addresses/{address.hex()}"
         nodes = self._wallet.endpoints.ordered()
+        # Ask only as many nodes as a quorum needs, and the others if that is not enough.
         for batch in (nodes[: quorum.needed], nodes[quorum.needed :]):
             await asyncio.gather(
                 *(self._query_node(endpoint, path, opened_query, responses) for endpoint in batch)

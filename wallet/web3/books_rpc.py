@@ -46,7 +46,8 @@ class EthereumBooks:
             raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
         request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
         body = msgspec.json.encode(request)
-        path = f"{PATH}?min_height={await self._min_height() if newest else 0}"
+        min_height = await self._fetch_min_height() if newest else 0
+        path = f"{PATH}?min_height={min_height}"
         deadline_s = time.monotonic() + self._endpoints.patience.unreachable_s
         while True:
             try:
@@ -56,7 +57,7 @@ class EthereumBooks:
                     raise
             await asyncio.sleep(self._endpoints.patience.pause_s)
 
-    async def _min_height(self) -> int:
+    async def _fetch_min_height(self) -> int:
         if self._start_height < 0:
             self._start_height = await self._fetch_height()
         return max(self._start_height, self._checker.height)

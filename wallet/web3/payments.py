@@ -101,18 +101,17 @@ class Payments:
             raise
         signed = signed_copies[-1] if signed_copies else None
         if outcome is None:
-            digest = require_present(
-                signed, "a sent payment has no signed transaction"
-            ).reference.digest
+            transaction = require_present(signed, "a sent payment has no signed transaction")
+            digest = transaction.reference.digest
         else:
             digest = outcome.reference.digest
         payment = _build_pending_payment(order, payer, payee, digest)
-        sent = SentPayment(payment, signed, payment_id is not None)
+        sent_payment = SentPayment(payment, signed, has_caller_id=payment_id is not None)
         if outcome is None:
-            self._ensure_send_task(sent)
+            self._ensure_send_task(sent_payment)
         elif is_final(outcome):
-            sent.outcome = outcome
-        self._sent.put(payment.digest, sent)
+            sent_payment.outcome = outcome
+        self._sent.put(payment.digest, sent_payment)
         return payment.digest
 
     async def _submit(
@@ -152,20 +151,24 @@ class Payments:
         """Return the Ethereum receipt for a payment that this provider sent, built from the
         verified ledger receipt. Return None while it is pending.
         """
-        sent = self._sent[digest]
-        if sent.outcome is None:
-            send_task = self._ensure_send_task(sent)
+        sent_payment = self._sent[digest]
+        if sent_payment.outcome is None:
+            send_task = self._ensure_send_task(sent_payment)
             await asyncio.wait({send_task}, timeout=RECEIPT_S)
             if not send_task.done():
                 return None
-            sent.send_task = None  # If the task failed, the next request starts a new one.
+            sent_payment.send_task = None  # If the task failed, the next request starts a new one.
             outcome = send_task.result()
-            if sent.has_caller_id and sent.signed is not None:
-                outcome = await self._wallet.find_original_outcome(decode(sent.signed.raw), outcome)
+            if sent_payment.has_caller_id and sent_payment.signed is not None:
+                outcome = await self._wallet.find_original_outcome(
+                    decode(sent_payment.signed.raw), outcome
+                )
             if not is_final(outcome):
                 return None
-            sent.outcome = outcome
-        return receipt_to_json(_with_block_fields(sent.payment, sent.outcome), self._assets)
+            sent_payment.outcome = outcome
+        return receipt_to_json(
+            _with_block_fields(sent_payment.payment, sent_payment.outcome), self._assets
+        )
 
     def _ensure_send_task(self, sent: SentPayment) -> asyncio.Task[Outcome]:
         if sent.send_task is None:

@@ -91,7 +91,7 @@ class Provider(JSONBaseProvider):
         demand.
         """
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._starting = threading.Lock()
+        self._start_lock = threading.Lock()
         atexit.register(_close_at_exit, weakref.ref(self))
 
     def make_request(self, method: RPCEndpoint, params: Any) -> RPCResponse:
@@ -132,7 +132,7 @@ class Provider(JSONBaseProvider):
     def close(self) -> None:
         """Close all connections. The connections are also closed automatically when the program
         exits."""
-        with self._starting:
+        with self._start_lock:
             loop, self._loop = self._loop, None
         if loop is not None:
             asyncio.run_coroutine_threadsafe(self._session.close(), loop).result()
@@ -151,7 +151,7 @@ class Provider(JSONBaseProvider):
         """Run a coroutine on the provider's background thread, which starts with the first
         request.
         """
-        with self._starting:
+        with self._start_lock:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
                 threading.Thread(target=_run_loop, args=(self._loop,), daemon=True).start()

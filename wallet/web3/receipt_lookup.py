@@ -66,13 +66,12 @@ class Proofs:
             encoded_proofs = await self._fetch_encoded_proofs([], batch)
             if encoded_proofs is not None:
                 checker = self._wallet.checker
-                for block_proof in await checker.run(
-                    checker.blocks, "the books service", encoded_proofs
-                ):
+                proofs = await checker.run(checker.blocks, "the books service", encoded_proofs)
+                for block_proof in proofs:
                     header = block_proof.header
-                    link = compute_link(header, block_proof.result)
+                    block_hash = compute_link(header, block_proof.result)
                     blocks[header.height] = Block(
-                        header.height, link, header.parent_link, header.time_ms
+                        header.height, block_hash, header.parent_link, header.time_ms
                     )
         return blocks
 
@@ -121,8 +120,9 @@ class Proofs:
         return outcomes
 
     async def _fetch_receipt(self, position: Place) -> "ReceiptOutcome | None":
+        height, index = position
         try:
-            response = await self._books.get(f"/v1/receipts/{position[0]}-{position[1]}")
+            response = await self._books.get(f"/v1/receipts/{height}-{index}")
             document = read_json(response, dict[str, Any])
         except (Denied, NotFound):
             return None

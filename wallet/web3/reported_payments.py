@@ -61,19 +61,23 @@ def rebuild_from_receipt(reported: ReportedPayment, receipt: Receipt | None) -> 
     """Rebuild a reported payment from its verified receipt, or raise `Untrusted`."""
     if receipt is None or receipt.outcome.digest != reported.digest:
         raise Untrusted(_MISMATCH)
-    outcome, header = receipt.outcome, receipt.block.header
+    outcome = receipt.outcome
+    header = receipt.block.header
     event = decode_payment_event(decode(receipt.transaction), outcome)
     legs = {leg.number: leg for leg in event.legs}
-    settled = outcome.status == Status.SETTLED
-    numbers = [reported_leg.number for reported_leg in reported.legs]
-    if not legs or numbers != sorted(legs.keys() & numbers):
+    is_settled = outcome.status == Status.SETTLED
+    leg_numbers = [reported_leg.number for reported_leg in reported.legs]
+    # The reported legs must be distinct legs of the receipt, in ascending order.
+    if not legs or leg_numbers != sorted(legs.keys() & leg_numbers):
         raise Untrusted(_MISMATCH)
     # Status 0 would mean failure, but the payment may still settle.
     if not outcome.final:
         raise Untrusted("the books service reported a held payment as final")
-    if settled and not reported.legs:
+    if is_settled and not reported.legs:
         raise Untrusted("the books service returned a settled payment without its event")
-    reported_legs = reported.legs or [ReportedLeg(min(legs), legs[min(legs)].payee or NO_ACCOUNT)]
+    lowest_number = min(legs)
+    default_leg = ReportedLeg(lowest_number, legs[lowest_number].payee or NO_ACCOUNT)
+    reported_legs = reported.legs or [default_leg]
     first_leg = legs[reported_legs[0].number]
     payments = [
         EthereumPayment(
@@ -86,7 +90,7 @@ def rebuild_from_receipt(reported: ReportedPayment, receipt: Receipt | None) -> 
             payee=ZERO_ADDRESS if event.kind is PaymentKind.REDEMPTION else payee,
             asset=legs[number].asset,
             amount_minor=legs[number].amount_minor,
-            settled=settled,
+            settled=is_settled,
             issued=event.kind is PaymentKind.ISSUANCE,
             leg=number,
             reason=outcome.reason,
@@ -94,9 +98,9 @@ def rebuild_from_receipt(reported: ReportedPayment, receipt: Receipt | None) -> 
         for number, payee in reported_legs
     ]
     owners: set[tuple[bytes, bytes]] = {(first_leg.payer, payments[0].payer)}
-    owners |= {
-        (account, payee) for number, payee in reported_legs if (account := legs[number].payee)
-    }
+    for number, payee_address in reported_legs:
+        if payee_account := legs[number].payee:
+            owners.add((payee_account, payee_address))
     payment = replace(payments[0], further_legs=tuple(payments[1:]))
     return Proven(payment, first_leg.payer, first_leg.payee or NO_ACCOUNT, frozenset(owners))
 

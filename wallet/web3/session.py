@@ -83,7 +83,8 @@ def to_signer(value: object) -> Signer:
             return value  # type: ignore[return-value]  # a signer of ours, or one with its interface
     raise BadKeystore(
         "the signer must be a private key, or an account that holds one",
-        hint="Pass eth_account's Account.from_key(…), the result of tallystick.open_signer, or the private key as hex.",
+        hint="Pass eth_account's Account.from_key(…), the result of tallystick.open_signer, "
+        "or the private key as hex.",
     )
 
 
@@ -275,10 +276,8 @@ class Session:
         if self._key_address is None:
             return transaction
         payer = await self._resolve_payer()
-        if sender is not None and parse_data(sender, "from", 20) not in (
-            payer.address,
-            self._key_address,
-        ):
+        own_addresses = (payer.address, self._key_address)
+        if sender is not None and parse_data(sender, "from", 20) not in own_addresses:
             raise RpcError(
                 REFUSED,
                 f"This provider signs for {format_address(payer.address)}, not for {sender}.",
@@ -307,9 +306,8 @@ class Session:
 
         If verification fails and the address is itself an account id, that account is used.
         """
-        reported_holder = _parse_holder(
-            await self._call_with_catch_up("tallystick_payee", [encode_data(eth_address)])
-        )
+        result = await self._call_with_catch_up("tallystick_payee", [encode_data(eth_address)])
+        reported_holder = _parse_holder(result)
         try:
             return await self._address_verifier.verify_holder(reported_holder, eth_address)
         except Untrusted:
@@ -366,18 +364,19 @@ class Session:
         """
         call = contract_calls.decode_contract_call(self.assets, params[0] if params else None)
         is_latest = len(params) < 2 or params[1] in _LATEST_BLOCK_TAGS
-        if is_latest and call is not None and call[1].function is Function.BALANCE_OF:
-            balance_minor = await self._fetch_balance_minor(call[0], call[1].addresses[0])
+        if call is None or not is_latest:
+            return await self._books.call_method("eth_call", params, newest=True)
+        asset, contract_call = call
+        if contract_call.function is Function.BALANCE_OF:
+            balance_minor = await self._fetch_balance_minor(asset, contract_call.addresses[0])
             if balance_minor is not None:
                 return encode_data(encode_uint(balance_minor))
         try:
             return await self._books.call_method("eth_call", params, newest=True)
         except RpcError as error:
-            if error.code != REFUSED or not is_latest or call is None:
+            if error.code != REFUSED or contract_call.function is not Function.TOTAL_SUPPLY:
                 raise
-            if call[1].function is not Function.TOTAL_SUPPLY:
-                raise
-            record = await self._wallet.record(f"asset/{call[0]}")
+            record = await self._wallet.state_record(f"asset/{asset}")
             if record.value is None:  # the node has not reached the block that added the asset
                 raise
             return encode_data(encode_uint(ASSET_RECORD.decode(record.value).supply_minor))
@@ -388,12 +387,9 @@ class Session:
         """
         min_height = self._wallet.checker.height
         try:
-            reported_holder = _parse_holder(
-                await self._books.call_method("tallystick_payee", [encode_data(eth_address)])
-            )
-            account = AccountId(
-                (await self._address_verifier.verify_holder(reported_holder, eth_address)).account
-            )
+            result = await self._books.call_method("tallystick_payee", [encode_data(eth_address)])
+            holder = await self._address_verifier.verify_holder(_parse_holder(result), eth_address)
+            account = AccountId(holder.account)
             balance = await self._wallet.balance(account)
             if balance.height < min_height:
                 balance = await self._wallet.balance(account, confirmed=True)
@@ -425,15 +421,15 @@ class Session:
             return self._filters.add(
                 FilterQuery("blocks"), height, secrets.token_bytes(FILTER_SALT_BYTES)
             )
-        filter_ = parse_filter_param(params[0] if params else None)
-        from_block = filter_.get("fromBlock")
+        log_filter = parse_filter_param(params[0] if params else None)
+        from_block = log_filter.get("fromBlock")
         if from_block not in _LATEST_BLOCK_TAGS:
             first_height = (
                 0 if from_block == "earliest" else parse_quantity(from_block, "fromBlock")
             )
             height = min(first_height - 1, height)
         return self._filters.add(
-            FilterQuery("logs", filter_), height, secrets.token_bytes(FILTER_SALT_BYTES)
+            FilterQuery("logs", log_filter), height, secrets.token_bytes(FILTER_SALT_BYTES)
         )
 
     async def _get_filter_changes(self, params: Sequence[Any]) -> Any:

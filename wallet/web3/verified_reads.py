@@ -114,7 +114,8 @@ class ProvenReads:
         await self._verify_height(height)
         if query.kind == "logs":
             logs = await self._verify_logs(changes, query.filter)
-            if not all(after < parse_quantity(log["blockNumber"], "") <= height for log in logs):
+            log_heights = (parse_quantity(log["blockNumber"], "") for log in logs)
+            if not all(after < log_height <= height for log_height in log_heights):
                 raise Untrusted(
                     "the books service returned an event outside the requested block range"
                 )
@@ -143,9 +144,8 @@ class ProvenReads:
                 "the books service returned a block without a valid number or transaction list"
             ) from None
         if any(isinstance(transaction, dict) for transaction in transactions):
-            transactions = _check_ledger_order(
-                await self._verify_transactions(transactions), "transactionIndex"
-            )
+            verified_transactions = await self._verify_transactions(transactions)
+            transactions = _check_ledger_order(verified_transactions, "transactionIndex")
         proven_blocks = await self._proofs.fetch_blocks([height])
         if height not in proven_blocks:
             if height and self._proofs.can_prove_blocks:
@@ -153,9 +153,8 @@ class ProvenReads:
             # This is genesis, or the books service is an older release.
             return {**result, "transactions": transactions}
         verified_block = block_to_json(proven_blocks[height], transactions)
-        if not _is_requested_block(
-            params[0] if params else None, verified_block["hash"], verified_block["number"]
-        ):
+        block_id = params[0] if params else None
+        if not _is_requested_block(block_id, verified_block["hash"], verified_block["number"]):
             raise Untrusted("the books service returned a different block than requested")
         if any(
             transaction["blockHash"] != verified_block["hash"]
@@ -200,6 +199,7 @@ class ProvenReads:
     async def _verify_logs(
         self, documents: Sequence[Any], log_filter: Mapping[str, Any]
     ) -> list[Document]:
+        """Rebuild event logs from their receipts, and check their order and the filter."""
         payments = await self._verify_payments(documents, reported_payments.parse_log)
         if payments is None:
             return list(documents)
@@ -247,34 +247,36 @@ class ProvenReads:
     ) -> bool:
         """Return whether an event log matches the filter."""
         contracts = _parse_filter_values(log_filter.get("address"), 20)
-        from_height, to_height = (
-            _parse_block_number(log_filter.get(field)) for field in ("fromBlock", "toBlock")
-        )
-        if (
-            (contracts is not None and parse_data(log["address"], "address") not in contracts)
-            or (from_height is not None and proven.payment.height < from_height)
-            or (to_height is not None and proven.payment.height > to_height)
-            or log_filter.get("blockHash") not in (None, log["blockHash"])
-        ):
+        from_height = _parse_block_number(log_filter.get("fromBlock"))
+        to_height = _parse_block_number(log_filter.get("toBlock"))
+        if contracts is not None and parse_data(log["address"], "address") not in contracts:
+            return False
+        if from_height is not None and proven.payment.height < from_height:
+            return False
+        if to_height is not None and proven.payment.height > to_height:
+            return False
+        if log_filter.get("blockHash") not in (None, log["blockHash"]):
             return False
         accounts = {PAYER: proven.payer, PAYEE: proven.payee}
         if proven.payee == ZERO_ADDRESS:
             del accounts[PAYEE]
         for position, topic in enumerate(log_filter.get("topics") or ()):
-            accepted = _parse_filter_values(topic, 32)
-            if accepted is None or parse_data(log["topics"][position], "topic") in accepted:
-                continue
-            # Events use an account's own address, but a filter may also use its id or a newer key's
-            # address.
-            addresses = [
-                value[12:] for value in accepted if position in accounts and not any(value[:12])
-            ]
-            if not any(
-                [
-                    await self._address_verifier.is_owner(accounts[position], candidate)
-                    for candidate in addresses
-                ]
+            allowed_topics = _parse_filter_values(topic, 32)
+            if (
+                allowed_topics is None
+                or parse_data(log["topics"][position], "topic") in allowed_topics
             ):
+                continue
+            if position not in accounts:
+                return False
+            # Events use an account's own address, but a filter may also use its id or a newer key's
+            # address. In a topic, an address is padded with 12 zero bytes.
+            addresses = [value[12:] for value in allowed_topics if not any(value[:12])]
+            matches = [
+                await self._address_verifier.is_owner(accounts[position], address)
+                for address in addresses
+            ]
+            if not any(matches):
                 return False
         return True
 
