@@ -85,9 +85,8 @@ def plan_renewal(
     covered_from = next_date if calendar.today else min(old_dates, default=date.max)
     covered_until = max(old_dates, default=date.min)
     gap_dates = []
-    if (
-        earlier_dates or calendar.today
-    ):  # otherwise the asset settles around the clock until `first`
+    # Without an earlier business day, the asset settles around the clock until `first_date`.
+    if earlier_dates or calendar.today:
         gap_start = earlier_dates[-1] + timedelta(days=1) if earlier_dates else next_date
         gap_dates = list_business_dates(hours, gap_start, first_date - timedelta(days=1), holidays)
     return Renewal(

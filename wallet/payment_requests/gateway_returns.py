@@ -56,9 +56,8 @@ async def fetch_returned_amount(
     """
     return_ids = return_ids_of(payment.id)
     markers = [outcome for outcome in refund_outcomes if isinstance(outcome, Rejected)]
-    for (
-        return_id
-    ) in return_ids:  # A return that has missed its value date is sent again under the next id.
+    # A return that has missed its value date is sent again under the next id.
+    for return_id in return_ids:
         own_outcome = await wallet.used_ids.outcome_ever(wallet.account, return_id, timeout_s)
         if isinstance(own_outcome, Settled | Interim):
             return _to_returned_amount(own_outcome, payment)

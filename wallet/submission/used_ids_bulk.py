@@ -68,9 +68,8 @@ async def fetch_settled_payments(
         batch, remaining_ids = remaining_ids[:IDS_MAX], remaining_ids[IDS_MAX:]
         batch_payments = await _fetch_settled_batch(endpoints, checker, digester, account, batch)
         payments |= batch_payments
-        if (
-            batch_payments
-        ):  # A response holds a limited number of receipts, so request the rest again.
+        # A response holds a limited number of receipts, so request the rest again.
+        if batch_payments:
             remaining_ids += [id_ for id_ in batch if id_ not in batch_payments]
     return payments
 
