@@ -193,9 +193,8 @@ def _find_tier_error(
     for tier in transaction.tiers:
         if working_set.accounts[tier.holder] is None:
             return RejectReason.UNKNOWN_HOLDER
-        if tier.replaces != setting_digest(
-            decode_record(TIER, working_set.record(tier_key(tier.holder)))
-        ):
+        current_record = decode_record(TIER, working_set.record(tier_key(tier.holder)))
+        if tier.replaces != setting_digest(current_record):
             return RejectReason.STALE
     return None
 

@@ -106,9 +106,8 @@ def hold_payment(working_set: WorkingSet, payment: Payment, debtor: Account) -> 
     expiry_position = schedule_expiry(
         working_set, payment.valid_until_ms, key, debtor.participant, usage
     )
-    working_set.written_records[key] = WAITING_RECORD.encode(
-        WaitingRecord2(2, *fields, (), expiry_position)
-    )
+    record = WaitingRecord2(2, *fields, (), expiry_position)
+    working_set.written_records[key] = WAITING_RECORD.encode(record)
     return interim_decision(Status.HELD, _REVIEW_REASON)
 
 

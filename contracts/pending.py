@@ -127,10 +127,8 @@ def is_stopped(working_set: WorkingSet, pending: Pending, amounts: Sequence[int]
             for leg, moved_minor in zip(legs, amounts, strict=True)
             if leg.asset == asset
         )
-        remaining_minor = payer.balance(asset) + reserved_minor - paid_minor
-        if is_debit_stopped(
-            working_set, payer_id, asset, remaining_minor, was_reviewed, is_capture
-        ):
+        spare_minor = payer.balance(asset) + reserved_minor - paid_minor
+        if is_debit_stopped(working_set, payer_id, asset, spare_minor, was_reviewed, is_capture):
             return True
     return False
 

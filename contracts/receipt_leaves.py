@@ -74,11 +74,11 @@ def _encode_leaves_v1(
                 height,
                 index,
                 _CAUSE,
-                checked_tx.body_id,
-                checked_tx.digest,
-                kind_numbers[type(checked_tx.transaction)],
-                checked_tx.transaction.account,
-                checked_tx.transaction.id,
+                tx.body_id,
+                tx.digest,
+                kind_numbers[type(tx.transaction)],
+                tx.transaction.account,
+                tx.transaction.id,
                 decision.status,
                 True,  # final
                 decision.reason,
@@ -86,9 +86,7 @@ def _encode_leaves_v1(
                 decision.opened,
             )
         )
-        for index, (checked_tx, decision) in enumerate(
-            zip(block.transactions, decisions, strict=True)
-        )
+        for index, (tx, decision) in enumerate(zip(block.transactions, decisions, strict=True))
     ]
     return Leaves(outcomes, ())
 

@@ -43,9 +43,8 @@ def transfer(working_set: WorkingSet, transaction: Transfer, debtor: Account) ->
     A `Transfer` is never held, so its outcome is always final.
     """
     # Most payments have no settlement deadline (0).
-    if transaction.settle_by_ms and is_past_settle_by(
-        transaction.settle_by_ms, working_set.time_ms
-    ):
+    settle_by_ms = transaction.settle_by_ms
+    if settle_by_ms and is_past_settle_by(settle_by_ms, working_set.time_ms):
         return outcomes.EXPIRED
     return pay(working_set, transaction, debtor)
 

@@ -207,9 +207,8 @@ class DoubleSignGuard:
         last_vote = self._prepared
         if last_vote is not None and last_vote.view == view:
             is_repeat = (last_vote.height, last_vote.link) == (height, block_hash)
-            if not is_repeat and not _is_valid_successor(
-                last_vote, height, parent_hash, committed_hash
-            ):
+            extends_chain = _is_valid_successor(last_vote, height, parent_hash, committed_hash)
+            if not (is_repeat or extends_chain):
                 return False
         if not self._try_record_slot(PREPARE, view, height, block_hash):
             return False

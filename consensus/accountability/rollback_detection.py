@@ -297,9 +297,8 @@ def send_reply(
     the peer is evidently up.
     """
     stored_statement = state.stored_statements.get(sender)
-    if stored_statement is not None and all(
-        statement.view < stored_statement.view for statement in statements
-    ):
+    views = (statement.view for statement in statements)
+    if stored_statement is not None and all(view < stored_statement.view for view in views):
         other_kinds = [
             statement for statement in statements if statement.kind != stored_statement.kind
         ]

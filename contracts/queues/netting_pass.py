@@ -186,9 +186,10 @@ class NettingPass(QueuePass):
             balance_minor = self._get_account(account_id).balance(self._asset)
             if not due_entries:
                 continue
-            if is_debit_stopped(
+            is_stopped = is_debit_stopped(
                 working_set, account_id, self._asset, balance_minor, reviewed=False
-            ):
+            )
+            if is_stopped:
                 self._stopped_debtors.add(account_id)
             else:
                 queues.append(due_entries)
