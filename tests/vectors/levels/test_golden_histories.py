@@ -7,17 +7,17 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts import expiry_index
+from tallystick.contracts import banks, block_end, execution_cost, expiry_index, work_meter
 from tallystick.contracts.aml.evaluation import AML_EVALUATORS
 from tallystick.contracts.execution_cost import work_of
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
-from tallystick.contracts.queues import netting, schedule
+from tallystick.contracts.queues import cycles, group_pass, netting, pass_budget, rotation, schedule
 from tallystick.contracts.receipt_leaves import LEAF_ENCODERS
 from tallystick.network.proofs import aml_findings
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import GENESIS
-from tallystick.network.wire.reason_codes import BY_NUMBER
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions.codec import decode, encode, kind_number
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tests.ledger_actions import limit_row
@@ -31,8 +31,57 @@ LEVEL_DIGESTS = {
     4: "d4b0feb73bc31ed6f72db2d8b2c0c3d0d29a975329a58b3f4bf0cb3d036242c0",
     5: "743225307e1b0212f21f20fe79615b2d59ee42c01b507877e6ad9f0025567879",
     6: "304846890bbe029902f5739a9222b2a8636df4a85cb68058bb559a3ad6e25350",
+    7: "901babcc1fe4094071c4015f8fc9da7a4e4a6214f0821a3146f808baaf974fe3",
 }
 """Digests of the released protocol levels. These must never change."""
+LEVEL_7_CONSTANTS = {
+    bounds: {
+        "APPROVAL_SEEDS_MAX": 8,
+        "BANK_NAME_BYTES_MAX": 192,
+        "BLOCK_WORK_MAX": 60_000,
+        "EPOCHS_RESERVED": 8,
+        "LINKED_COUNTERS_MAX": 512,
+        "PARTICIPANTS_MAX": 4_096,
+    },
+    banks: {"DEPARTURE_ACCOUNTS_MAX": 256, "WORK_BANK_ENTRY": 4},
+    block_end: {"EXPIRY_WORK_MIN": 8_000},
+    execution_cost: {
+        "BYTES_PER_UNIT_MAX": 48,
+        "TRANSACTION_BYTES_PER_UNIT": 12,
+        "WORK_HELD_CREDIT": 72,
+    },
+    work_meter: {
+        "CONTROLS_BYTES_PER_UNIT": 64,
+        "QUEUE_BYTES_PER_UNIT": 48,
+        "RECORD_BYTES_PER_UNIT": 128,
+        "SIGNING_LIMITS_BYTES_PER_UNIT": 128,
+        "WORK_COUNTER": 6,
+        "WORK_FINDING": 2,
+        "WORK_PROFILE": 4,
+    },
+    cycles: {"CYCLE_PAYMENTS_MAX": 3, "INDEX_STEPS": 1, "_ROUTE_STEPS": 4},
+    group_pass: {
+        "_CYCLE_OUTCOMES": 16,
+        "_ENDING_WORK_MAX": 4_000,
+        "_RECHECK_TURNS": 8,
+        "_ROUNDS_MAX": 8,
+    },
+    pass_budget: {
+        "ACCOUNT_STEPS": 40,
+        "OUTCOME_STEPS": 150,
+        "PASS_STEPS_MIN": 57_000,
+        "PAYEE_STEPS": 8,
+        "READ_STEPS": 3,
+        "REWRITE_STEPS": 4,
+        "RULE_WORK": 2,
+        "_CANDIDATE_STEPS": 25,
+        "_SCAN_STEPS": 6_000,
+    },
+    rotation: {"PAUSE_MS_MAX": 1_000, "STEPS_PER_PAUSE_MS": 100},
+}
+"""Values that decide what a full block does. A golden history is too small to depend on all."""
+UNCOVERED_REASONS = {RejectReason.TOO_MANY_BANKS.number, RejectReason.TOO_MANY_COUNTERS.number}
+"""These need too long a history. `tests/unit/contracts` covers them."""
 
 
 @pytest.mark.parametrize("level", LEVELS)
@@ -181,8 +230,25 @@ def test_level_6_keeps_its_costs_and_limits() -> None:
     assert_field_limit(calendar, "days", calendar.days * 128, calendar.days * 129)
 
 
+def test_level_7_keeps_its_costs_and_field_limits() -> None:
+    by_kind = last_of_each_kind(7)
+    assert [work_of(by_kind[kind]) for kind in range(24, 29)] == [46, 18, 47, 30, 30]
+    signing_limits, bank_change = by_kind[25], by_kind[26]
+    (limit,) = signing_limits.limits
+    limits = tuple(replace(limit, asset=f"A{number:02}") for number in range(17))
+    assert_field_limit(signing_limits, "limits", limits[:16], limits)
+    assert_field_limit(bank_change, "action", 13, 14)
+    assert_field_limit(bank_change, "name", "n" * 64, "n" * 65)
+
+
+@pytest.mark.parametrize(("module", "constants"), LEVEL_7_CONSTANTS.items())
+def test_level_7_keeps_its_budgets_and_limits(module, constants) -> None:
+    assert {name: getattr(module, name) for name in constants} == constants
+
+
 @pytest.mark.parametrize(
-    ("level", "numbers"), [(4, range(201, 220)), (5, range(220, 240)), (6, range(240, 260))]
+    ("level", "numbers"),
+    [(4, range(201, 220)), (5, range(220, 240)), (6, range(240, 260)), (7, range(260, 340))],
 )
 def test_golden_history_covers_every_reject_reason_of_its_level(level: int, numbers: range) -> None:
     history = load_history(level)
@@ -190,7 +256,7 @@ def test_golden_history_covers_every_reject_reason_of_its_level(level: int, numb
     for time_ms, hex_transactions, _ in history.blocks:
         result = ledger.execute(time_ms, [bytes.fromhex(raw) for raw in hex_transactions])
         covered |= {*result.reasons, *(ended.reason for ended in result.ended)}
-    assert covered >= BY_NUMBER.keys() & numbers
+    assert covered >= (BY_NUMBER.keys() & numbers) - UNCOVERED_REASONS
 
 
 @pytest.mark.parametrize("level", LEVELS)
