@@ -17,6 +17,8 @@ def parse_period(text: str) -> tuple[date, date]:
         if match is None:
             raise ValueError
         year, month, day = (None if part is None else int(part) for part in match.groups())
+        if 0 in (month, day):
+            raise ValueError
         start = date(year or 0, month or 1, day or 1)
         if day is not None:
             return start, start + timedelta(days=1)

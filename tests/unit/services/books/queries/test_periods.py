@@ -99,7 +99,20 @@ def test_height_at_time_returns_last_block_up_to_that_time(ask: RunQuery) -> Non
 
 
 @pytest.mark.parametrize(
-    "text", ["", "26", "2026-13", "2026-02-30", "2026-2-3", "0000", "2026-12-23 ", "٢٠٢٦", "9999"]
+    "text",
+    [
+        "",
+        "26",
+        "2026-00",
+        "2026-03-00",
+        "2026-13",
+        "2026-02-30",
+        "2026-2-3",
+        "0000",
+        "2026-12-23 ",
+        "٢٠٢٦",
+        "9999",
+    ],
 )
 def test_invalid_period_error_shows_expected_format(text: str) -> None:
     with pytest.raises(Refused, match="such as 2026, 2026-12 or 2026-12-23") as raised:
