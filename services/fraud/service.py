@@ -18,7 +18,6 @@ from sqlalchemy import Connection
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.network.wire.ids import AccountId
-from tallystick.server.process.huge_pages import use_large_pages
 from tallystick.server.process.supervisor import (
     Component,
     Supervisor,
@@ -156,7 +155,6 @@ async def _resume_service(
     try:
         await server.start()
         tune_garbage_collector(GC_THRESHOLDS)
-        await asyncio.to_thread(use_large_pages)
         on_ready(server.address)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(stream.run())

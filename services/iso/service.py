@@ -31,7 +31,6 @@ from tallystick.server.http.error_responses import problem
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMetrics
 from tallystick.server.http.middleware import Handler, MiddlewareParts
-from tallystick.server.process.huge_pages import use_large_pages
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import Supervisor, run_service, tune_garbage_collector
 from tallystick.server.ratelimit.quotas import Quotas
@@ -152,7 +151,6 @@ async def _serve(config: IsoConfig, source: Path, on_ready: Callable[[str], None
                 HostPort(listen.host, await gateway.server.start(listen.host, listen.port))
             )
         tune_garbage_collector()
-        await asyncio.to_thread(use_large_pages)
         on_ready(address)
         components = (
             gateway.worker,
