@@ -179,7 +179,7 @@ def genesis_from_json(data: bytes) -> Genesis:
 SUPPORTED_RULES: Final = (1, 4)
 """The AML rules that this release accepts in a genesis document: R01 and R04.
 
-`tests/unit/contracts/test_rule_places.py` lists everything to update when adding a rule.
+`tests/unit/contracts/test_rule_coverage.py` lists everything to update when adding a rule.
 """
 
 

@@ -494,7 +494,7 @@ class Replica:
         """Return the next time at which a timer other than the engine's is due.
 
         A timer that is omitted here fires late without any error.
-        `tests/unit/node/core/test_waking.py` checks for that.
+        `tests/unit/node/core/test_wakeup_deadlines.py` checks for that.
         """
         is_catching_up = self.peers.sources and self.catch_up.needs_request
         deadlines = (

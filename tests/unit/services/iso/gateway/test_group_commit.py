@@ -60,6 +60,27 @@ async def test_concurrent_requests_get_their_own_responses(gateway):
     assert gateway.answers._waiters == {}
 
 
+async def test_concurrent_requests_share_one_read_of_their_responses(gateway, monkeypatch):
+    results = await post_together(gateway, *map(payment_xml, make_uetrs(3)))
+    await gateway.process_due()
+    read_sizes, read_responses = [], store.read_responses
+
+    def count_numbers(connection, numbers):
+        read_sizes.append(len(numbers))
+        return read_responses(connection, numbers)
+
+    monkeypatch.setattr(store, "read_responses", count_numbers)
+    first, second, third = (result.numbers for result in results)
+    unknown_number = 1_000
+    requests = (first, third + second, [unknown_number], first)
+    responses = await asyncio.gather(*map(gateway.answers.read_contents, requests))
+    assert read_sizes == [4]
+    assert list(map(len, responses)) == [1, 2, 0, 1]
+    assert responses[3] == responses[0]
+    for uetr, response in zip(make_uetrs(3), responses[0] + responses[1][::-1], strict=True):
+        assert uetr.encode() in response
+
+
 async def test_invalid_request_does_not_affect_its_group(gateway):
     first, second, third = map(payment_xml, make_uetrs(3))
     half_valid = f"<All>{second}{payment_xml(UETR, 'many')}</All>"

@@ -123,6 +123,7 @@ class GatewayHarness:
             self._look_up_accounts,
             self.sender,
             clock,
+            on_stored=lambda: self.delivery.wake(),  # noqa: PLW0108  # it does not exist yet
         )
         self.lost_messages = LostMessages(self.books, self.sender, self.bank, clock)
         self.delivery = InboundDelivery(

@@ -1,5 +1,7 @@
 """The message of a payment is delivered however late the payment settles or is noticed."""
 
+import asyncio
+
 from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.iso.interbank import inbound_delivery
@@ -35,6 +37,19 @@ async def test_queued_payment_is_delivered_after_announced_deadline(town, tmp_pa
         town.seal()
         await birch.index_and_deliver()
         assert len(birch.received_files()) == 1
+
+
+async def test_idle_delivery_resumes_when_a_message_is_stored(town, tmp_path, monkeypatch):
+    monkeypatch.setattr(inbound_delivery, "IDLE_POLL_S", 3_600)
+    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+        idle_wait = asyncio.create_task(birch.delivery._wait_for_message())
+        await asyncio.wait([idle_wait], timeout=0.1)
+        assert not idle_wait.done()
+        await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
+        async with asyncio.timeout(30):
+            await idle_wait
+            await birch.delivery._wait_for_message()  # the message is still undelivered
 
 
 async def test_backlog_is_not_deleted_during_delivery(town, tmp_path, monkeypatch):
