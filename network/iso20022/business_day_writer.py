@@ -62,6 +62,12 @@ def build_business_day_file(
     if not isinstance(request, BusinessDayRequest):
         raise TypeError(f"{request_message.name} is not a request for business day information")
     query = text_element("MsgId", request.message_id), text_element("MsgNmId", request_message.name)
+    report_elements = (
+        parent_element(
+            "BizRpt", _SYSTEM, parent_element("BizDayOrErr", _build_day_report(report, now))
+        )
+        for report in reports
+    )
     content = parent_element(
         "RtrBizDayInf",
         parent_element(
@@ -70,15 +76,7 @@ def build_business_day_file(
             datetime_element("CreDtTm", now),
             parent_element("OrgnlBizQry", *query),
         ),
-        parent_element(
-            "RptOrErr",
-            *(
-                parent_element(
-                    "BizRpt", _SYSTEM, parent_element("BizDayOrErr", _build_day_report(report, now))
-                )
-                for report in reports
-            ),
-        ),
+        parent_element("RptOrErr", *report_elements),
     )
     return build_file(
         build_response_header(writer, request_message.header, NAME, now, message_id),

@@ -261,8 +261,8 @@ def find_header_mismatches(
     header.
     """
     variant = header.definition.removeprefix(definition)
-    allowed = _PACS_009_VARIANTS if definition == "pacs.009.001.08" else ("",)
-    if not header.definition.startswith(definition) or variant not in allowed:
+    allowed_variants = _PACS_009_VARIANTS if definition == "pacs.009.001.08" else ("",)
+    if not header.definition.startswith(definition) or variant not in allowed_variants:
         yield (
             "MsgDefIdr",
             header.definition,
@@ -298,18 +298,15 @@ def find_header_mismatches(
     sides = [("Fr", header.sender, content.instructing, "InstgAgt")]
     if content.settlement_method != "CLRG":  # with CLRG, it may be the clearing system
         sides.append(("To", header.receiver, content.instructed, "InstdAgt"))
-    for tag, header_agent, document_agent, name in sides:
-        if (
-            header_agent
-            and header_agent.bic
-            and document_agent.bic
-            and _strip_head_office_branch(header_agent.bic)
-            != _strip_head_office_branch(document_agent.bic)
-        ):
+    for tag, header_agent, document_agent, agent_tag in sides:
+        if not (header_agent and header_agent.bic and document_agent.bic):
+            continue
+        header_bic = _strip_head_office_branch(header_agent.bic)
+        if header_bic != _strip_head_office_branch(document_agent.bic):
             yield (
                 tag,
                 header_agent.bic,
-                f"does not match the document, whose {name} is {document_agent.bic}",
+                f"does not match the document, whose {agent_tag} is {document_agent.bic}",
             )
 
 

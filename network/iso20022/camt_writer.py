@@ -117,20 +117,18 @@ def build_report_file(servicer: Agent, report: Report, header: str = "") -> byte
     `servicer` is the reporting bank, and `header` is an optional business application header.
     """
     message_tag, report_tag, pagination_tag = _TAGS[report.name]
-    pagination = (
-        text_element("PgNb", str(report.page))
-        + f"<LastPgInd>{_format_bool(report.is_last)}</LastPgInd>"
-        if report.name != NOTIFICATION or report.page > 1 or not report.is_last
-        else ""
-    )
+    pagination = ""
+    if report.name != NOTIFICATION or report.page > 1 or not report.is_last:
+        pagination = text_element("PgNb", str(report.page))
+        pagination += f"<LastPgInd>{_format_bool(report.is_last)}</LastPgInd>"
     original_query = report.asked
-    query = (
-        ""
-        if original_query is None
-        else text_element("MsgId", original_query.message_id)
-        + text_element("MsgNmId", original_query.name)
-        + text_element("CreDtTm", original_query.created)
-    )
+    query = ""
+    if original_query is not None:
+        query = (
+            text_element("MsgId", original_query.message_id)
+            + text_element("MsgNmId", original_query.name)
+            + text_element("CreDtTm", original_query.created)
+        )
     content = parent_element(
         message_tag,
         parent_element(
@@ -217,12 +215,8 @@ def _build_summary(report: Report) -> str:
     return parent_element(
         "TxsSummry",
         build_total("TtlNtries", amounts_minor),
-        build_total(
-            "TtlCdtNtries", [amount_minor for amount_minor in amounts_minor if amount_minor > 0]
-        ),
-        build_total(
-            "TtlDbtNtries", [amount_minor for amount_minor in amounts_minor if amount_minor < 0]
-        ),
+        build_total("TtlCdtNtries", [amount for amount in amounts_minor if amount > 0]),
+        build_total("TtlDbtNtries", [amount for amount in amounts_minor if amount < 0]),
     )
 
 
@@ -280,6 +274,13 @@ def _build_references(details: Details, servicer_reference: str) -> str:
 def _build_transaction_details(details: Details, booked: datetime) -> str:
     """Return an entry's parties, agents, purpose, remittance information and return reason."""
     return_reason = details.return_reason
+    return_info = ""
+    if return_reason is not None:
+        return_info = parent_element(
+            "RtrInf",
+            code_element("Rsn", return_reason.code),
+            *(text_element("AddtlInf", text, 105) for text in return_reason.texts),
+        )
     return "".join(
         (
             parent_element(
@@ -297,13 +298,7 @@ def _build_transaction_details(details: Details, booked: datetime) -> str:
             code_element("Purp", details.purpose),
             _build_remittance(details.remittance),
             parent_element("RltdDts", datetime_element("TxDtTm", booked)),
-            ""
-            if return_reason is None
-            else parent_element(
-                "RtrInf",
-                code_element("Rsn", return_reason.code),
-                *(text_element("AddtlInf", text, 105) for text in return_reason.texts),
-            ),
+            return_info,
         )
     )
 

@@ -223,12 +223,8 @@ class DocumentReader:
     ) -> None:
         is_amount = isinstance(element.content, FieldFormat) and element.content.is_amount
         if is_amount:
-            element.currency = currency or ""
-            if not (
-                len(element.currency) == 3
-                and element.currency.isascii()
-                and element.currency.isupper()
-            ):
+            code = element.currency = currency or ""
+            if not (len(code) == 3 and code.isascii() and code.isupper()):
                 self._record_schema_error(
                     "requires a Ccy attribute with a currency code such as EUR", currency
                 )
@@ -268,18 +264,13 @@ class DocumentReader:
         """
         name = group.name
         if name in PAYMENT_AMOUNT_PATHS:
-            amount = next(
-                (
-                    child.amount
-                    for path in PAYMENT_AMOUNT_PATHS[name]
-                    if (child := element.find(path))
-                ),
-                None,
-            )
-            element.payments, element.total = (
-                1,
-                None if amount is None else amounts.to_control_sum_units(amount),
-            )
+            amount = None
+            for path in PAYMENT_AMOUNT_PATHS[name]:
+                if child := element.find(path):
+                    amount = child.amount
+                    break
+            element.payments = 1
+            element.total = None if amount is None else amounts.to_control_sum_units(amount)
         elif name in SUMMED_GROUPS:
             element.add_child_totals(list(element.find_all(SUMMED_GROUPS[name])))
         message = self._stack[1] if len(self._stack) > 1 else element

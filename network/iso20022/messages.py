@@ -192,11 +192,9 @@ class _MessageFinder:
         """Add each completed pain.001 order as a separate message."""
         orders = reader.orders.take_orders() if reader.orders is not None else []
         header_reader = self._header_reader
-        header = (
-            value_builder.build_header(header_reader.root)
-            if orders and header_reader and not header_reader.errors
-            else None
-        )
+        header = None
+        if orders and header_reader and not header_reader.errors:
+            header = value_builder.build_header(header_reader.root)
         self._messages += [
             Message(
                 self._message_name,

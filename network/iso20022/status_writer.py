@@ -189,9 +189,8 @@ def build_initiation_rejection(
     invalid.
     """
     message_id = message.reference if message.content is None else message.content.message_id
-    group = text_element("GrpSts", "RJCT") + _build_customer_reason(
-        responder, message, reason, text
-    )
+    reason_element = _build_customer_reason(responder, message, reason, text)
+    group = text_element("GrpSts", "RJCT") + reason_element
     return _build_customer_report(
         responder, message, message_id or "NOTPROVIDED", group, "", now, response_id
     )
@@ -222,9 +221,8 @@ def _build_customer_report(
     bank = agent_element("DbtrAgt", responder.agent)
     if message.name == PAIN_001_2009:
         name = "pain.002.001.03"
-        bank = agent_element("DbtrAgt", _adapt_to_2009_schema(responder).agent).replace(
-            "BICFI>", "BIC>"
-        )
+        agent = _adapt_to_2009_schema(responder).agent
+        bank = agent_element("DbtrAgt", agent).replace("BICFI>", "BIC>")
     original = text_element("OrgnlMsgId", message_id) + text_element("OrgnlMsgNmId", message.name)
     content = parent_element(
         "CstmrPmtStsRpt",
@@ -443,9 +441,7 @@ def _extract_original_order(
     They include the payment's position in the message, because its ids may not be unique.
     """
     customer = None if message.header is None else message.header.sender
-    orders = [
-        (batch_id.batch_id, order) for batch_id in content.batches for order in batch_id.orders
-    ]
+    orders = [(batch.batch_id, order) for batch in content.batches for order in batch.orders]
     batch_id, selected_order = _get_nth_payment(orders, order_number if len(orders) > 1 else 1)
     location = f"Payment {order_number} of the message, in batch {batch_id}"
     return _OriginalPayment(

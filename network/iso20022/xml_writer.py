@@ -82,15 +82,15 @@ def agent_element(tag: str, bank: Agent | None) -> str:
         return ""
     system = bank.clearing_system
     system_tag = "Cd" if system and len(system) <= 5 else "Prtry"
-    member = text_element("MmbId", bank.member_id)
+    member_id = text_element("MmbId", bank.member_id)
+    membership = ""
+    if member_id:
+        system_id = parent_element("ClrSysId", text_element(system_tag, system))
+        membership = parent_element("ClrSysMmbId", system_id, member_id)
     institution = parent_element(
         "FinInstnId",
         text_element("BICFI", bank.bic),
-        parent_element(
-            "ClrSysMmbId", parent_element("ClrSysId", text_element(system_tag, system)), member
-        )
-        if member
-        else "",
+        membership,
         text_element("LEI", bank.lei),
         text_element("Nm", bank.name, 140),
     )
@@ -123,10 +123,8 @@ def account_element(tag: str, value: Account | None) -> str:
         "Othr", text_element("Id", value.number, 34)
     )
     alias = parent_element("Prxy", text_element("Id", value.alias, 2048))
-    return (
-        parent_element(
-            tag, parent_element("Id", number), text_element("Ccy", value.currency), alias
-        )
-        if number
-        else ""
+    if not number:
+        return ""
+    return parent_element(
+        tag, parent_element("Id", number), text_element("Ccy", value.currency), alias
     )

@@ -50,7 +50,8 @@ def split_by_host(url: str) -> list[str]:
     if "," in hosts:
         return [f"{scheme}{user}{host}{path}{query}" for host in hosts.split(",")]
     options = dict(parse_qsl(query[1:]))
-    host_names, ports = (options.get(name, "").split(",") for name in ("host", "port"))
+    host_names = options.get("host", "").split(",")
+    ports = options.get("port", "").split(",")
     if len(host_names) == 1 or len(ports) not in (1, len(host_names)):
         return [url]
     urls = []
@@ -76,7 +77,8 @@ async def connect(url: str, default_target: str, settings: dict[str, str]) -> An
     """
     options = parse_url_options(url)
     urls = split_by_host(options.url)
-    configured_target = dict(parse_qsl(_split_url(options.url)[-1][1:])).get(TARGET_SESSION_ATTRS)
+    *_, query = _split_url(options.url)
+    configured_target = dict(parse_qsl(query[1:])).get(TARGET_SESSION_ATTRS)
     if options.application:
         settings = settings | {"application_name": options.application}
     roles = _ACCEPTABLE_ROLES.get(configured_target or (default_target if len(urls) > 1 else "any"))
@@ -90,7 +92,7 @@ async def connect(url: str, default_target: str, settings: dict[str, str]) -> An
     }
     candidates: list[tuple[int, Any]] = []
     errors: list[BaseException] = []
-    chosen = None
+    best_connection = None
     deadline_s = time.monotonic() + options.connect_s
     try:
         while attempts and (remaining_s := deadline_s - time.monotonic()) > 0:
@@ -103,18 +105,18 @@ async def connect(url: str, default_target: str, settings: dict[str, str]) -> An
                 break
             if candidates:
                 deadline_s = min(deadline_s, time.monotonic() + PREFERRED_SERVER_WAIT_S)
-        chosen = min(candidates, key=itemgetter(0))[1] if candidates else None
+        best_connection = min(candidates, key=itemgetter(0))[1] if candidates else None
     finally:
         for _, connection in candidates:
-            if connection is not chosen:
+            if connection is not best_connection:
                 connection.terminate()
         for task in attempts:  # cancelling would make asyncpg log lost connections
             _LATE_ATTEMPTS.add(task)
             task.add_done_callback(_close_late_connection)
-    if chosen is None:  # prefer errors that the operator can fix
-        actionable = [error for error in errors if not isinstance(error, OSError)]
-        raise next(iter(actionable or errors), TimeoutError("no database server responded"))
-    return chosen
+    if best_connection is None:  # prefer errors that the operator can fix
+        actionable_errors = [error for error in errors if not isinstance(error, OSError)]
+        raise next(iter(actionable_errors or errors), TimeoutError("no database server responded"))
+    return best_connection
 
 
 def _close_late_connection(task: "asyncio.Task[tuple[int, Any]]") -> None:
@@ -155,7 +157,8 @@ async def _connect_to_host(
         is_standby, is_replicating = await connection.fetchrow(
             _ROLE_QUERY, timeout=options.connect_s
         )
-        role = _PRIMARY if not is_standby else _STANDBY if is_replicating else _DISCONNECTED_STANDBY
+        standby_role = _STANDBY if is_replicating else _DISCONNECTED_STANDBY
+        role = standby_role if is_standby else _PRIMARY
         if role not in roles:
             raise ConnectionError(
                 f"this PostgreSQL server is {role}, which target_session_attrs does not allow"

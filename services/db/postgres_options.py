@@ -79,11 +79,11 @@ def parse_url_options(url: str) -> ConnectionOptions:
         for name in handled
         if name != "application_name"
     }
+    timeout_s = numbers.get("connect_timeout", 0)
+    connect_s = float(max(2, timeout_s)) if timeout_s > 0 else CONNECT_S
     return ConnectionOptions(
         f"{address}?{'&'.join(passthrough)}" if passthrough else address,
-        float(max(2, numbers["connect_timeout"]))
-        if numbers.get("connect_timeout", 0) > 0
-        else CONNECT_S,
+        connect_s,
         handled.get("application_name", ""),
         _socket_options(numbers),
     )

@@ -273,7 +273,10 @@ class Reporter:
             closed_ms = get_block_time_ms(snapshot, period.last_height)
             last_ms = max(begin_ms, closed_ms, min(period.end_ms - 1, snapshot.as_of.time_ms))
             request_id = "" if original_query is None else original_query.message_id
-            id_input = f"{message_name} {account.hex()} {asset.code} {period.last_height} {report_date} {request_id}".encode()
+            id_input = (
+                f"{message_name} {account.hex()} {asset.code} {period.last_height} "
+                f"{report_date} {request_id}"
+            ).encode()
             digest = sha256(genesis_hash(snapshot.genesis) + id_input).hexdigest()[:12]
             spec = _ReportSpec(
                 message_name,
@@ -390,11 +393,13 @@ def _build_balances(
     if spec.name == NOTIFICATION:
         return ()
     if spec.name == STATEMENT:
-        codes, as_of = ("CLBD", "CLAV"), spec.day
+        booked_code, available_code = "CLBD", "CLAV"
+        as_of = spec.day
     else:
-        codes, as_of = ("ITBD", "ITAV"), spec.end
-    balances = (
-        Balance("OPBD", opening_minor, spec.day, not is_first),
-        Balance(codes[0], closing_minor, as_of, not is_last),
-    )
-    return (*balances, Balance(codes[1], page.spendable_minor, as_of)) if is_last else balances
+        booked_code, available_code = "ITBD", "ITAV"
+        as_of = spec.end
+    opening = Balance("OPBD", opening_minor, spec.day, is_intermediate=not is_first)
+    closing = Balance(booked_code, closing_minor, as_of, is_intermediate=not is_last)
+    if not is_last:
+        return opening, closing
+    return opening, closing, Balance(available_code, page.spendable_minor, as_of)

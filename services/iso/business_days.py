@@ -55,12 +55,14 @@ async def business_days(
         if (calendar := await rules.calendar(currency, since_ms=now_ms)) is None:
             return [_NOT_READABLE]
         calendars[currency] = calendar
+    if not requested:
+        return [DayError("AM03", "The network has no currencies.")]
     return [
         build_day_report(currency, calendars[currency], day, now_ms, zone)
         if currency in calendars
         else DayError("AM03", f"Currency {currency} is not supported on this network.")
         for day, currency in requested
-    ] or [DayError("AM03", "The network has no currencies.")]
+    ]
 
 
 def build_day_report(
@@ -71,19 +73,13 @@ def build_day_report(
     zone: ZoneInfo,
 ) -> DayReport | DayError:
     """Report a business date of a currency. By default it is the one that is open or opens next."""
-    current = calendar.day_at(now_ms)
+    current_day = calendar.day_at(now_ms)
     today = ledger_time_to_datetime(now_ms, zone).date()
-    day = current
+    day = current_day
     if requested_date is not None:
-        day = next(
-            (
-                candidate
-                for candidate in calendar.days
-                if candidate.date == date_to_number(requested_date)
-            ),
-            None,
-        )
-    if day is None and current is None and requested_date in (None, today):
+        date_number = date_to_number(requested_date)
+        day = next((entry for entry in calendar.days if entry.date == date_number), None)
+    if day is None and current_day is None and requested_date in (None, today):
         return DayReport(currency, today, "ACTV")
     if day is None:
         return DayError(

@@ -60,11 +60,10 @@ def resolve_data_subjects(
         ]
         inherited.append(sorted(person for people in original_subjects for person in people))
         party_marks = _extract_marks(content)
-        marks.append(
-            party_marks
-            if original_subjects and all(original_subjects)
-            else _add_quoted_parties(party_marks, canonical)
-        )
+        if original_subjects and all(original_subjects):
+            marks.append(party_marks)
+        else:
+            marks.append(_add_quoted_parties(party_marks, canonical))
     person_ids = iter(
         vault.get_or_create_persons(
             [mark_group for message_marks in marks for mark_group in message_marks]
@@ -121,12 +120,12 @@ def _add_quoted_parties(marks: list[list[str]], canonical: bytes) -> list[list[s
     document mentions.
     """
     all_marks = list(marks)
-    for _, name, iban in _QUOTED_PARTY.findall(canonical) if b"<Pty>" in canonical else ():
-        all_marks.append(
-            [_decode_name_mark(name), iban_mark(iban.decode())]
-            if iban
-            else [_decode_name_mark(name)]
-        )
+    if b"<Pty>" in canonical:
+        for _, name, iban in _QUOTED_PARTY.findall(canonical):
+            quoted_marks = [_decode_name_mark(name)]
+            if iban:
+                quoted_marks.append(iban_mark(iban.decode()))
+            all_marks.append(quoted_marks)
     known_marks = {mark for party_marks in all_marks for mark in party_marks}
     indirect_names = dict.fromkeys(map(_decode_name_mark, _INDIRECT_PARTY.findall(canonical)))
     return all_marks + [[name] for name in indirect_names if name not in known_marks]

@@ -109,20 +109,21 @@ class DuplicateCheck:
         Ids that are missing from the result were never used. `account` defaults to the wallet's.
         """
         account = account or self._wallet.account
-        used = await self._look_up_ids(ids, account)
+        transactions = await self._look_up_ids(ids, account)
         # A marker says if a payment left the queue because its date was withdrawn (`value_dates`).
-        left_queue = {
+        payment_ids_by_marker = {
             missed_date_id(payment_id): payment_id
-            for payment_id in used
-            if used[payment_id].has_left_queue
+            for payment_id in transactions
+            if transactions[payment_id].has_left_queue
         }
-        for marker_id, marker in (await self._look_up_ids(list(left_queue), account)).items():
-            payment_id = left_queue[marker_id]
+        markers = await self._look_up_ids(list(payment_ids_by_marker), account)
+        for marker_id, marker in markers.items():
+            payment_id = payment_ids_by_marker[marker_id]
             if marker.is_unknown:
-                used[payment_id] = marker
+                transactions[payment_id] = marker
             elif decode_missed_date(marker.note) is not None:
-                used[payment_id] = replace(used[payment_id], verdict=DATE_WITHDRAWN)
-        return used
+                transactions[payment_id] = replace(transactions[payment_id], verdict=DATE_WITHDRAWN)
+        return transactions
 
     async def missed_dates(self, ids: Sequence[bytes]) -> dict[bytes, date | None]:
         """Return the value date that the ledger records as missed for each of these payments.
@@ -140,23 +141,25 @@ class DuplicateCheck:
         self, ids: Sequence[bytes], account: AccountId
     ) -> dict[bytes, EarlierTransaction]:
         wallet = self._wallet
-        left = sorted(await find_possibly_used(wallet.endpoints, wallet.checker, account, ids))
-        found: dict[bytes, EarlierTransaction] = {}
-        for at in range(0, len(left), CONCURRENT_LOOKUPS_MAX):
-            some = left[at : at + CONCURRENT_LOOKUPS_MAX]
-            ends = await asyncio.gather(
-                *(self._look_up_id(account, payment_id) for payment_id in some)
+        candidate_ids = sorted(
+            await find_possibly_used(wallet.endpoints, wallet.checker, account, ids)
+        )
+        transactions: dict[bytes, EarlierTransaction] = {}
+        for start in range(0, len(candidate_ids), CONCURRENT_LOOKUPS_MAX):
+            batch = candidate_ids[start : start + CONCURRENT_LOOKUPS_MAX]
+            results = await asyncio.gather(
+                *(self._look_up_id(account, payment_id) for payment_id in batch)
             )
-            for payment_id, end in zip(some, ends, strict=True):
-                if end is not None:
-                    found[payment_id] = (
-                        unknown_result(end.sentence) if isinstance(end, WalletError) else end
-                    )
-            if silent := next((end for end in ends if isinstance(end, Unreachable)), None):
-                return found | dict.fromkeys(
-                    left[at + CONCURRENT_LOOKUPS_MAX :], unknown_result(silent.sentence)
-                )
-        return found
+            for payment_id, result in zip(batch, results, strict=True):
+                if isinstance(result, WalletError):
+                    transactions[payment_id] = unknown_result(result.sentence)
+                elif result is not None:
+                    transactions[payment_id] = result
+            outage = next((error for error in results if isinstance(error, Unreachable)), None)
+            if outage:
+                remaining_ids = candidate_ids[start + CONCURRENT_LOOKUPS_MAX :]
+                return transactions | dict.fromkeys(remaining_ids, unknown_result(outage.sentence))
+        return transactions
 
     async def _look_up_id(
         self, account: AccountId, payment_id: bytes

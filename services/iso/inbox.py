@@ -160,32 +160,35 @@ class Inbox:
         started_s = time.thread_time()
         self._folder.mkdir(parents=True, exist_ok=True)
         stamps = {file: stamp for file in self._folder.iterdir() if (stamp := _stat_file(file))}
-        earlier, self._stamps = self._stamps, stamps
-        unchanged = {file for file, stamp in stamps.items() if earlier.get(file) == stamp}
+        previous_stamps, self._stamps = self._stamps, stamps
+        unchanged_files = {
+            file for file, stamp in stamps.items() if previous_stamps.get(file) == stamp
+        }
         now_s = self._clock_s()
         self._changed_s = {
-            file: self._changed_s[file] if file in unchanged else now_s for file in stamps
+            file: self._changed_s[file] if file in unchanged_files else now_s for file in stamps
         }
-        self._answered &= unchanged
+        self._answered &= unchanged_files
         self._postponed = {
-            file: self._postponed[file] for file in self._postponed.keys() & unchanged
+            file: self._postponed[file] for file in self._postponed.keys() & unchanged_files
         }
-        self._failed &= unchanged
-        ready = []
+        self._failed &= unchanged_files
+        ready_files = []
         is_earlier_unsettled = False
         for file in sorted(stamps, key=lambda file: (stamps[file].modified_ns, file.name)):
-            if file not in earlier:
+            if file not in previous_stamps:
                 is_earlier_unsettled |= self._is_unread(file)
             elif is_earlier_unsettled and self._unchanged_for_s(file) < settle_s:
                 continue  # a recall must not overtake its payment
-            elif file in unchanged and file not in self._failed:
+            elif file in unchanged_files and file not in self._failed:
                 is_due = self._is_due(file, settle_s)
                 is_earlier_unsettled |= is_due is None
-                ready += [file] if is_due else []
-        idle_share = (len(unchanged) - len(ready)) / max(1, len(stamps))
+                if is_due:
+                    ready_files.append(file)
+        idle_share = (len(unchanged_files) - len(ready_files)) / max(1, len(stamps))
         pause_s = SCAN_PAUSE_FACTOR * idle_share * (time.thread_time() - started_s)
         self._pause_s = min(SETTLE_S, max(SCAN_INTERVAL_S, pause_s))
-        return ready
+        return ready_files
 
     def _is_due(self, file: Path, settle_s: float) -> bool | None:
         """Return whether it is time to read, rename or delete an unchanged file, or None if it is
@@ -222,9 +225,8 @@ class Inbox:
         """Store or reject a group of files, retire them, and return the errors of single files."""
         errors: dict[Path, Exception] = {}
         accepted: dict[Path, IntakeResult] = {}
-        for file, result in (
-            await self._ingest_files(list(filter(self._is_unread, files)))
-        ).items():
+        results = await self._ingest_files(list(filter(self._is_unread, files)))
+        for file, result in results.items():
             if isinstance(result, IntakeResult) and result.bad is not None:
                 try:
                     if await self._reject_file(file, result.bad, settle_s):
@@ -285,8 +287,8 @@ class Inbox:
         except Exception as error:  # noqa: BLE001  # the caller reports it
             errors = {file: error for file, result in results.items() if result.repeated}
         self._answered |= results.keys() - errors.keys()
-        new = sum(result.new for result in results.values())
-        log.info("file accepted", files=len(results), messages=new, repeated=len(repeated))
+        new_count = sum(result.new for result in results.values())
+        log.info("file accepted", files=len(results), messages=new_count, repeated=len(repeated))
         return errors
 
     def _retire_files(self, files: Sequence[Path]) -> dict[Path, Exception]:
@@ -339,11 +341,9 @@ def _stat_file(file: Path) -> FileStamp | None:
         file_stat = file.stat()
     except FileNotFoundError:
         return None
-    return (
-        FileStamp(file_stat.st_mtime_ns, file_stat.st_size, file_stat.st_ino)
-        if stat.S_ISREG(file_stat.st_mode)
-        else None
-    )
+    if not stat.S_ISREG(file_stat.st_mode):
+        return None
+    return FileStamp(file_stat.st_mtime_ns, file_stat.st_size, file_stat.st_ino)
 
 
 def _parse_stamp_from_name(file: Path) -> FileStamp | None:

@@ -138,9 +138,10 @@ class InquiryHandler:
                 results.final += await self._build_status_replies(row, message, request)
             case Recall() as recall:
                 replies = await self._build_recall_replies(row, message, recall)
-                (
-                    results.final if replies[0].status in FINAL_RECALL_STATUSES else results.interim
-                ).extend(replies)
+                if replies[0].status in FINAL_RECALL_STATUSES:
+                    results.final.extend(replies)
+                else:
+                    results.interim.extend(replies)
             case RecallResolution() as resolution:
                 await self._forward_resolution(row, message, resolution, results)
             case ReportRequest():
@@ -160,7 +161,8 @@ class InquiryHandler:
         """Forward this bank's response to a recall (camt.029) to the payer's bank. The submitter
         gets a reply only if it cannot be delivered.
         """
-        reporter, error = self.reporter, None
+        reporter = self.reporter
+        error = None
         outbound = await reporter.books.ask(
             build_response_notices, reporter.bank, row.key, message, resolution
         )
@@ -298,11 +300,8 @@ class InquiryHandler:
         if verdict.status == SETTLED or verdict.reason == DUPLICATE_UETR:
             return key, verdict
         cover_id = derive_payment_id("pacs.009", uetr)
-        names = (
-            [name]
-            if any(content_type[:8] == name for content_type in PAYMENT_CONTENT_TYPES)
-            else ["pacs.008", "pacs.009"]
-        )
+        is_payment_type = any(content_type[:8] == name for content_type in PAYMENT_CONTENT_TYPES)
+        names = [name] if is_payment_type else ["pacs.008", "pacs.009"]
         keys = [key, *(derive_payment_id(message_name, uetr) for message_name in names)]
         if verdict.reason == COVERED or await self._needs_cover(row):
             keys = [cover_id]  # the cover moves the money, and may still arrive
@@ -352,17 +351,13 @@ class InquiryHandler:
         uetr = recalled.original.ids.uetr or ""
         payments = await books.ask(find_settled_payments, [key], self.account)
         bank = payments[0].payee_bank if payments else None
-        for returned in await books.ask(settled_with_uetr, uetr, "pacs.004") if payments else ():
-            if (returned.payer_bank, returned.payee, returned.asset) == (
-                bank,
-                self.account,
-                payments[0].asset,
-            ):
+        returns = await books.ask(settled_with_uetr, uetr, "pacs.004") if payments else []
+        for returned in returns:
+            is_from_payee = returned.payer_bank == bank and returned.payee == self.account
+            if is_from_payee and returned.asset == payments[0].asset:
                 exponent = self.ledger.wallet.terms.decimals(returned.asset)
-                returned_amount, original_amount = (
-                    format_amount(payment.amount_minor, exponent)
-                    for payment in (returned, payments[0])
-                )
+                returned_amount = format_amount(returned.amount_minor, exponent)
+                original_amount = format_amount(payments[0].amount_minor, exponent)
                 return Resolution(
                     "CNCL",
                     None,

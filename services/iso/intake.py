@@ -166,6 +166,7 @@ class Intake:
     async def _ingest_group(
         self, files: Sequence[Sequence[Message]]
     ) -> Sequence[IntakeResult | Exception]:
+        """Store files together. On failure, bisect the group to isolate the bad files."""
         try:
             async with self._lock:
                 return await self._store_group(files)
@@ -184,14 +185,17 @@ class Intake:
         """Store and release all of these files in one transaction, or raise `_BadFile`."""
         await self._drop_unfinished_file()
         legacy = LegacyOrders(self._database, self._read_stored_messages)
-        resolved = await self._resolve_messages(list(chain(*files)), legacy, self._local_time())
-        new_rows = [row for row in resolved if isinstance(row, NewMessage)]
+        resolved_rows = await self._resolve_messages(
+            list(chain(*files)), legacy, self._local_time()
+        )
+        new_rows = [row for row in resolved_rows if isinstance(row, NewMessage)]
         numbers = iter(
             await self._database.write_durably(_add_released_messages, new_rows, self._now_ms())
         )
-        results, remaining = [], iter(resolved)
+        results = []
+        remaining_rows = iter(resolved_rows)
         for messages in files:
-            rows = list(islice(remaining, len(messages)))
+            rows = list(islice(remaining_rows, len(messages)))
             own_numbers = [next(numbers) for row in rows if isinstance(row, NewMessage)]
             results.append(IntakeResult(len(own_numbers), own_numbers, _list_repeated(rows)))
         return results
@@ -295,9 +299,9 @@ class Intake:
             if message.faults:
                 error = message.faults[0]
                 further_errors = len(message.faults) - 1 + message.faults_more
-                text = str(error) + (
-                    f" Further errors: {further_errors}." if further_errors else ""
-                )
+                text = str(error)
+                if further_errors:
+                    text += f" Further errors: {further_errors}."
                 raise _BadFile(FileRejection(reference, text, error.element, message))
             date_error = find_future_date_error(message, now)
             if date_error and not (self._accepts_early and await self._accepts_early(message)):
@@ -317,9 +321,8 @@ class Intake:
         if not rows:
             return {}
         pairs = [(row.people, row.sealed) for row in rows]
-        decrypted = list(
-            zip(rows, await asyncio.to_thread(decrypt_messages, self._vault, pairs), strict=True)
-        )
+        messages = await asyncio.to_thread(decrypt_messages, self._vault, pairs)
+        decrypted = list(zip(rows, messages, strict=True))
         if unreadable_keys := [row.key for row, message in decrypted if message is None]:
             await self._database.write_durably(store.delete_messages, unreadable_keys)
         return {row.key: (row, message) for row, message in decrypted if message is not None}

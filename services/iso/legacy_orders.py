@@ -114,10 +114,8 @@ class LegacyOrders:
         for index, (file_key, position) in locations.items():
             message = messages[index]
             if not position:
-                if (
-                    self._matched.pop(file_key, 0) < self._sizes[file_key]
-                    or file_key in self._changed
-                ):
+                matched_count = self._matched.pop(file_key, 0)
+                if matched_count < self._sizes[file_key] or file_key in self._changed:
                     return rows, message
             elif key := _find_matching_key(message, indexed.get((file_key, position), ()), stored):
                 self._matched[file_key] += 1

@@ -97,8 +97,10 @@ def _read_rejected_messages(
     for row, message in zip(rows, messages, strict=True):
         if message is None or (summary := _summarize_message(message)) is None:
             continue
-        final = [it for it in responses.get(row.number, ()) if it.status == REJECTED]
-        document = vault.open(final[0].people, final[0].sealed, ANSWER_PURPOSE) if final else None
+        replies = [reply for reply in responses.get(row.number, ()) if reply.status == REJECTED]
+        document = None
+        if replies:
+            document = vault.open(replies[0].people, replies[0].sealed, ANSWER_PURPOSE)
         status = None if document is None else parse_status(document)
         summaries[row.key] = replace(summary, explanation=None if status is None else status.text)
     return {marker: summaries[marker.id] for marker in markers if marker.id in summaries}

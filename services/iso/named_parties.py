@@ -54,10 +54,14 @@ def extract_parties(canonical: bytes) -> tuple[ScreenedParty, ...]:
 
 def _parse_party(parent: Element, element: Element) -> ScreenedParty:
     texts = _index_texts(element)
-    name, bic, lei = texts.get("Nm", ""), _get_bic(texts), texts.get("LEI", "")
-    account, iban, mark = parent.find(f"{element.tag}Acct"), "", ""
+    name = texts.get("Nm", "")
+    bic = _get_bic(texts)
+    lei = texts.get("LEI", "")
+    account = parent.find(f"{element.tag}Acct")
+    iban = mark = ""
     if account is not None:
-        iban, number = _index_texts(account).get("IBAN", ""), account.findtext("Id/Othr/Id")
+        iban = _index_texts(account).get("IBAN", "")
+        number = account.findtext("Id/Othr/Id")
         if iban:
             mark = iban_mark(iban)
         elif number and (code := _parse_bank_code(parent.find(f"{element.tag}Agt"))):

@@ -120,8 +120,8 @@ class Notifier:
         """Build the next batch of camt.054 notifications after a ledger position, and return it
         with the position to continue from.
         """
-        latest = _latest_position(snapshot)
-        if latest <= position:
+        latest_position = _latest_position(snapshot)
+        if latest_position <= position:
             return [], position
         reporter = self.reporter
         lines: list[Line] = []
@@ -153,7 +153,8 @@ class Notifier:
                 (entry,),
             )
             files.append(ReportFile(message_id, build_report_file(reporter.by.agent, report)))
-        return files, (None if query is None else query.after) or latest
+        cursor = None if query is None else query.after
+        return files, cursor or latest_position
 
 
 def _latest_position(snapshot: ReadSnapshot) -> Place:

@@ -81,9 +81,9 @@ def build_pacs008(
     """
     elements = _extract_order_elements(order)
     for tag, known_agent in (("DbtrAgt", writer.agent), ("CdtrAgt", creditor_agent)):
-        if not _IDENTIFIED.search("".join(elements.get(tag, []))) and (
-            agent_xml := agent_element(tag, known_agent)
-        ):
+        if _IDENTIFIED.search("".join(elements.get(tag, []))):
+            continue
+        if agent_xml := agent_element(tag, known_agent):
             elements[tag] = [agent_xml]
     elements.setdefault("CdtrAgt", [parent_element("CdtrAgt", _NOT_PROVIDED)])
     ids = split_child_elements(elements["PmtId"][0])

@@ -126,16 +126,16 @@ class PaymentAttempts:
             used = await self._before.find_earlier_transactions(list(messages))
             missed = {id_: messages[id_] for id_ in used if used[id_].verdict.has_missed_date}
             dates = await self._record_dates(missed, holders)
-            later = []
+            next_candidates = []
             for id_, row, message in candidates:
                 if (id_ in used and used[id_].is_unknown) or (id_ in missed and id_ not in dates):
                     continue
                 is_later = id_ in dates and value_date(message) > dates[id_]
                 if is_later and get_uetr(message) and (next_id := next_attempt_id(id_)):
-                    later.append((bytes(next_id), row, message))
+                    next_candidates.append((bytes(next_id), row, message))
                 else:
                     attempts[row.number] = Attempt(id_, holders.get(id_), id_ in missed)
-            candidates = later
+            candidates = next_candidates
         return attempts
 
     async def _record_dates(
@@ -191,17 +191,17 @@ class PaymentAttempts:
         Until then, a restored database could mistake the message for the attempt's first one, and
         the attempt could still miss its value date.
         """
-        ended = {
+        ended_attempts = {
             number: attempt
             for number, attempt in conflicts.items()
             if attempt.holder is None or attempt.holder.state is State.ENDED
         }
-        used = await self._refusals.refuse_unused(
-            {attempt.id: _REUSED_UETR for attempt in ended.values()}
+        transactions = await self._refusals.refuse_unused(
+            {attempt.id: _REUSED_UETR for attempt in ended_attempts.values()}
         )
         rejections: dict[int, Verdict] = {}
-        for number, attempt in ended.items():
-            outcome = used[attempt.id].verdict
+        for number, attempt in ended_attempts.items():
+            outcome = transactions[attempt.id].verdict
             if outcome.is_final and outcome.has_missed_date == attempt.has_missed_date:
                 rejections[number] = _DATE_NOT_LATER if attempt.has_missed_date else _REUSED_UETR
         return rejections

@@ -119,12 +119,12 @@ class PaymentFinder:
         return_id = derive_payment_id("pacs.004", uetr)
         if named_id in payments and payments[named_id].verdict.reason != COVERED:
             return payments[named_id]
-        others = [
+        candidates = [
             payment
             for first_id, payment in payments.items()
             if not name or return_id not in (named_id, first_id)
         ]
-        return min(others, key=lambda payment: payment.verdict.status == REJECTED, default=None)
+        return min(candidates, key=lambda payment: payment.verdict.status == REJECTED, default=None)
 
     async def _latest_attempts(self, uetr: str) -> dict[bytes, FoundPayment]:
         """Return the latest attempt of each payment with a UETR, by its first attempt's id."""

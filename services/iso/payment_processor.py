@@ -218,10 +218,8 @@ class PaymentProcessor:
         if not is_payment_message(message):  # the summary of orders that have been accepted
             return True
         now_ms = self._wallet.now_ms()
-        if (
-            await ledger.signing.compute_terms(message, get_currency(message), now_ms)
-            is not NOT_DUE
-        ):
+        terms = await ledger.signing.compute_terms(message, get_currency(message), now_ms)
+        if terms is not NOT_DUE:
             return True
         return await self._may_be_known(message)
 
@@ -231,7 +229,7 @@ class PaymentProcessor:
         Attempts that missed an earlier date are skipped, so that a later attempt's date is checked
         like a first one's.
         """
-        before = self._ledger.before
+        duplicate_check = self._ledger.before
         first_id = derive_message_key(message)
         if await self._database.read(store.find_messages, [derive_conflict_key(first_id, message)]):
             return True
@@ -239,13 +237,13 @@ class PaymentProcessor:
             row = (await self._database.read(store.find_messages, [id_])).get(id_)
             if row is not None and row.state is not State.ENDED:
                 return True
-            earlier = (await before.find_earlier_transactions([id_])).get(id_)
+            earlier = (await duplicate_check.find_earlier_transactions([id_])).get(id_)
             if earlier is not None and earlier.is_unknown and row is None:
-                why = earlier.verdict.text
-                raise OperationalError(f"cannot check a future-dated payment: {why}")
+                reason = earlier.verdict.text
+                raise OperationalError(f"cannot check a future-dated payment: {reason}")
             if earlier is None or not earlier.verdict.has_missed_date:
                 return row is not None or earlier is not None
-            missed_date = (await before.missed_dates([id_])).get(id_)
+            missed_date = (await duplicate_check.missed_dates([id_])).get(id_)
             if missed_date is None or value_date(message) <= missed_date:
                 return True
         return True
@@ -331,11 +329,9 @@ class PaymentProcessor:
                 if isinstance(failure, DeliveryFailure)
             ]
         raw_by_row = await run_batch_signing(self._wallet.signer, self._sign_payments, ready)
-        missing_rows = (
-            await self._database.write_durably(store.store_signed, raw_by_row)
-            if raw_by_row
-            else set()
-        )
+        missing_rows: set[int] = set()
+        if raw_by_row:
+            missing_rows = await self._database.write_durably(store.store_signed, raw_by_row)
         signed = [
             (replace(payment.row, signed=raw_by_row[payment.row.number]), payment.message)
             for payment in ready

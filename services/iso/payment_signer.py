@@ -122,7 +122,8 @@ class PaymentSigner:
         """Build and sign a ledger payment that includes a hash commitment to its ISO 20022
         message.
         """
-        wallet, transfer_args = self.wallet, (payee, amount.currency, amount.minor)
+        wallet = self.wallet
+        transfer_args = (payee, amount.currency, amount.minor)
         if (queue := terms.queue) is not None:
             options = InstructionOption.MAY_QUEUE
             if queue.is_for_customer:

@@ -100,11 +100,10 @@ def read_pending_entries(
             detail=LegDetail(INSTRUCTION, row.leg, is_payer),
         )
         amounts.append((line, -row.amount_minor if is_payer else row.amount_minor))
+    booked_entries = build_entries(snapshot, data_source, amounts, zone)
     entries = [
         replace(booked.entry, is_pending=True, note=_NOTES[row.state])
-        for row, booked in zip(
-            rows, build_entries(snapshot, data_source, amounts, zone), strict=True
-        )
+        for row, booked in zip(rows, booked_entries, strict=True)
     ]
-    last = PendingCursor(rows[-1].position, rows[-1].leg) if rows else after
-    return entries, last if has_more else None
+    cursor = PendingCursor(rows[-1].position, rows[-1].leg) if rows else after
+    return entries, cursor if has_more else None

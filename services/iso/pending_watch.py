@@ -54,9 +54,9 @@ class PendingWatch:
 
     def _read_ended_payments(self, snapshot: ReadSnapshot) -> tuple[list[bytes], int]:
         """Return the ids of the payments that have ended, and the position to continue from."""
-        newest = last_position_in(snapshot.as_of.height)
-        if self._position is None or newest <= self._position:
-            return [], newest
+        newest_position = last_position_in(snapshot.as_of.height)
+        if self._position is None or newest_position <= self._position:
+            return [], newest_position
         waits, payments = snapshot.tables.waits.c, snapshot.tables.payments.c
         rows = snapshot.connection.execute(
             select(payments.id, waits.ended)
@@ -65,9 +65,10 @@ class PendingWatch:
             )
             .where(
                 waits.payer == lookup_account_number(snapshot, self.account),
-                waits.ended.between(self._position + 1, newest),
+                waits.ended.between(self._position + 1, newest_position),
             )
             .order_by(waits.ended)
             .limit(ENDED_MAX)
         ).all()
-        return [row.id for row in rows], rows[-1].ended if len(rows) == ENDED_MAX else newest
+        next_position = rows[-1].ended if len(rows) == ENDED_MAX else newest_position
+        return [row.id for row in rows], next_position

@@ -61,19 +61,19 @@ def _reassign_messages(connection: Connection, vault: Vault, separation: Separat
         if message is not None
     }
     for key, new_subjects in find_new_subjects(separation, documents).items():
-        row, old_subjects = rows[key], documents[key][0]
+        row = rows[key]
+        old_subjects, _ = documents[key]
         sealed = vault.reencrypt(old_subjects, new_subjects, row.sealed, PURPOSE)
         connection.execute(
             update(MESSAGES)
             .where(MESSAGES.c.key == key)
             .values(people=b"".join(new_subjects), sealed=sealed)
         )
-        for answer in connection.execute(
-            select(ANSWERS).where(ANSWERS.c.message == row.number)
-        ).all():
-            sealed = vault.reencrypt(old_subjects, new_subjects, answer.sealed, ANSWER_PURPOSE)
+        responses_query = select(ANSWERS).where(ANSWERS.c.message == row.number)
+        for response in connection.execute(responses_query).all():
+            sealed = vault.reencrypt(old_subjects, new_subjects, response.sealed, ANSWER_PURPOSE)
             connection.execute(
-                update(ANSWERS).where(ANSWERS.c.id == answer.id).values(sealed=sealed)
+                update(ANSWERS).where(ANSWERS.c.id == response.id).values(sealed=sealed)
             )
         relink_record(connection, store.KIND, key, new_subjects)
 

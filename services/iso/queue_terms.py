@@ -93,7 +93,7 @@ def compute_queue_terms(
     if is_instant and now_ms < earliest_ms < now_ms + WAIT_MS_MAX:
         day = datetime.fromtimestamp(earliest_ms / 1_000, zone).date()
     is_firm = not allow_past_dates and (day != NO_DATE or not isinstance(content, Initiation))
-    current = calendar.day_at(now_ms)
+    current_day = calendar.day_at(now_ms)
     business_day = _payable_day(calendar, day, now_ms)
     if business_day is not None:
         if time_of_day and not is_instant:
@@ -106,12 +106,12 @@ def compute_queue_terms(
                     AFTER_CUTOFF, "FrTm is after the close of the value date."
                 )
         earliest_ms = max(earliest_ms, business_day.open_ms)
-    elif current is not None and is_firm and date_to_number(day) < current.date:
-        if not is_instant or earliest_ms < (calendar.last_close_ms(now_ms) or current.open_ms):
+    elif current_day is not None and is_firm and date_to_number(day) < current_day.date:
+        if not is_instant or earliest_ms < (calendar.last_close_ms(now_ms) or current_day.open_ms):
             return DATE_CLOSED
-    elif (current is not None and not is_instant and date_to_number(day) > current.date) or (
-        day > now.date() and (not time_of_day or earliest_ms > now_ms)
-    ):
+    elif (
+        current_day is not None and not is_instant and date_to_number(day) > current_day.date
+    ) or (day > now.date() and (not time_of_day or earliest_ms > now_ms)):
         return NOT_DUE
     settle_by_ms = _deadline_ms(
         message, calendar, zone, max(now_ms, earliest_ms), wait_ms, business_day
@@ -127,17 +127,15 @@ def compute_queue_terms(
     if earliest_ms >= now_ms + WAIT_MS_MAX:
         return NOT_DUE
     priority = content.priority if isinstance(content, _INTERBANK) else None
-    following = (
-        calendar.day_at(business_day.close_ms)
-        if business_day and is_firm and not is_instant
-        else None
-    )
+    next_day = None
+    if business_day and is_firm and not is_instant:
+        next_day = calendar.day_at(business_day.close_ms)
     return QueueTerms(
         min(settle_by_ms, now_ms + WAIT_MS_MAX),
         earliest_ms if earliest_ms > now_ms - CLOCK_SKEW_MAX.seconds * 1_000 else 0,
         _PRIORITIES.get(priority, Priority.NORMAL),
         isinstance(content, CustomerTransfer | Initiation),
-        None if following is None else following.open_ms,
+        None if next_day is None else next_day.open_ms,
     )
 
 
@@ -200,17 +198,18 @@ def _deadline_ms(
     zone: tzinfo | None,
     start_ms: int,
     wait_ms: int,
-    dated: BusinessDay | None,
+    business_day: BusinessDay | None,
 ) -> int:
     """Return when a payment that waits from `start_ms` expires. Only `RjctTm` can shorten that."""
     content = message.content
     if isinstance(content, CustomerTransfer | BankTransfer) and content.reject_time:
-        within_ms = (
-            _find_instant_in_day(dated, content.reject_time, zone, start_ms) if dated else None
-        )
+        within_ms = None
+        if business_day:
+            within_ms = _find_instant_in_day(business_day, content.reject_time, zone, start_ms)
         return within_ms or to_unix_ms(value_date(message), content.reject_time, zone)
-    clock = till_time(message)
-    return max(start_ms + wait_ms, till_time_ms(message, clock, calendar, zone) if clock else 0)
+    time_of_day = till_time(message)
+    till_ms = till_time_ms(message, time_of_day, calendar, zone) if time_of_day else 0
+    return max(start_ms + wait_ms, till_ms)
 
 
 def _find_instant_in_day(
@@ -225,9 +224,8 @@ def _find_instant_in_day(
     if time_of_day.strip().startswith(("00:00:00", "24")):
         return None
     for day_offset in (0, -1, 1):
-        at_ms = to_unix_ms(
-            date_from_number(day.date) + timedelta(days=day_offset), time_of_day, zone
-        )
+        calendar_date = date_from_number(day.date) + timedelta(days=day_offset)
+        at_ms = to_unix_ms(calendar_date, time_of_day, zone)
         if day.open_ms <= at_ms <= day.close_ms:
             return at_ms if at_ms > after_ms else None
     return None

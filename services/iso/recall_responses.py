@@ -94,10 +94,12 @@ async def find_recall_refusal(
         recalled_ms: When the recall was received. Earlier responses answered another recall.
     """
     rows = await database.read(_read_responses, bank, payment)
-    newer = [row for row in rows if row.word.taken_ms >= recalled_ms]
-    for notice in await asyncio.to_thread(passed.decrypt_messages, vault, newer):
+    newer_rows = [row for row in rows if row.word.taken_ms >= recalled_ms]
+    for notice in await asyncio.to_thread(passed.decrypt_messages, vault, newer_rows):
         content = None if notice is None else read([notice.document])[0].content
-        for response in content.payments if isinstance(content, RecallResolution) else ():
+        if not isinstance(content, RecallResolution):
+            continue
+        for response in content.payments:
             if response.status == DECLINED and _is_response_to_recall(response, recalled):
                 return response.reasons[0] if response.reasons else Reason(None, ())
     return None

@@ -139,23 +139,19 @@ class RefusalRecorder:
                     held = await wallet.fetch_outcome(wallet.account, PaymentId(id_))
                 if isinstance(held, Interim):
                     await wallet.cancel(held, timeout_s=RECORD_TIMEOUT_S)
-            earlier = (await self._duplicate_check.find_earlier_transactions([id_])).get(
-                id_, earlier
-            )
+            transactions = await self._duplicate_check.find_earlier_transactions([id_])
+            earlier = transactions.get(id_, earlier)
         if not earlier.has_left_queue or earlier.verdict.has_missed_date:
             return earlier
         # If a missed date were recorded later, the cancelled payment would get another attempt.
         marker_id = missed_date_id(id_)
-        date_marker = (await self.mark_unused({marker_id: encode_refusal_note(RECALLED)}))[
-            marker_id
-        ]
+        markers = await self.mark_unused({marker_id: encode_refusal_note(RECALLED)})
+        date_marker = markers[marker_id]
         if date_marker.is_unknown:
             return date_marker
-        return (
-            replace(earlier, verdict=DATE_WITHDRAWN)
-            if decode_missed_date(date_marker.note)
-            else earlier
-        )
+        if decode_missed_date(date_marker.note):
+            return replace(earlier, verdict=DATE_WITHDRAWN)
+        return earlier
 
     def _sign_markers(self, notes: Mapping[bytes, bytes], lookup_ms: int) -> list[Signed]:
         wallet = self._wallet

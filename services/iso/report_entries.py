@@ -170,11 +170,10 @@ def build_booked_entries(
     entries = []
     for item in build_entries(snapshot, data_source, booked, zone):
         entry_date = day or dates.get((item.line.asset.code, item.line.place.height))
-        entries.append(
-            item
-            if entry_date is None
-            else replace(item, entry=replace(item.entry, business_date=entry_date))
-        )
+        if entry_date is None:
+            entries.append(item)
+        else:
+            entries.append(replace(item, entry=replace(item.entry, business_date=entry_date)))
     return entries
 
 
@@ -186,12 +185,8 @@ def build_entries(
 ) -> list[BookedEntry]:
     """Return an entry for each line and its signed amount, with the details of its payment."""
     account_ids = {line.account for line, _ in amounts}
-    sides = read_account_sides(
-        snapshot,
-        data_source,
-        account_ids
-        | {history_line.other.account for history_line, _ in amounts if history_line.other},
-    )
+    counterparty_ids = {line.other.account for line, _ in amounts if line.other}
+    sides = read_account_sides(snapshot, data_source, account_ids | counterparty_ids)
     payments = {
         payment
         for line, amount_minor in amounts
@@ -248,16 +243,16 @@ def _to_reported_payment(
 def _build_ledger_details(
     line: Line, amount_minor: int, sides: Mapping[bytes, AccountSide]
 ) -> Details:
-    own = sides[line.account]
-    other = None if line.other is None else sides.get(line.other.account)
-    debtor, creditor = (own, other) if amount_minor < 0 else (other, own)
+    own_side = sides[line.account]
+    other_side = None if line.other is None else sides.get(line.other.account)
+    debtor, creditor = (own_side, other_side) if amount_minor < 0 else (other_side, own_side)
     is_seizure = _get_transaction_kind(line) == SEIZE
-    if other is None or is_seizure:
+    if other_side is None or is_seizure:
         family = "OTHR"
     elif line.refunds is not None:
         family = "RRTN"
     else:
-        family = "BOOK" if own.participant == other.participant else "DMCT"
+        family = "BOOK" if own_side.participant == other_side.participant else "DMCT"
     reference = line.reference or ""
     fits_id_field = len(reference) <= 35
     # This links the legs of a split, and an authorization with its capture.

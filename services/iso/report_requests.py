@@ -123,25 +123,24 @@ def _validate_request(
     account = _resolve_account(snapshot, reporter, requested.account)
     if requested.first_day is None:
         return _ValidatedRequest(name, account, [None])
-    newest = reporter.find_latest_date(snapshot, name, account)
-    first = requested.first_day
-    last = min(requested.last_day or newest, newest)
-    if first > newest:
+    latest_day = reporter.find_latest_date(snapshot, name, account)
+    first_day = requested.first_day
+    last_day = min(requested.last_day or latest_day, latest_day)
+    if first_day > latest_day:
         problem = "has not ended" if name == STATEMENT else "has not started"
         raise _Declined(
             "DT01",
-            f"No report is available: {first} {problem} yet in the books service.",
+            f"No report is available: {first_day} {problem} yet in the books service.",
             "RptgPrd",
         )
-    if last < first:
-        raise _Declined("DT01", f"The period ends before its start date, {first}.", "RptgPrd")
-    if (last - first).days >= DAYS_MAX:
+    if last_day < first_day:
+        raise _Declined("DT01", f"The period ends before its start date, {first_day}.", "RptgPrd")
+    if (last_day - first_day).days >= DAYS_MAX:
         raise _Declined(
             "DT01", f"The period is longer than the limit of {DAYS_MAX} days.", "RptgPrd"
         )
-    return _ValidatedRequest(
-        name, account, [first + timedelta(days=offset) for offset in range((last - first).days + 1)]
-    )
+    days = [first_day + timedelta(days=offset) for offset in range((last_day - first_day).days + 1)]
+    return _ValidatedRequest(name, account, days)
 
 
 def _resolve_account(

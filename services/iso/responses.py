@@ -189,9 +189,8 @@ class GatewayResponses:
         self._count_responses(stored)
         await self._publish_final([response.id for response in stored])
         if self._folder is not None and len(stored) < len(encrypted):
-            recorded_ids = {
-                id_ for id_, _, _ in await self._database.read(store.read_staged_responses)
-            }
+            staged_responses = await self._database.read(store.read_staged_responses)
+            recorded_ids = {id_ for id_, _, _ in staged_responses}
             orphaned = [
                 response_file_name(response.id)
                 for response in encrypted
@@ -320,7 +319,9 @@ class GatewayResponses:
         self, message: Message, verdict: Verdict, now: datetime, message_id: str
     ) -> bytes:
         """Return the pacs.002 or pain.002 that reports a payment's status."""
-        writer, entry, settled_at = self._writer, verdict.entry, verdict.settlement_time
+        writer = self._writer
+        entry = verdict.entry
+        settled_at = verdict.settlement_time
         status = status_writer.Status(verdict.status, verdict.reason, verdict.text)
         if self._should_use_pain_002(message):
             return status_writer.build_order_status_report(

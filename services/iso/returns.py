@@ -48,29 +48,30 @@ class ReturnReserver:
         The gateway can reserve only in its own account. For a payment to another account of the
         bank, it counts the refunds that the ledger has so far.
         """
-        wallet, place = self._wallet, original.place
+        wallet = self._wallet
+        position = original.place
         if amount.currency != original.asset:
             return gateway_rejection_status(
                 WRONG_AMOUNT,
                 f"The return must be in {original.asset}, the currency of the original payment.",
             )
         lookup_ms = wallet.now_ms()
-        remaining_minor, reserved_minor = original.amount_minor, 0
+        remaining_minor = original.amount_minor
+        reserved_minor = 0
         for number in range(REFUNDS_MAX):
-            slot = refund_id(place.height, place.index, number)
-            earlier = (
-                await self._duplicate_check.find_earlier_transactions(
-                    [slot], AccountId(original.payee)
-                )
-            ).get(slot)
-            if earlier is None:
+            slot = refund_id(position.height, position.index, number)
+            refunds = await self._duplicate_check.find_earlier_transactions(
+                [slot], AccountId(original.payee)
+            )
+            refund = refunds.get(slot)
+            if refund is None:
                 break
-            if earlier.is_unknown:
-                return earlier.verdict
-            if earlier.note == id_:
-                reserved_minor = max(reserved_minor, earlier.amount_minor or 0)
-            elif earlier.verdict.status != REJECTED:  # a held refund may still settle
-                remaining_minor -= earlier.amount_minor or 0
+            if refund.is_unknown:
+                return refund.verdict
+            if refund.note == id_:
+                reserved_minor = max(reserved_minor, refund.amount_minor or 0)
+            elif refund.verdict.status != REJECTED:  # a held refund may still settle
+                remaining_minor -= refund.amount_minor or 0
         else:
             return gateway_rejection_status(
                 "NARR", f"The payment has reached the limit of {REFUNDS_MAX} refund attempts."

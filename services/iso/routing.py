@@ -104,9 +104,8 @@ class DirectoryRouter:
         routes = []
         for message, target in zip(messages, targets, strict=True):
             if isinstance(message.content, Initiation):
-                route = self._reject_foreign_debit(message, directory) or _resolve_order_route(
-                    target, directory
-                )
+                rejection = self._reject_foreign_debit(message, directory)
+                route = rejection or _resolve_order_route(target, directory)
             else:
                 route = _resolve_route(target, directory)
             if isinstance(message.content, Return):
@@ -143,7 +142,7 @@ class DirectoryRouter:
         received = [
             payment
             for payment in payments
-            if payment.payee_bank == self._bank != payment.payer_bank
+            if payment.payee_bank == self._bank and payment.payer_bank != self._bank
         ]
         received.sort(key=lambda payment: (payment.payer_bank != instructed, payment.position))
         bank = received[0].payer_bank if received else None

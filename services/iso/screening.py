@@ -86,13 +86,13 @@ class MessageScreening:
         This fills the service's cache, so that a large file does not delay the bank's other
         payments in the nodes' queues.
         """
-        pending = len(keys)
+        pending_count = len(keys)
         deadline_s = time.monotonic() + STALL_S
-        while pending and time.monotonic() < deadline_s:
+        while pending_count and time.monotonic() < deadline_s:
             await asyncio.sleep(POLL_S)
-            previous = pending
-            pending = await self._database.read(self._count_pending, keys)
-            if pending < previous:
+            previous_count = pending_count
+            pending_count = await self._database.read(self._count_pending, keys)
+            if pending_count < previous_count:
                 deadline_s = time.monotonic() + STALL_S
 
     def _count_pending(self, connection: Connection, keys: Sequence[bytes]) -> int:

@@ -148,9 +148,8 @@ async def _serve(config: IsoConfig, source: Path, on_ready: Callable[[str], None
         await gateway.monitor.check_at_start()
         if config.listen:
             listen = HostPort.parse(config.listen)
-            address = str(
-                HostPort(listen.host, await gateway.server.start(listen.host, listen.port))
-            )
+            port = await gateway.server.start(listen.host, listen.port)
+            address = str(HostPort(listen.host, port))
         tune_garbage_collector()
         await asyncio.to_thread(use_large_pages)
         on_ready(address)
@@ -369,10 +368,9 @@ async def _hold_lease(
 
     This also determines the account that the gateway pays from, and sets it on the wallet.
     """
-    configured = AccountId(bytes.fromhex(config.account)) if config.account else None
-    identity = await resolve_identity(
-        wallet, configured, await database.read(store_ownership.owner)
-    )
+    configured_account = AccountId(bytes.fromhex(config.account)) if config.account else None
+    stored_identity = await database.read(store_ownership.owner)
+    identity = await resolve_identity(wallet, configured_account, stored_identity)
     wallet.own_account = identity.account
     location = socket.gethostname().encode() + b"\0" + bytes(config.folder.resolve())
     holder = sha256(location).digest()

@@ -242,8 +242,9 @@ def add_interim_responses(
         for answer in answers
         if answer.message in unanswered_numbers and answer.id not in stored_ids
     ]
-    for superseded in _iter_chunks(answer.message for answer in added if supersede):
-        connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(superseded)))
+    if supersede:
+        for superseded in _iter_chunks(answer.message for answer in added):
+            connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(superseded)))
     if added:
         connection.execute(insert(ANSWERS), [_to_answer_row(answer) for answer in added])
     return added

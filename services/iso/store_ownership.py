@@ -90,9 +90,8 @@ def _check_earlier_payments(
     query = query.order_by(MESSAGES.c.number.desc()).limit(PAYMENTS_INSPECTED)
     accounts = {decode(raw).account for raw in connection.scalars(query)}
     other_accounts = sorted(accounts - {identity.account})
-    if identity.account not in accounts and any(
-        account in other_banks for account in other_accounts
-    ):
+    has_other_bank = any(account in other_banks for account in other_accounts)
+    if identity.account not in accounts and has_other_bank:
         raise OperationalError(
             f"this database holds payments of another bank's gateway: {_SEPARATE_STORE_HINT}"
         )

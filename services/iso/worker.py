@@ -244,26 +244,26 @@ class GatewayWorker:
     async def _process_payments(self, payments: Mapping[int, Paid]) -> None:
         parts = self._parts
         unfinished = dict(payments)
-        latest: Verdicts = {}
+        latest_statuses: Verdicts = {}
         unassigned: list[Paid] = []
         async with aclosing(parts.paying.pay(list(payments.values()))) as reports:
             async for verdicts in reports:
-                latest |= verdicts
-                final = []
+                latest_statuses |= verdicts
+                final_statuses = []
                 for number, verdict in verdicts.items():
                     if needs_assignment(payments[number][1], verdict):
                         unassigned.append(unfinished.pop(number))
                     elif verdict.is_final:
-                        final.append((*unfinished.pop(number), verdict))
-                await parts.answers.send_final_statuses(final)
+                        final_statuses.append((*unfinished.pop(number), verdict))
+                await parts.answers.send_final_statuses(final_statuses)
         if unassigned:
-            await self._assign_attempts(unassigned, latest)
+            await self._assign_attempts(unassigned, latest_statuses)
         now_ms = parts.now_ms()
         pending = []
         warnings = []
         by_delay = defaultdict[int, list[int]](list)
         for number, (row, message) in unfinished.items():
-            verdict = latest.get(number, Verdict(PENDING))
+            verdict = latest_statuses.get(number, Verdict(PENDING))
             age_ms = now_ms - row.came_ms
             if verdict.is_warning:
                 warnings.append((row, message, verdict))

@@ -80,9 +80,8 @@ def _group_name_aliases(marks: Collection[str], entries: Sequence[Entry]) -> dic
     """Map each payee name to all names of the same person. Entries with the same IBAN and account
     but different names are treated as one person who was renamed.
     """
-    aliases = {
-        name: {name} for name in (name_mark(payee_entry.payee.name) for payee_entry in entries)
-    }
+    names = (name_mark(entry.payee.name) for entry in entries)
+    aliases = {name: {name} for name in names}
     first_name: dict[tuple[str, ...], str] = {}
     for entry in entries:
         entry_marks = tuple(find_entry_marks(entry, marks))

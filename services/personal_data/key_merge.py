@@ -39,9 +39,8 @@ def open_key_backup(path: Path, secret: bytes) -> Iterator[Connection]:
     """
     with closing(sqlite3.connect(":memory:", check_same_thread=False)) as memory_db:
         try:
-            with closing(
-                sqlite3.connect(f"{path.resolve().as_uri()}?immutable=1", uri=True)
-            ) as file_db:
+            uri = f"{path.resolve().as_uri()}?immutable=1"
+            with closing(sqlite3.connect(uri, uri=True)) as file_db:
                 file_db.backup(memory_db)
             (integrity,) = memory_db.execute("PRAGMA integrity_check(1)").fetchone()
             memory_db.execute("SELECT format FROM key_database")
@@ -79,7 +78,7 @@ def merge_backup(key_database: KeyDatabase, backup: Connection) -> None:
 
 
 def _merge_people(target: Connection, backup: Connection) -> None:
-    erased = set(target.scalars(select(ERASURES.c.person)))
+    erased_ids = set(target.scalars(select(ERASURES.c.person)))
     # An outdated key database may still have the identifiers of erased ids. They must not displace
     # those of a customer who has returned. The erasure log has what `repair` needs of them.
     for table in (MARKS, NAMES):
@@ -87,7 +86,7 @@ def _merge_people(target: Connection, backup: Connection) -> None:
     existing_ids = set(target.scalars(select(PEOPLE.c.id)))
     groups: dict[bytes, list[dict[str, Any]]] = {}
     for row in _fetch_rows(backup, PEOPLE):
-        if row["id"] not in erased:
+        if row["id"] not in erased_ids:
             groups.setdefault(row["one"], []).append(row)
     added_rows = []
     for group_id, rows in groups.items():
@@ -110,9 +109,8 @@ def _merge_people(target: Connection, backup: Connection) -> None:
     names = [row for row in _fetch_rows(backup, NAMES) if row["person"] in ids_added]
     for batch in batched(names):
         target.execute(insert(NAMES), batch)
-    _insert_missing(
-        target, HOLDS, [row for row in _fetch_rows(backup, HOLDS) if row["person"] not in erased]
-    )
+    holds = [row for row in _fetch_rows(backup, HOLDS) if row["person"] not in erased_ids]
+    _insert_missing(target, HOLDS, holds)
 
 
 def _fetch_rows(connection: Connection, table: Table) -> list[dict[str, Any]]:
@@ -126,9 +124,8 @@ def _insert_missing(
     (key,) = table.primary_key
     skipped = []
     for batch in batched(rows):
-        existing_keys = set(
-            connection.scalars(select(key).where(key.in_([row[key.name] for row in batch])))
-        )
+        batch_keys = [row[key.name] for row in batch]
+        existing_keys = set(connection.scalars(select(key).where(key.in_(batch_keys))))
         skipped += [row for row in batch if row[key.name] in existing_keys]
         if new_rows := [row for row in batch if row[key.name] not in existing_keys]:
             connection.execute(insert(table), new_rows)

@@ -88,11 +88,9 @@ def pair_with_store(connection: Connection, secret: bytes | None, location: str)
     stores = connection.execute(select(STORES)).all()
     if secret is None:
         unsaved_secrets = [bytes(store.secret) for store in stores if store.secret is not None]
-        return (
-            unsaved_secrets[0]
-            if unsaved_secrets
-            else _add_store(connection, urandom(person_keys.ID_BYTES))
-        )
+        if unsaved_secrets:
+            return unsaved_secrets[0]
+        return _add_store(connection, urandom(person_keys.ID_BYTES))
     if IdentifierCipher(secret).fingerprint not in {store.fingerprint for store in stores}:
         raise OperationalError(
             f"the key database at {location} belongs to another store (books database); restore "

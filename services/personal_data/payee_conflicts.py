@@ -50,32 +50,35 @@ def plan_additions(
     for index, payee in enumerate(payees):
         name = name_mark(payee.name)
         same_name = existing.get(name, {})
-        if payee in seen or any(_contains(other, payee) for other in same_name.values()):
+        if payee in seen or any(_contains(entry, payee) for entry in same_name.values()):
             continue
         seen.add(payee)
         plan.new.append(payee)
         for identifier in payee.unique_identifiers or (name,):
             kind = identifier.partition(":")[0]
-            others = existing.get(identifier, {})
-            first = first_by_key.setdefault(
-                (identifier, payee.account) if identifier == name else identifier, payee
-            )
-            if first is not payee:
-                plan.unresolvable.append(PayeeConflict(index, kind, _describe_duplicate(first)))
+            entries = existing.get(identifier, {})
+            key = (identifier, payee.account) if identifier == name else identifier
+            first_payee = first_by_key.setdefault(key, payee)
+            if first_payee is not payee:
+                plan.unresolvable.append(
+                    PayeeConflict(index, kind, _describe_duplicate(first_payee))
+                )
                 continue
             # An entry that only gains details is replaced without a conflict.
-            completed = {id_ for id_, other in others.items() if _is_completed_by(other, payee)}
+            completed_ids = {
+                id_ for id_, entry in entries.items() if _is_completed_by(entry, payee)
+            }
             conflicting = {
-                id_: other
-                for id_, other in others.items()
-                if not completed
+                id_: entry
+                for id_, entry in entries.items()
+                if not completed_ids
                 and (
                     identifier != name
-                    or (other.account == payee.account and not other.unique_identifiers)
-                    or not (additional or (name, other.account) in listed_accounts)
+                    or (entry.account == payee.account and not entry.unique_identifiers)
+                    or not (additional or (name, entry.account) in listed_accounts)
                 )
             }
-            plan.replaced_ids |= completed | conflicting.keys()
+            plan.replaced_ids |= completed_ids | conflicting.keys()
             if conflicting:
                 conflicts = plan.replaceable if len(conflicting) == 1 else plan.unresolvable
                 message = _describe_conflict(payee, list(conflicting.values()))

@@ -136,11 +136,9 @@ def find_account(
     its bank's account. Returns None unless exactly one account matches.
     """
     identifier = build_lookup_mark(iban, bic, number)
-    return (
-        None
-        if identifier is None
-        else find_accounts(connection, vault, bank, [identifier]).get(identifier)
-    )
+    if identifier is None:
+        return None
+    return find_accounts(connection, vault, bank, [identifier]).get(identifier)
 
 
 def build_lookup_mark(iban: str | None, bic: str | None, number: str | None) -> str | None:
@@ -197,9 +195,8 @@ def find_entries(
             rows[row.id] = row
             marks_by_entry[row.id].add(marks_by_token[row.token])
     by_mark: dict[str, list[Entry]] = defaultdict(list)
-    for entry in _decrypt_entries(
-        vault, sorted(rows.values(), key=lambda row: row.id, reverse=True)
-    ):
+    sorted_rows = sorted(rows.values(), key=lambda row: row.id, reverse=True)
+    for entry in _decrypt_entries(vault, sorted_rows):
         for identifier in marks_by_entry[entry.id]:
             invariant(
                 identifier in entry.payee.identifiers,
@@ -241,9 +238,8 @@ def find_payee_names(
     names = {}
     for identifier, entries in entries_by_mark.items():
         current_names = [entry.payee.name for entry in entries if entry.ended_ms is None]
-        names[marks[identifier]] = _format_alternatives(
-            list(dict.fromkeys(current_names or [entries[0].payee.name]))
-        )
+        unique_names = list(dict.fromkeys(current_names or [entries[0].payee.name]))
+        names[marks[identifier]] = _format_alternatives(unique_names)
     return names
 
 

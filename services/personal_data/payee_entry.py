@@ -145,19 +145,16 @@ def parse_payee_query(text: str) -> PayeeQuery:
     error = ""
     if _IBAN.fullmatch(iban := compact_iban(text)):
         error = find_iban_error(iban) or ""
-        marks += [] if error else [iban_mark(iban)]
+        if not error:
+            marks.append(iban_mark(iban))
     uppercase = text.upper()
     is_bank = _BANK.fullmatch(uppercase) or parse_typed_bic(uppercase)
     if is_bank and not _find_bank_code_error(bank := normalize_bank_code(uppercase)):
         marks.append(bank_mark(bank))
-    if (bank_and_number := _AT_BANK.fullmatch(uppercase)) and any(
-        map(str.isdigit, bank_and_number[2])
-    ):
-        marks += (
-            []
-            if _find_bank_code_error(bank_and_number[1])
-            else [number_mark(normalize_bank_code(bank_and_number[1]), bank_and_number[2])]
-        )
+    if match := _AT_BANK.fullmatch(uppercase):
+        bank_code, number = match.group(1, 2)
+        if any(map(str.isdigit, number)) and not _find_bank_code_error(bank_code):
+            marks.append(number_mark(normalize_bank_code(bank_code), number))
     return PayeeQuery(tuple(marks), error)
 
 

@@ -91,9 +91,8 @@ def _has_stale_tokens(connection: Connection, vault: Vault) -> bool:
         )
         owners = {row.id: row.owner for row in rows}
         for entry in fetch_entries(connection, vault, list(owners)):
-            sample_mark = entry.payee.identifiers[
-                -2
-            ]  # the most specific one besides the ledger account
+            # The most specific identifier besides the ledger account.
+            sample_mark = entry.payee.identifiers[-2]
             matches = find_entries(connection, vault, owners[entry.id], [sample_mark], ended=True)
             if entry not in matches.get(sample_mark, ()):
                 return True

@@ -166,11 +166,8 @@ def register_people(
     person_rows: list[dict[str, Any]] = []
     mark_rows: list[dict[str, Any]] = []
     for own_marks in unique_sets:
-        groups = list(
-            dict.fromkeys(
-                owners[identifier].group for identifier in own_marks if identifier in owners
-            )
-        )
+        owner_groups = (owners[mark].group for mark in own_marks if mark in owners)
+        groups = list(dict.fromkeys(owner_groups))
         if len(groups) > 1:
             _flush_rows(connection, person_rows, PEOPLE)
             connection.execute(update(PEOPLE).where(PEOPLE.c.one.in_(groups)).values(one=groups[0]))
@@ -231,17 +228,11 @@ def find_people_by_mark(
 ) -> list[bytes]:
     """Return the ids of the people who have this identifier. A name can match several people."""
     token = cipher.token(identifier)
-    return sorted(
-        {
-            group
-            for table in (MARKS, NAMES)
-            for group in connection.scalars(
-                select(PEOPLE.c.one)
-                .join(table, PEOPLE.c.id == table.c.person)
-                .where(table.c.token == token)
-            )
-        }
-    )
+    person_ids: set[bytes] = set()
+    for table in (MARKS, NAMES):
+        query = select(PEOPLE.c.one).join(table, PEOPLE.c.id == table.c.person)
+        person_ids.update(connection.scalars(query.where(table.c.token == token)))
+    return sorted(person_ids)
 
 
 def find_people_by_number(
@@ -350,9 +341,8 @@ def split_shared_keys(
         connection.execute(
             update(MARKS).where(MARKS.c.token == cipher.token(identifier)).values(person=new_id)
         )
-        hold_row = (
-            connection.execute(select(HOLDS).where(HOLDS.c.person == shared_id)).mappings().first()
-        )
+        hold_query = select(HOLDS).where(HOLDS.c.person == shared_id)
+        hold_row = connection.execute(hold_query).mappings().first()
         if hold_row is not None:
             connection.execute(insert(HOLDS), {**hold_row, "person": new_id})
     return owners

@@ -129,11 +129,11 @@ class Vault:
         if secret is not None and not self.keys.exists():
             raise OperationalError(missing_database_message(self.keys.where))
         self.keys.create_tables()
-        paired = self.keys.write(
+        store_secret = self.keys.write(
             lambda connection: pair_with_store(connection, secret, self.keys.where)
         )
-        self._mark_cipher = IdentifierCipher(paired)
-        return paired
+        self._mark_cipher = IdentifierCipher(store_secret)
+        return store_secret
 
     @property
     def mark_cipher(self) -> IdentifierCipher:
@@ -176,21 +176,23 @@ class Vault:
 
     def get_or_create_persons(self, mark_sets: Sequence[Sequence[str]]) -> list[PersonId]:
         """Return the person's id for each set of identifiers. This is the batch form of
-        `person`.
+        `get_or_create_person`.
         """
         cipher = self.mark_cipher
-        existing = self.keys.read(
+        existing_ids = self.keys.read(
             lambda connection: persons.find_person_ids(connection, cipher, mark_sets)
         )
-        unknown = [
-            marks for marks, person in zip(mark_sets, existing, strict=True) if person is None
+        new_mark_sets = [
+            marks for marks, person in zip(mark_sets, existing_ids, strict=True) if person is None
         ]
-        created = iter(
-            self.keys.write(lambda connection: persons.register_people(connection, cipher, unknown))
-            if unknown
+        new_ids = iter(
+            self.keys.write(
+                lambda connection: persons.register_people(connection, cipher, new_mark_sets)
+            )
+            if new_mark_sets
             else ()
         )
-        return [PersonId(next(created) if person is None else person) for person in existing]
+        return [PersonId(next(new_ids) if person is None else person) for person in existing_ids]
 
     def filter_not_erased(self, people: Iterable[PersonId]) -> set[PersonId]:
         """Return those of these people who have not been erased."""
@@ -229,7 +231,7 @@ class Vault:
                 by_name = persons.find_person_ids(
                     connection, cipher, [[name_mark(text.removeprefix(NAME))]]
                 )
-                return [PersonId(matches) for matches in by_name if matches is not None]
+                return [PersonId(id_) for id_ in by_name if id_ is not None]
             marks = [text] if text.startswith(USER) else identifiers_for_query(text)
             matches = {
                 id_
@@ -415,16 +417,13 @@ class Vault:
 
         Earlier secrets remain until `drop_old_search_secrets` is called.
         """
-        newest = select(func.max(SECRETS.c.number))
-        self.keys.write(
-            lambda connection: connection.execute(
-                insert(SECRETS),
-                {
-                    "number": connection.execute(newest).scalar_one() + 1,
-                    "secret": urandom(KEY_BYTES),
-                },
-            )
-        )
+
+        def insert_secret(connection: Connection) -> None:
+            last_number = connection.execute(select(func.max(SECRETS.c.number))).scalar_one()
+            row = {"number": last_number + 1, "secret": urandom(KEY_BYTES)}
+            connection.execute(insert(SECRETS), row)
+
+        self.keys.write(insert_secret)
         self.clear_cache()
 
     def drop_old_search_secrets(self) -> None:

@@ -27,13 +27,13 @@ def header_from_wire(head: WireHeader | None, definition: str) -> Header | None:
         return None
     sender = Agent(*head.sender) if any(head.sender) else None
     return Header(
-        sender,
-        None,
-        head.message_id,
-        definition,
-        head.service,
-        head.created,
-        None,
-        False,
-        head.version,
+        sender=sender,
+        receiver=None,
+        message_id=head.message_id,
+        definition=definition,
+        service=head.service,
+        created=head.created,
+        copy=None,
+        possible_duplicate=False,
+        version=head.version,
     )

@@ -94,28 +94,28 @@ class GatewayAdmin:
         signer = signer or open_configured_signer(self.settings.keystore, self.settings.password)
         bank = await self._find_bank_by_key(signer.key)
         if add_to is None:
-            card = self._build_descriptor(bank, address, new_keys=new_keys)
+            descriptor = self._build_descriptor(bank, address, new_keys=new_keys)
         else:
-            card = decode_descriptor(_read_descriptor_file(add_to))
-            if card.bank != bank:
+            descriptor = decode_descriptor(_read_descriptor_file(add_to))
+            if descriptor.bank != bank:
                 raise Refused(
                     RejectReason.BAD_FIELD,
-                    f"{add_to} is the gateway descriptor of bank {card.bank}, but this key "
+                    f"{add_to} is the gateway descriptor of bank {descriptor.bank}, but this key "
                     f"belongs to bank {bank}",
                 )
-        digest = descriptor_digest(self.cards.digester, card)
-        signed = structs.replace(card, signatures=(signer.sign(digest),))
-        card = merge_descriptor_signatures(card, signed)
+        digest = descriptor_digest(self.cards.digester, descriptor)
+        signed = structs.replace(descriptor, signatures=(signer.sign(digest),))
+        descriptor = merge_descriptor_signatures(descriptor, signed)
         keys, threshold = await self.cards.roots.of(bank)
-        missing_signatures = max(
-            0, threshold - len(find_descriptor_signers(card, self.cards.digester, keys))
-        )
+        signers = find_descriptor_signers(descriptor, self.cards.digester, keys)
+        missing_signatures = max(0, threshold - len(signers))
         file = self.settings.card
         unfinished_file = file.with_name(f"{file.stem}-unfinished{file.suffix}")
-        write_output(unfinished_file if missing_signatures else file, encode_descriptor(card))
+        output_file = unfinished_file if missing_signatures else file
+        write_output(output_file, encode_descriptor(descriptor))
         if not missing_signatures:
             unfinished_file.unlink(missing_ok=True)
-        return card, unfinished_file if missing_signatures else file, missing_signatures
+        return descriptor, output_file, missing_signatures
 
     async def trust_descriptor(self, file: Path) -> tuple[GatewayDescriptor, str]:
         """Trust another bank's gateway descriptor and its address, and return it with the bank's

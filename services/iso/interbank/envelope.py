@@ -174,13 +174,10 @@ def seal_envelope(
     """
     empty_envelope = Envelope(1, sender, receiver.bank, receiver.sealing_key, b"", _UNSIGNED)
     key = X25519PublicKey.from_public_bytes(receiver.sealing_key)
-    sealed = structs.replace(
-        empty_envelope,
-        sealed=_SUITE.encrypt(_BATCH.encode(batch), key, _envelope_hpke_info(empty_envelope)),
-    )
-    return ENVELOPE.encode(
-        structs.replace(sealed, signature=signing_key.sign(_envelope_digest(sealed)))
-    )
+    ciphertext = _SUITE.encrypt(_BATCH.encode(batch), key, _envelope_hpke_info(empty_envelope))
+    envelope = structs.replace(empty_envelope, sealed=ciphertext)
+    signature = signing_key.sign(_envelope_digest(envelope))
+    return ENVELOPE.encode(structs.replace(envelope, signature=signature))
 
 
 def open_envelope(envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]) -> Batch:
@@ -210,10 +207,9 @@ def open_envelope(envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]) ->
         )
         raise Refused(RejectReason.MALFORMED, detail) from None
     batch = _BATCH.decode(plaintext)
-    ids = [payment.payment for payment in batch.payments] + [
-        notice.notice for notice in batch.notices
-    ]
-    if not ids or len({*ids}) != len(ids):
+    payment_ids = [payment.payment for payment in batch.payments]
+    ids = payment_ids + [notice.notice for notice in batch.notices]
+    if not ids or len(set(ids)) != len(ids):
         raise Refused(
             RejectReason.BAD_FIELD,
             "the envelope from the other bank's gateway contains no messages, or two messages "

@@ -196,11 +196,11 @@ class InboundDelivery:
             self._is_all_published = True
         if overdue is not None:
             await database.write_durably(store.extend_deadlines_to, overdue, ledger_ms)
-            while (
-                await database.write_durably(store.delete_expired, ledger_ms - RETENTION_MARGIN_MS)
-                == store.KEYS_PER_QUERY_MAX
-            ):
-                pass
+            cutoff_ms = ledger_ms - RETENTION_MARGIN_MS
+            has_more = True
+            while has_more:
+                deleted_count = await database.write_durably(store.delete_expired, cutoff_ms)
+                has_more = deleted_count == store.KEYS_PER_QUERY_MAX
             self._last_cleanup_ms = ledger_ms
         return len(files)
 
@@ -215,16 +215,11 @@ class InboundDelivery:
         self._height = snapshot.as_of.height
         settled, ledger_ms = _read_settled_payments(snapshot)
         undelivered = sum(payment.row.state is State.WAITS for payment in settled)
-        if (
-            undelivered == DELIVERY_BATCH_MAX
-            or ledger_ms - self._last_cleanup_ms <= CLEANUP_INTERVAL_MS
-        ):
+        is_cleanup_due = ledger_ms - self._last_cleanup_ms > CLEANUP_INTERVAL_MS
+        if undelivered == DELIVERY_BATCH_MAX or not is_cleanup_due:
             return settled, ledger_ms, None
-        return (
-            settled,
-            ledger_ms,
-            _read_overdue_pending_keys(snapshot, ledger_ms - RETENTION_MARGIN_MS),
-        )
+        overdue_keys = _read_overdue_pending_keys(snapshot, ledger_ms - RETENTION_MARGIN_MS)
+        return settled, ledger_ms, overdue_keys
 
     def _build_file(self, key: Key, message: AnnouncedPayment | Notice) -> bytes:
         """Return the file content that the bank's payment hub receives for a message."""

@@ -130,14 +130,14 @@ class LostMessages:
         payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts
         payer = accounts.alias("payer")
         payee = accounts.alias("payee")
-        newest = last_position_in(snapshot.as_of.height)
+        newest_position = last_position_in(snapshot.as_of.height)
         rows = snapshot.connection.execute(
             select(payments.position, payments.id, payer.c.participant)
             .select_from(snapshot.tables.payments)
             .join(payer, payer.c.number == payments.payer)
             .join(payee, payee.c.number == payments.payee)
             .where(
-                payments.position.between(after + 1, newest),
+                payments.position.between(after + 1, newest_position),
                 payments.status == int(Status.SETTLED),
                 payments.request.is_not(None),
                 payee.c.participant == self._bank,
@@ -153,7 +153,8 @@ class LostMessages:
             if parse_uetr_id(row.id) is not None
         }
         has_more = len(rows) == PAGE_MAX
-        return positions, rows[-1].position if has_more else max(after, newest), has_more
+        next_position = rows[-1].position if has_more else max(after, newest_position)
+        return positions, next_position, has_more
 
 
 def _starting_position(snapshot: ReadSnapshot, since_ms: int) -> int:

@@ -30,13 +30,13 @@ def _list_records(connection: Connection, vault: Vault, subject: DataSubject) ->
     for row, message in zip(rows, store.decrypt_messages(vault, rows), strict=True):
         if message is None:
             continue
-        is_sent = row.key.side is Side.GIVEN
+        bank_label = "given to bank" if row.key.side is Side.GIVEN else "got from bank"
+        payment_label = "about payment" if isinstance(message, Notice) else "payment"
+        payment_id = message.about if isinstance(message, Notice) else message.payment
         fields = {
             "message": message.name,
-            "given to bank" if is_sent else "got from bank": str(row.key.bank),
-            "about payment" if isinstance(message, Notice) else "payment": (
-                message.about if isinstance(message, Notice) else message.payment
-            ).hex(),
+            bank_label: str(row.key.bank),
+            payment_label: payment_id.hex(),
             "document": message.document.decode(),
         }
         yield Record(row.word.taken_ms, fields)

@@ -191,14 +191,13 @@ class InterbankSender:
         """
         keys = [Key(Side.GIVEN, bank, message_id) for message_id in payments]
         rows = list((await self._database.read(store.fetch_rows, keys)).values())
-        stored = list(
-            filter(None, await asyncio.to_thread(store.decrypt_payments, self._vault, rows))
-        )
+        decrypted = await asyncio.to_thread(store.decrypt_payments, self._vault, rows)
+        stored_payments = list(filter(None, decrypted))
         contents: dict[bytes, Content] = {
-            payment.payment: _require_content(message) for payment, message in stored
+            payment.payment: _require_content(message) for payment, message in stored_payments
         }
         until_ms = now_ms + 2 * bounds.CLOCK_MS
-        announced = [structs.replace(payment, until_ms=until_ms) for payment, _ in stored]
+        announced = [structs.replace(payment, until_ms=until_ms) for payment, _ in stored_payments]
         results: dict[bytes, bytes | DeliveryFailure] = {}
         for batch in _split_into_batches(announced):
             results |= await self._send_batch(bank, Batch(1, batch, ()), contents)
@@ -360,8 +359,8 @@ def _verify_response(
         message = messages.get(accepted.id)
         if message is None or not _is_acknowledged(accepted, message, own_descriptor, descriptor):
             detail = (
-                f"the gateway of bank {descriptor.bank} returned an acknowledgement that does not match "
-                "the message"
+                f"the gateway of bank {descriptor.bank} returned an acknowledgement that does not "
+                "match the message"
             )
             raise Refused(RejectReason.BAD_SIGNATURE, detail)
         results[accepted.id] = accepted.root

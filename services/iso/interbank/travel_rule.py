@@ -68,7 +68,8 @@ def _check_required_fields(
         _bank_country(payment.creditor_agent, payment.creditor_account),
     }
     is_domestic = len(countries) == 1 and None not in countries
-    in_eea = countries | {agent.bic[4:6] for agent in settling_agents if agent.bic} <= _EEA
+    settling_countries = {agent.bic[4:6] for agent in settling_agents if agent.bic}
+    in_eea = (countries | settling_countries) <= _EEA
     is_identified = (payer.town and payer.country) or payer.bic or payer.lei or payer.other_ids
     requirements = (
         (_PAYER, payer.name or payer.bic or payer.lei),
