@@ -20,7 +20,7 @@ from tallystick.cli.fraud.commands import fraud_app
 from tallystick.cli.fraud.rules import monitoring_app
 from tallystick.cli.fraud.screening import screening_app
 from tallystick.cli.iso.gateway import run_iso, send_messages
-from tallystick.cli.iso.interbank import make_card, prove_message, trust_card
+from tallystick.cli.iso.interbank import create_gateway_descriptor, prove_message, trust_gateway
 from tallystick.cli.iso.report import report as report_account
 from tallystick.cli.ledger.commands import ledger_app
 from tallystick.cli.liquidity.commands import liquidity_app
@@ -65,6 +65,7 @@ __all__ = [
     "books_app",
     "cases_app",
     "compliance_app",
+    "create_gateway_descriptor",
     "doctor",
     "edge_app",
     "encrypt",
@@ -73,7 +74,6 @@ __all__ = [
     "ledger_app",
     "liquidity_app",
     "list_evidence",
-    "make_card",
     "network_app",
     "node_app",
     "observer_app",
@@ -87,7 +87,7 @@ __all__ = [
     "run_iso",
     "send_messages",
     "show_checkpoint",
-    "trust_card",
+    "trust_gateway",
     "web3_app",
     "why_stalled",
     "write_alarms",

@@ -37,8 +37,8 @@ class BlockBatcher:
     block_transactions_max: int
     pipeline: int
     timing: Timing
-    waiting: int = 0
-    arrived: int = 0
+    pending_count: int = 0
+    arrived_total: int = 0
     last_proposal_ms: int = 0
     _rate_per_s: int = 0
     _span_start_ms: int = 0
@@ -48,7 +48,7 @@ class BlockBatcher:
         """Record the number of pending transactions and the total received so far, and update the
         arrival rate.
         """
-        self.waiting, self.arrived = pending_count, arrived_total
+        self.pending_count, self.arrived_total = pending_count, arrived_total
         span_ms = now_ms - self._span_start_ms
         if span_ms >= RATE_SPAN_MS:
             self._rate_per_s = (arrived_total - self._span_arrived) * 1000 // span_ms
@@ -71,11 +71,11 @@ class BlockBatcher:
         """
         if in_flight >= self.pipeline:
             return None
-        if self.waiting >= self.block_transactions_max:
+        if self.pending_count >= self.block_transactions_max:
             return 0
-        has_light_load = self.waiting and self._rate_per_s <= LIGHT_PER_S
+        has_light_load = self.pending_count and self._rate_per_s <= LIGHT_PER_S
         if in_flight and not has_light_load:
             return None
-        if self.waiting:
+        if self.pending_count:
             return self.last_proposal_ms + self.gap_ms
         return idle_since_ms + self.timing.idle_block_ms

@@ -356,7 +356,7 @@ class Setup:
     An engine serves one lane, which is a consensus group with its own ledger.
     """
 
-    me: NodeId
+    node_id: NodeId
     vote_keys: Mapping[NodeId, bytes]
     chain: int
     lane: int
@@ -372,7 +372,7 @@ class Setup:
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
+class RestoredState:
     """The consensus state that was read from disk at startup."""
 
     record: bytes | None

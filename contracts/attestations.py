@@ -13,7 +13,7 @@ from collections.abc import Callable
 from tallystick.contracts import outcomes
 from tallystick.contracts.key_history import has_replaced_keys, keys_digest
 from tallystick.contracts.outcomes import Decision
-from tallystick.contracts.reviewers import Signer, get_signer, is_same_person, may_decide
+from tallystick.contracts.reviewers import Signer, can_review, get_signer, is_same_person
 from tallystick.contracts.roles import (
     get_bank_role_holder,
     get_limit_author,
@@ -59,7 +59,7 @@ def _is_approved(working_set: WorkingSet, transaction: Attest, sender: Account) 
         if level.independent_approvals and is_governor(working_set, sender_id):
             return True
         authors = get_limit_author(working_set, None), get_limit_author(working_set, bank)
-        return sender_id in authors or may_decide(working_set, sender_id, sender)
+        return sender_id in authors or can_review(working_set, sender_id, sender)
     role = SERVICES.get(transaction.subject)  # type: ignore[call-overload]  # may be any int
     return role is not None and get_role_holder(working_set, role) == sender_id
 
@@ -87,7 +87,7 @@ def decode_assessment(subject: int, value: int) -> Assessment:
         return Assessment(score=value)
     if subject == Subject.SCREENING:
         return Assessment(screening_hit=value > 0)
-    return Assessment.of(value) if subject == Subject.ASSESSMENT else NOT_ASSESSED
+    return Assessment.from_value(value) if subject == Subject.ASSESSMENT else NOT_ASSESSED
 
 
 def network_score(working_set: WorkingSet, digest: bytes) -> int | None:

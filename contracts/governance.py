@@ -247,7 +247,7 @@ def _is_score_rule(limit: int) -> bool:
 
     Other values are never stored, so that a later protocol level can assign them a meaning.
     """
-    return limit == SCORES_OFF or ScoreRule.of(limit) is not None
+    return limit == SCORES_OFF or ScoreRule.from_limit(limit) is not None
 
 
 def read_added_assets(working_set: WorkingSet) -> tuple[str, ...]:

@@ -21,7 +21,7 @@ from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.evaluation import apply_review_rule
 from tallystick.contracts.clearance import deliver_credit, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
-from tallystick.contracts.limit_release import describe_usage, release_usage
+from tallystick.contracts.limit_release import build_limit_usage, release_usage
 from tallystick.contracts.outcomes import (
     Decision,
     held_decision,
@@ -31,7 +31,7 @@ from tallystick.contracts.outcomes import (
 from tallystick.contracts.pauses import delete_pause, is_paused
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.restrictions import may_recall
-from tallystick.contracts.reviewers import approve_release, may_decide
+from tallystick.contracts.reviewers import approve_release, can_review
 from tallystick.contracts.signing_limits import is_authorized
 from tallystick.contracts.state import (
     Account,
@@ -102,7 +102,7 @@ def hold_payment(working_set: WorkingSet, payment: Payment, debtor: Account) -> 
         working_set.written_records[key] = WAITING_RECORD.encode(WaitingRecord(1, *fields))
         return held_decision(_REVIEW_REASON, ())
     working_set.controls.reserve(payer_id, asset_code, amount_minor)
-    usage = describe_usage(working_set, payer_id, [asset_code])
+    usage = build_limit_usage(working_set, payer_id, [asset_code])
     expiry_position = schedule_expiry(
         working_set, payment.valid_until_ms, key, debtor.participant, usage
     )
@@ -128,7 +128,7 @@ def decide_held_payment(working_set: WorkingSet, transaction: Decide, sender: Ac
     whether or not it is held, because the sender could be the payee.
     """
     is_cancellation = transaction.verdict == Ruling.CANCEL
-    is_reviewer = may_decide(working_set, transaction.account, sender)
+    is_reviewer = can_review(working_set, transaction.account, sender)
     if not (is_cancellation or is_reviewer):
         return outcomes.NOT_PERMITTED
     key = waiting_key(sender.participant, transaction.payment)

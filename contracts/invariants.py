@@ -72,7 +72,7 @@ def check_pending_outcomes(
     from the state records only.
     """
     pending_or_begun = list(interim_digests)
-    pending_or_ended = [bytes(resolved.digest) for resolved in result.ended]
+    pending_or_ended = [bytes(resolved.digest) for resolved in result.resolved_payments]
     reserved_changes: dict[str, int] = {}
     for key, new_record in result.records.items():
         if not key.startswith((b"waiting/", b"pending/")):
@@ -158,7 +158,7 @@ def check_legs(state: StateReader, block: BlockInput, result: BlockResult) -> No
     other (cause FUNDED) count as one step.
     """
     block_txs = [checked.transaction for checked in block.transactions]
-    transactions = [*block_txs, *(resolved.transaction for resolved in result.ended)]
+    transactions = [*block_txs, *(resolved.transaction for resolved in result.resolved_payments)]
     legs = [leg for tx in transactions if type(tx) is Instruction for leg in tx.legs]
     parties = {account_id for leg in legs for account_id in (leg.debtor, leg.creditor)}
     if not parties:
@@ -239,20 +239,20 @@ def check_consumed_once(result: BlockResult, tx_count: int) -> None:
     in this block have an outcome too, but were consumed in an earlier block.
     """
     invariant(
-        len(result.outcomes) - len(result.ended) == len(result.reasons) == tx_count,
+        len(result.outcomes) - len(result.resolved_payments) == len(result.reasons) == tx_count,
         "the number of outcomes does not match the number of transactions",
         outcomes=len(result.outcomes),
-        ended=len(result.ended),
+        ended=len(result.resolved_payments),
         transactions=tx_count,
     )
     invariant(
-        len(result.taken) + len(result.rejected_without_id) == tx_count,
+        len(result.used_ids) + len(result.rejected_without_id) == tx_count,
         "a transaction was consumed twice or not at all",
-        taken=len(result.taken),
+        taken=len(result.used_ids),
         rejected_without_id=len(result.rejected_without_id),
         transactions=tx_count,
     )
-    entry_bytes = sum(map(len, result.consumed.values()))
+    entry_bytes = sum(map(len, result.replay_entries.values()))
     invariant(
         entry_bytes == ENTRY_BYTES * tx_count,
         "the number of expiry window entries does not match the number of transactions",

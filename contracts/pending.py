@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.clearance import deliver_credit, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
-from tallystick.contracts.limit_release import describe_usage, release_usage
+from tallystick.contracts.limit_release import build_limit_usage, release_usage
 from tallystick.contracts.pauses import delete_pause, is_paused
 from tallystick.contracts.seeds import find_approval_key
 from tallystick.contracts.state import (
@@ -90,7 +90,7 @@ def store_pending(
     stale_record = decode_record(PENDING_RECORD, working_set.record(key))
     if stale_record is not None:
         unschedule_expiry(working_set, stale_record.due, debtor.participant)
-    usage = describe_usage(working_set, payer_id, instruction.totals_by_asset())
+    usage = build_limit_usage(working_set, payer_id, instruction.totals_by_asset())
     record = PendingRecord(
         format=1,
         state=int(state),

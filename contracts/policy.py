@@ -13,7 +13,7 @@ from tallystick.contracts.governance import apply_change, find_authority_error
 from tallystick.contracts.incoming_log import start_log
 from tallystick.contracts.limit_author import update_notice_for_role_changes
 from tallystick.contracts.outcomes import Decision, rejected_decision
-from tallystick.contracts.reviewers import may_decide, may_manage
+from tallystick.contracts.reviewers import can_review, may_manage
 from tallystick.contracts.roles import get_limit_author
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.control_records import (
@@ -90,7 +90,7 @@ def _find_bank_change_error(
     """Check a bank's change. Its root account assigns its roles, and its reviewers set its rows."""
     bank = sender.participant
     sender_id = transaction.account
-    if not may_decide(working_set, sender_id, sender):
+    if not can_review(working_set, sender_id, sender):
         return RejectReason.NOT_PERMITTED
     if transaction.roles and sender.serial != ROOT_SERIAL:
         return RejectReason.NOT_PERMITTED

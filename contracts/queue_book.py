@@ -59,7 +59,7 @@ class BankQueue:
         for entry in entries:
             self._lanes[entry.priority][entry.debtor + entry.id] = entry
 
-    def entries(self) -> tuple[QueueEntry, ...]:
+    def list_entries(self) -> tuple[QueueEntry, ...]:
         """Return the payments, front first."""
         return tuple(
             chain.from_iterable(self._lanes[priority].values() for priority in _FRONT_FIRST)
@@ -121,11 +121,11 @@ class QueueBook:
     """The queues and calendars during one block."""
 
     def __init__(self, parent_record: Callable[[bytes], bytes | None], time_ms: int) -> None:
-        self._read = parent_record
+        self._read_parent_record = parent_record
         self._time_ms = time_ms
         self._parent_entries: dict[tuple[int, str], tuple[QueueEntry, ...]] = {}
         self._open_queues: dict[tuple[int, str], BankQueue] = {}
-        self.changed: dict[str, set[int]] = {}
+        self.changed_banks: dict[str, set[int]] = {}
         """The banks whose queue has changed, by asset code."""
         self._schedules: dict[str, bytes | None] = {}
         self._added_counts: Counter[bytes] = Counter()
@@ -140,9 +140,9 @@ class QueueBook:
         """Return a queue's payments, front first."""
         key = bank, asset
         if key in self._open_queues:
-            return self._open_queues[key].entries()
+            return self._open_queues[key].list_entries()
         if key not in self._parent_entries:
-            value = self._read(queue_key(bank, asset))
+            value = self._read_parent_record(queue_key(bank, asset))
             self._parent_entries[key] = (
                 () if value is None else QUEUE_RECORD.decode_trusted(value).entries
             )
@@ -156,7 +156,7 @@ class QueueBook:
 
     def get_queue_for_update(self, bank: int, asset: str) -> BankQueue:
         """Return a queue that the caller changes."""
-        self.changed.setdefault(asset, set()).add(bank)
+        self.changed_banks.setdefault(asset, set()).add(bank)
         self.stopped_accounts_cache.pop((bank, asset), None)
         return self.get_queue(bank, asset)
 
@@ -176,7 +176,7 @@ class QueueBook:
 
     def has_capacity(self, bank: int, asset: str, debtor: bytes) -> bool:
         """Return whether an account of the bank can queue one more payment."""
-        edited_assets = [code for code, banks in self.changed.items() if bank in banks]
+        edited_assets = [code for code, banks in self.changed_banks.items() if bank in banks]
         total = self._parent_counts[bank] + sum(
             [self._open_queues[bank, code].growth for code in edited_assets]
         )
@@ -196,30 +196,30 @@ class QueueBook:
     @cached_property
     def _parent_counts(self) -> Counter[int | bytes]:
         """The number of queued payments in all assets before the block, by bank and by account."""
-        assets_record = self._read(QUEUED_ASSETS_KEY)
+        assets_record = self._read_parent_record(QUEUED_ASSETS_KEY)
         counts: Counter[int | bytes] = Counter()
         if assets_record is None:
             return counts
         for asset in QUEUED_ASSETS.decode_trusted(assets_record).assets:
             schedule = require_present(
-                self._read(netting_key(asset)), "a queued asset has no schedule"
+                self._read_parent_record(netting_key(asset)), "a queued asset has no schedule"
             )
             for row in decode_netting_record(schedule).debtors:
                 counts[row.bank] += row.payments
                 counts[row.account] += row.payments
         return counts
 
-    def calendar(self, asset: str) -> CalendarRecord:
+    def get_calendar(self, asset: str) -> CalendarRecord:
         """Return an asset's calendar, or `NO_CALENDAR`."""
         return self.calendars.get(asset) or self.get_parent_calendar(asset)
 
     def get_parent_calendar(self, asset: str) -> CalendarRecord:
         """Return an asset's calendar as it was before the block."""
-        return _decode_calendar(self._read(calendar_key(asset)))
+        return _decode_calendar(self._read_parent_record(calendar_key(asset)))
 
     def is_closing(self, asset: str) -> bool:
         """Return whether payments that were due before the latest close are still queued."""
-        close_ms = self.calendar(asset).last_close_ms(self._time_ms)
+        close_ms = self.get_calendar(asset).last_close_ms(self._time_ms)
         value = self._read_schedule(asset) if close_ms else None
         return value is not None and _decode_oldest_ms(value) < close_ms
 
@@ -227,11 +227,11 @@ class QueueBook:
         """Return the phase of the business day. No day opens until the previous one has ended."""
         if self.is_closing(asset):
             return Phase.CLOSED
-        return self.calendar(asset).phase_at(self._time_ms)
+        return self.get_calendar(asset).phase_at(self._time_ms)
 
     def _read_schedule(self, asset: str) -> bytes | None:
         if asset not in self._schedules:
-            self._schedules[asset] = self._read(netting_key(asset))
+            self._schedules[asset] = self._read_parent_record(netting_key(asset))
         return self._schedules[asset]
 
     def summarize_debtors(self, bank: int, asset: str) -> list[QueuedDebtor]:

@@ -16,7 +16,7 @@ from tallystick.contracts.pauses import is_paused
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.restrictions import may_recall
-from tallystick.contracts.reviewers import approve_release, is_same_customer, may_decide
+from tallystick.contracts.reviewers import approve_release, can_review, is_same_customer
 from tallystick.contracts.seeds import find_approval_key
 from tallystick.contracts.signing_limits import is_authorized
 from tallystick.contracts.state import Account, WorkingSet, decode_record
@@ -115,7 +115,7 @@ def _may_resolve(
     if is_denial and may_recall(working_set, resolution.account, resolution.payer, assets):
         return True
     is_same_bank = sender.participant == payer.participant
-    if not (is_same_bank and may_decide(working_set, resolution.account, sender)):
+    if not (is_same_bank and can_review(working_set, resolution.account, sender)):
         return False
     if record.state == PendingState.CAPTURE:
         # A reviewer or root account must not take back its own authorization.

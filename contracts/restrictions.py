@@ -24,9 +24,9 @@ from tallystick.contracts.key_history import get_confirmed_authority_keys
 from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.reviewers import (
     Signer,
+    can_review,
     get_signer,
     is_same_person,
-    may_decide,
     may_manage,
 )
 from tallystick.contracts.roles import (
@@ -264,7 +264,7 @@ def _may_cosign(working_set: WorkingSet, seizure: Seize, sender: Account) -> boo
         if not is_governor_involved and is_same_person(working_set, root, get_signer(seizure)):
             return False
     is_colleague = cosigner.participant == sender.participant
-    return is_colleague and may_decide(working_set, seizure.cosigner, cosigner)
+    return is_colleague and can_review(working_set, seizure.cosigner, cosigner)
 
 
 def _find_bank_seizure_error(

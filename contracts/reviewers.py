@@ -46,7 +46,7 @@ def get_appointment(working_set: WorkingSet, participant: int) -> AppointmentRec
     return decode_record(APPOINTMENT, working_set.record(appointment_key(participant)))
 
 
-def may_decide(working_set: WorkingSet, account_id: bytes, account: Account) -> bool:
+def can_review(working_set: WorkingSet, account_id: bytes, account: Account) -> bool:
     """Return whether the account with id `account_id` may review its own bank's held payments."""
     if account.serial == ROOT_SERIAL:
         return True
@@ -66,7 +66,7 @@ def may_manage(working_set: WorkingSet, account_id: bytes, account: Account, hol
         return False
     if account.serial == ROOT_SERIAL:
         return True
-    if target.serial == ROOT_SERIAL or not may_decide(working_set, account_id, account):
+    if target.serial == ROOT_SERIAL or not can_review(working_set, account_id, account):
         return False
     return not is_same_customer(working_set, account_id, holder)
 
@@ -147,7 +147,7 @@ def _is_approval_valid(working_set: WorkingSet, approval: FirstApproval, payer: 
     )
     are_keys_current = set(approval.keys) <= set(account.keys)
     has_valid_keys = are_keys_current and len(approval.keys) == account.threshold
-    return has_valid_keys and may_decide(working_set, approval.account, account)
+    return has_valid_keys and can_review(working_set, approval.account, account)
 
 
 def appoint_reviewers(working_set: WorkingSet, transaction: Appoint, sender: Account) -> Decision:

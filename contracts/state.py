@@ -188,13 +188,13 @@ class Account(Struct, array_like=True, tag=1, gc=False):
                 )
         for _, window in record.sent:
             window.check()
-        account = cls.decode_own(value, seed)
+        account = cls.decode_trusted(value, seed)
         if account.encode() != value:
             raise Refused(RejectReason.NON_CANONICAL)
         return account
 
     @staticmethod
-    def decode_own(value: bytes, seed: bytes) -> "Account":
+    def decode_trusted(value: bytes, seed: bytes) -> "Account":
         """Decode a trusted account record: one written locally or covered by a certified state
         root.
         """
@@ -419,11 +419,11 @@ class BlockResult:
     """
     reasons: list[int]
     """The `RejectReason` number of each transaction, or 0 if it settled."""
-    taken: dict[bytes, bytes]
+    used_ids: dict[bytes, bytes]
     """The digest of the transaction that used each 52-byte (account ‖ id) key."""
     rejected_without_id: list[bytes]
     """The body ids of the transactions that were rejected without using their id."""
-    consumed: dict[int, bytes]
+    replay_entries: dict[int, bytes]
     """The block's concatenated entries for each expiry window, keyed by its start in
     milliseconds.
     """
@@ -435,7 +435,7 @@ class BlockResult:
     """Each transaction's encoded `ShownFindings` (or empty bytes), if outcomes only commit to
     them.
     """
-    ended: Sequence[ResolvedPayment] = ()
+    resolved_payments: Sequence[ResolvedPayment] = ()
     """The held payments that this block resolved, in outcome order.
 
     Their funds move in this order after all of the block's transactions. A consumer that applies

@@ -68,7 +68,7 @@ def raise_level(working_set: WorkingSet, upgrade: RaiseLevel, _: Account) -> Dec
         return outcomes.WRONG_LEVEL
     if upgrade.meaning != level_digest(level):
         return outcomes.OTHER_MEANING
-    if not _has_enough_ready(working_set, upgrade, membership):
+    if not _are_enough_validators_ready(working_set, upgrade, membership):
         return outcomes.TOO_FEW_READY
     working_set.written_records.update(build_upgrade_records(level, membership))
     if level.controls and not working_set.level.controls:
@@ -97,7 +97,9 @@ def ready_count_required(members: MemberSet) -> int:
     return min(len(members), members.quorum + READY_BEYOND_QUORUM)
 
 
-def _has_enough_ready(working_set: WorkingSet, upgrade: RaiseLevel, membership: Membership) -> bool:
+def _are_enough_validators_ready(
+    working_set: WorkingSet, upgrade: RaiseLevel, membership: Membership
+) -> bool:
     """Return whether enough validators have signed that they are ready for the protocol upgrade.
     Every signed statement must be authentic and unexpired.
     """

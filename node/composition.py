@@ -70,8 +70,8 @@ from tallystick.node.runtime.signature_workers import (
     InlineVerifiers,
     OffloadingVerifiers,
     Verifiers,
+    create_process_verifiers,
     create_thread_verifiers,
-    process_verifiers,
     report_no_workers,
 )
 from tallystick.node.runtime.telemetry import Telemetry
@@ -94,15 +94,15 @@ _log = structlog.get_logger("node")
 
 @dataclass(frozen=True, slots=True)
 class Composed:
-    """An assembled node that has not been started. Start `parts` in order and stop them in
+    """An assembled node that has not been started. Start `components` in order and stop them in
     reverse.
     """
 
     config: NodeConfig
     driver: Driver[Any, Any]
-    links: PeerConnections
+    connections: PeerConnections
     api: "_Listener"
-    parts: tuple[Component, ...]
+    components: tuple[Component, ...]
     wait_halted: Callable[[], Awaitable[str]]
     """Waits for a halt that must end the process, and returns the reason."""
     request_reload: Callable[[], None] = lambda: None
@@ -113,7 +113,9 @@ class Composed:
 
         It is 70 after a halt, except that an unavailable vote key gives 1, which allows a restart.
         """
-        exit_code = await Supervisor(self.parts, self.wait_halted, self.request_reload).run(ready)
+        exit_code = await Supervisor(self.components, self.wait_halted, self.request_reload).run(
+            ready
+        )
         if self.driver.may_restart:
             return EXIT_DIED
         return EXIT_HALTED if self.driver.halted is not None else exit_code
@@ -152,7 +154,9 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         cleanup.callback(guard.close)
         store = open_node_store(config)
         cleanup.callback(store.close)
-        replica = _construct_core(lambda: Replica(genesis, store, signer, guard, clock.steady_ms()))
+        replica = _construct_core(
+            lambda: Replica(genesis, store, signer, guard, clock.monotonic_ms())
+        )
         check_not_removed(config, replica.ledger)
         signer.adopt_staged_keys(replica.ledger.members)
         checkpoint_key = None if signer.checkpoint is None else signer.checkpoint.public_key
@@ -184,14 +188,14 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             leading=driver.leadership,
             arrivals=driver.final_blocks,
             ledger_rows=partial(store.export, BACKED_UP, WIRE_CHUNK_BYTES),
-            waits=lambda account, payment_id: replica.pool.waits(account + payment_id),
-            **shared.access,
+            waits=lambda account, payment_id: replica.pool.has_key(account + payment_id),
+            **shared.common_dependencies,
         )
         listener = shared.build_listener(dependencies, _build_validator_app(dependencies, replica))
         extras = (
             *build_rekeying_components(config, store),
             *build_pruning_components(config, replica.ledger, store, driver),
-            build_removal_watcher(config, replica.ledger, shared.links),
+            build_removal_watcher(config, replica.ledger, shared.connections),
             Component("scores", _noop, scoring_submitter.close),
         )
         return shared.assemble_node(driver, listener, cleanup.pop_all(), extras, driver.wait_halted)
@@ -217,7 +221,7 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
         store = open_node_store(config)
         cleanup.callback(store.close)
         replica = _construct_core(
-            lambda: ObserverReplica(NodeId(config.id), genesis, store, clock.steady_ms())
+            lambda: ObserverReplica(NodeId(config.id), genesis, store, clock.monotonic_ms())
         )
         shared.attach_ledger(replica.ledger)
         writer = DiskWriter(store, None, health=shared.health)  # no double-sign guard
@@ -229,7 +233,7 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
             submitter=None,
             arrivals=driver.final_blocks,
             audit=observer.findings,
-            **shared.access,
+            **shared.common_dependencies,
         )
         listener = shared.build_listener(dependencies, make_observer_app(dependencies))
         observer_component = Component("observer", observer.start, observer.stop)
@@ -262,9 +266,9 @@ class _SharedComponents:
         self.telemetry = Telemetry()
         self.verifiers = _build_verifiers(config, genesis)
         self.telemetry.register_check_metrics(self.verifiers.counters)
-        self.links = _build_peer_connections(config, identity, self.network, clock)
+        self.connections = _build_peer_connections(config, identity, self.network, clock)
         self._tls_key_hash = read_certificate_key_hash(config.tls_certificate)
-        register_peer_metrics(self.telemetry.watch, self.links)
+        register_peer_metrics(self.telemetry.watch, self.connections)
         self.health = DiskHealth(config.data)
         register_disk_metrics(self.telemetry.watch, self.health)
         registry = self.telemetry.registry
@@ -277,7 +281,7 @@ class _SharedComponents:
             config.issuers,
             config.data,
         )
-        self.access = self._build_common_dependencies()
+        self.common_dependencies = self._build_common_dependencies()
         self._tls_context = self.credentials.create_tls_context(
             identity.certificate, identity.key, identity.password
         )
@@ -290,11 +294,14 @@ class _SharedComponents:
         if not isinstance(signer, TokenVoteSigner):
             return
         self._vote_key_components = (Component("vote key", signer.start, signer.stop),)
-        self.access["machine"] = lambda: (*self.health.list_problems(), *signer.list_problems())
+        self.common_dependencies["machine"] = lambda: (
+            *self.health.list_problems(),
+            *signer.list_problems(),
+        )
 
     def attach_ledger(self, ledger: Ledger) -> None:
         """Make peer admission and API responses use the ledger's current validator set."""
-        self.links.set_admission_rule(partial(may_connect, ledger))
+        self.connections.set_admission_rule(partial(may_connect, ledger))
         self.network.set_validator_provider(lambda: (ledger.members, ledger.voters))
 
     def build_driver(
@@ -305,7 +312,7 @@ class _SharedComponents:
             replica,
             clock=self.clock,
             writer=writer,
-            network=self.links,
+            network=self.connections,
             verifiers=self.verifiers,
             telemetry=self.telemetry,
             diagnosis_folder=self.config.data / "diagnosis",
@@ -327,7 +334,7 @@ class _SharedComponents:
             config.requests_per_s,
             config.transactions_per_s,
             config.participant_transactions_per_s,
-            lambda: self.clock.steady_ms() / 1000,
+            lambda: self.clock.monotonic_ms() / 1000,
             rules=limits.rules,
             leases=limits.leases,
         )
@@ -362,7 +369,7 @@ class _SharedComponents:
 
         def apply_reload() -> dict[str, object]:
             applied, needs_restart = diff_configs(self.config, new_config)
-            self.links.reconfigure(peers, identity)
+            self.connections.reconfigure(peers, identity)
             self._tls_context.load_cert_chain(identity.certificate, identity.key, identity.password)
             if new_config.log_level != self.config.log_level:
                 configure_logging(new_config.name, new_config.log_level)
@@ -379,7 +386,7 @@ class _SharedComponents:
             return {
                 "taken_over": applied,
                 "needs_a_restart": needs_restart,
-                "misconfigured": list(self.links.peer_errors.values()),
+                "misconfigured": list(self.connections.peer_errors.values()),
             }
 
         return apply_reload
@@ -410,22 +417,22 @@ class _SharedComponents:
             with cleanup:
                 await self.verifiers.close()
 
-        self.links.attach(driver)
+        self.connections.attach(driver)
         self._rebind_logger = driver.rebind_logger
         components = (
             Component("storage", self._prepare_storage, close),
             Component("disk health", self.health.start, self.health.stop),
             *self._vote_key_components,
             Component("driver", driver.start, driver.stop),
-            Component("peers", self.links.start, self.links.stop),
+            Component("peers", self.connections.start, self.connections.stop),
             *extra_components,
             Component("configuration", self._reloader.start, self._reloader.stop),
             Component("leadership", _noop, driver.leadership.resign),
             Component("api", listener.start, listener.server.stop),
         )
-        request_reload = self._reloader.ask
+        request_reload = self._reloader.request_reload
         return Composed(
-            self.config, driver, self.links, listener, components, wait_halted, request_reload
+            self.config, driver, self.connections, listener, components, wait_halted, request_reload
         )
 
     async def _prepare_storage(self) -> None:
@@ -459,7 +466,7 @@ def _build_peer_connections(
         identity,
         load_peers(config),
         listen,
-        clock=clock.steady_ms,
+        clock=clock.monotonic_ms,
         jitter=Random(),
     )
 
@@ -472,7 +479,9 @@ def _build_verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
             return create_thread_verifiers(BodyChecker(genesis), config.verifier_count)
         case "processes":
             try:
-                workers = process_verifiers(partial(BodyChecker, genesis), config.verifier_count)
+                workers = create_process_verifiers(
+                    partial(BodyChecker, genesis), config.verifier_count
+                )
             except (OSError, NotImplementedError) as error:  # a sandbox without shared memory
                 report_no_workers(error)
                 return InlineVerifiers(BodyChecker(genesis))

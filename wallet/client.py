@@ -60,7 +60,7 @@ from tallystick.wallet.core.outcomes import (
     Outcome,
     Pending,
     Reference,
-    before,
+    mark_as_earlier,
 )
 from tallystick.wallet.core.signed_transaction import Signed, build_reference, encode_signed
 from tallystick.wallet.core.tx_builder import Terms
@@ -636,7 +636,7 @@ class Wallet(
             is_final_without_proof = isinstance(outcome, Pending) and outcome.state == "final"
             if is_final_without_proof and isinstance(reference, Reference):
                 outcome = await self.fetch_duplicate_outcome(reference)
-            return before(outcome)
+            return mark_as_earlier(outcome)
         with convert_refusals():
             if isinstance(transaction, Signed):
                 transaction = decode(transaction.raw)
@@ -651,7 +651,7 @@ class Wallet(
         poller = OutcomePoller(
             self.endpoints, self.checker, self.reader, transaction, reference, timeout_s
         )
-        return before(await self.find_original_outcome(transaction, await poller.run()))
+        return mark_as_earlier(await self.find_original_outcome(transaction, await poller.run()))
 
     resolve = fetch_outcome
 

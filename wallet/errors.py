@@ -392,7 +392,7 @@ def from_refused(refused: Refused) -> NotAccepted:
     return error
 
 
-def own_errors(function: Callable[P, T]) -> Callable[P, T]:
+def raises_sdk_errors(function: Callable[P, T]) -> Callable[P, T]:
     """Decorate a function so that it raises `NotSent` instead of `Refused`."""
 
     @wraps(function)

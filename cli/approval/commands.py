@@ -105,7 +105,7 @@ def sign(
         if not json:
             _show_approvals(series, wallet, json)
         check_writable(file)
-        signer = options.signer()
+        signer = options.load_signer()
         series = [approvals.sign(approval, signer) for approval in series]
         write_output(file, encode_approvals(series))
         if json:

@@ -11,7 +11,7 @@ from tempfile import gettempdir
 import typer
 
 from tallystick.cli.audit.history_sources import open_history
-from tallystick.cli.audit.node_blocks import HistoryThenNode
+from tallystick.cli.audit.node_blocks import ChainedBlockSource
 from tallystick.cli.ledger.ledger_source import load_keys, load_node_keys, read_genesis
 from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.node_client import NodeClient
@@ -165,7 +165,7 @@ def _print_day(manifest: Manifest) -> None:
 
 
 @contextmanager
-def _open_block_source(sources: Sources, as_json: bool) -> Iterator[HistoryThenNode]:
+def _open_block_source(sources: Sources, as_json: bool) -> Iterator[ChainedBlockSource]:
     """Open the folders and, if there is a token, the running node."""
     settings = None if sources.config is None else load_node_settings(sources.config, as_json)
     if sources.token is None:
@@ -175,7 +175,7 @@ def _open_block_source(sources: Sources, as_json: bool) -> Iterator[HistoryThenN
             sources.folders, sources.config, sources.genesis, sources.keys
         )
         with history_context as (history, _):
-            yield HistoryThenNode(history)
+            yield ChainedBlockSource(history)
         return
     token = sources.token.read_bytes().decode("ascii", "ignore").strip()
     if not token or not token.isprintable():
@@ -201,4 +201,4 @@ def _open_block_source(sources: Sources, as_json: bool) -> Iterator[HistoryThenN
             archive = Archive(settings.storage.archive, keys)
             if archive.has_files:
                 history.add_archive(archive)
-        yield HistoryThenNode(history, node)
+        yield ChainedBlockSource(history, node)

@@ -24,7 +24,7 @@ _MSGPACK_NIL: Final = b"\xc0"
 
 
 @dataclass(slots=True)
-class HistoryThenNode:
+class ChainedBlockSource:
     """A `BlockSource` with the blocks of `history`, followed by the later blocks of `node`."""
 
     history: History

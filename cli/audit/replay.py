@@ -105,7 +105,7 @@ def _report_to_json(report: ReplayReport, seconds: float) -> dict[str, object]:
     return {
         "sound": not report.problems,
         "first": first_segment.first_height,
-        "last": last_segment.last,
+        "last": last_segment.last_height,
         "verified": {
             "height": verified_tip.height,
             "link": verified_tip.link.hex(),
@@ -117,7 +117,7 @@ def _report_to_json(report: ReplayReport, seconds: float) -> dict[str, object]:
         "segments": [
             {
                 "first": segment.first_height,
-                "last": segment.last,
+                "last": segment.last_height,
                 "start": None if segment.start is None else segment.start.name,
                 "status": status,
                 "reached": position.height,

@@ -143,8 +143,8 @@ class NetworkRunner:
             )
         record = self._read_record(asset_key(asset))
         issuer_id = issuers[asset] if record is None else ASSET.decode(record).issuer
-        outcome = self._wait(issue(self._find_bank(issuer_id).name))
-        self._known(self._require_success(outcome))
+        outcome = self._run_coroutine(issue(self._find_bank(issuer_id).name))
+        self._wait_until_replicated(self._require_success(outcome))
 
     def open_account(self, participant: str, signer: Signer, tier: int = 1) -> AccountId:
         """Open a customer account at a participant.
@@ -166,8 +166,8 @@ class NetworkRunner:
             async with self.wallet(participant) as wallet:
                 return await wallet.open_account([signer.key], tier=tier)
 
-        outcome = self._require_success(self._wait(submit()))
-        self._known(outcome)
+        outcome = self._require_success(self._run_coroutine(submit()))
+        self._wait_until_replicated(outcome)
         return require_present(outcome.opened, "an opened account has no id")
 
     def _find_bank(self, name_or_id: str | int) -> Bank:
@@ -187,15 +187,15 @@ class NetworkRunner:
             newest = max(readers, key=lambda reader: reader.height, default=None)
             return None if newest is None else newest.record(key)
 
-        return self._wait(read()) if self._nodes else None
+        return self._run_coroutine(read()) if self._nodes else None
 
-    def _known(self, outcome: Settled) -> Settled:
+    def _wait_until_replicated(self, outcome: Settled) -> Settled:
         """Wait until all running nodes and the books service have processed the block in which a
         transaction settled, so that a test can then query any of them.
         """
-        self._wait(self._wait_for_height(outcome.receipt.outcome.height))
+        self._run_coroutine(self._wait_for_height(outcome.receipt.outcome.height))
         for books in self._books.values():
-            self._wait(books.wait_for_height(outcome.receipt.outcome.height))
+            self._run_coroutine(books.wait_for_height(outcome.receipt.outcome.height))
         return outcome
 
     @staticmethod
@@ -225,8 +225,8 @@ class NetworkRunner:
                 readiness = await governor.collect_readiness(next_level)
                 return await governor.raise_level(readiness)
 
-        while (outcome := self._wait(upgrade_one_level())) is not None:
-            self._known(self._require_success(outcome))
+        while (outcome := self._run_coroutine(upgrade_one_level())) is not None:
+            self._wait_until_replicated(self._require_success(outcome))
         if level >= SEEDS_LEVEL and self.is_confidential:
             self.replace_public_seeds()
 
@@ -247,9 +247,9 @@ class NetworkRunner:
             founders = Banks.of(self.file.genesis)
             return await asyncio.gather(*(replace_seed(bank.name) for bank in founders))
 
-        for outcome in self._wait(replace_all_seeds()):
+        for outcome in self._run_coroutine(replace_all_seeds()):
             if outcome is not None:
-                self._known(self._require_success(outcome))
+                self._wait_until_replicated(self._require_success(outcome))
 
     def raise_to_latest_level(self) -> None:
         """Upgrade the network to the highest protocol level that this release supports.
@@ -342,10 +342,10 @@ class NetworkRunner:
         node = self._nodes.pop(name)
 
         async def stop() -> None:
-            for part in reversed(node.parts):
+            for part in reversed(node.components):
                 await part.stop()
 
-        self._wait(stop())
+        self._run_coroutine(stop())
 
     def start_node(self, name: str) -> None:
         """Start or restart a validator. It catches up automatically.
@@ -381,7 +381,9 @@ class NetworkRunner:
         owners = list(configs) if owner is None else [owner]
         for name in owners:
             if name not in self._books:
-                self._books[name] = self._wait(start_books(configs[name], GatewayMessages()))
+                self._books[name] = self._run_coroutine(
+                    start_books(configs[name], GatewayMessages())
+                )
 
     def stop_books(self, owner: str | None = None) -> None:
         """Stop the books service and keep its data.
@@ -393,14 +395,14 @@ class NetworkRunner:
             KeyError: The books of `owner` are not running.
         """
         for name in list(self._books) if owner is None else [owner]:
-            self._wait(self._books.pop(name).stop())
+            self._run_coroutine(self._books.pop(name).stop())
 
     def start(self) -> None:
         """Start all validators and wait until they have committed their first block."""
         self._thread.start()
         for path in sorted((self.folder / "nodes").iterdir()):
             self.start_node(path.name)
-        self._wait(self._wait_for_first_block())
+        self._run_coroutine(self._wait_for_first_block())
 
     async def _wait_for_first_block(self) -> None:
         async with asyncio.timeout(START_S_MAX):
@@ -429,13 +431,13 @@ class NetworkRunner:
         async def begin() -> Composed:
             # Worker processes would import the caller's main module again.
             composed = compose(replace(load_config(config), verifiers="inline"))
-            for part in composed.parts:
+            for part in composed.components:
                 await part.start()
             return composed
 
-        self._nodes[name] = self._wait(begin())
+        self._nodes[name] = self._run_coroutine(begin())
 
-    def _wait(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run_coroutine(self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(2 * START_S_MAX)
 
 

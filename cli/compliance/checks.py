@@ -61,11 +61,11 @@ async def check_bank(path: Path, bank_text: str) -> list[Finding]:
     books = open_books_database(config)
     try:
         await books.database.read(check_tables)
-        bank = await books.ask(_find_bank, config, bank_text)
+        bank = await books.run_query(_find_bank, config, bank_text)
         name = (await books.load_banks()).name_of(bank)
         checks = _BankChecks(config, format_config_option(path), bank, name, books)
         return [
-            *await books.ask(lambda snapshot: list(checks.check_ledger(snapshot))),
+            *await books.run_query(lambda snapshot: list(checks.check_ledger(snapshot))),
             await checks.check_connection(),
             *checks.check_lists(await books.database.read(read_bank_status, bank)),
             checks.check_names(await count_unnamed_customers(books, config, path, bank)),
@@ -81,7 +81,7 @@ async def count_unnamed_customers(books: Books, config: FraudConfig, path: Path,
     """Count the bank's accounts without a name, other than those that `init` has opened."""
     own_accounts = set(map(bytes.fromhex, (config.account, *read_opened_accounts(path).values())))
     async with open_screener(config, books) as screener:
-        return await books.ask(count_unnamed_accounts, screener.vault, bank, own_accounts)
+        return await books.run_query(count_unnamed_accounts, screener.vault, bank, own_accounts)
 
 
 def _find_bank(snapshot: ReadSnapshot, config: FraudConfig, bank_text: str) -> int:

@@ -170,17 +170,19 @@ def check(
         fail(as_json, format_error(error))
     documents = [
         {
-            "subject": finding.about,
-            "severity": finding.verdict.name.lower(),
-            "message": finding.says,
-            "remedy": finding.do or None,
+            "subject": finding.subject,
+            "severity": finding.severity.name.lower(),
+            "message": finding.message,
+            "remedy": finding.remedy or None,
         }
         for finding in findings
     ]
     lines = []
     for finding in findings:
-        remedy = f"\n        → {finding.do}" if finding.do else ""
-        lines.append(f"{finding.verdict.name.lower():<8}{finding.about}: {finding.says}{remedy}")
-    is_protected = all(finding.verdict is not Verdict.ERROR for finding in findings)
+        remedy = f"\n        → {finding.remedy}" if finding.remedy else ""
+        lines.append(
+            f"{finding.severity.name.lower():<8}{finding.subject}: {finding.message}{remedy}"
+        )
+    is_protected = all(finding.severity is not Verdict.ERROR for finding in findings)
     print_result(as_json, {"protected": is_protected, "findings": documents}, *lines)
     raise typer.Exit(0 if is_protected else 1)

@@ -69,17 +69,17 @@ def doctor(
         typer.echo(
             "Pass --as or --token-file to also check your root account's seed and keys.", err=True
         )
-    worst_severity = max(finding.verdict for finding in findings)
+    worst_severity = max(finding.severity for finding in findings)
     document = {
         "severity": worst_severity.name.lower(),
         "verdict": EARLIER_SEVERITY_NAMES[worst_severity],
         "findings": [
             {
-                "about": finding.about,
-                "severity": finding.verdict.name.lower(),
-                "verdict": EARLIER_SEVERITY_NAMES[finding.verdict],
-                "says": finding.says,
-                "do": finding.do,
+                "about": finding.subject,
+                "severity": finding.severity.name.lower(),
+                "verdict": EARLIER_SEVERITY_NAMES[finding.severity],
+                "says": finding.message,
+                "do": finding.remedy,
             }
             for finding in findings
         ],
@@ -110,5 +110,5 @@ def _collect_findings(config: Path | None, as_json: bool) -> Iterator[Finding]:
 
 
 def _format_finding(finding: Finding) -> str:
-    advice = f"  →  {finding.do}" if finding.do else ""
-    return f"{finding.verdict.name.lower():<7} {finding.about}: {finding.says}{advice}"
+    advice = f"  →  {finding.remedy}" if finding.remedy else ""
+    return f"{finding.severity.name.lower():<7} {finding.subject}: {finding.message}{advice}"

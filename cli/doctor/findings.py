@@ -18,10 +18,10 @@ class Verdict(IntEnum):
 class Finding:
     """The result of one check."""
 
-    about: str
-    verdict: Verdict
-    says: str
-    do: str = ""
+    subject: str
+    severity: Verdict
+    message: str
+    remedy: str = ""
     """A command or setting that fixes the problem, or empty if there is no suggestion."""
 
 

@@ -190,7 +190,7 @@ def _convert_check_result(settings: NodeConfig, result: NodeCheckResult) -> Iter
     """Convert the result of `node check` into findings, naming the process that occupies a port."""
     addresses = [(settings.peer_host, settings.peer_port), (settings.api_host, settings.api_port)]
     ports_by_prefix = {f"cannot listen on {host}:{port}:": port for host, port in addresses}
-    for message in result.stops:
+    for message in result.startup_errors:
         prefix = next((prefix for prefix in ports_by_prefix if message.startswith(prefix)), None)
         process = "" if prefix is None else find_listening_process(ports_by_prefix[prefix])
         if prefix is not None and process:
@@ -200,9 +200,9 @@ def _convert_check_result(settings: NodeConfig, result: NodeCheckResult) -> Iter
             )
         else:
             yield error_finding("configuration", message)
-    for message in result.links:
+    for message in result.peer_errors:
         yield error_finding("peer's files", message)
-    if not result.stops and not result.links:
+    if not result.startup_errors and not result.peer_errors:
         suffix = "" if result.is_running else ", and its ports are free"
         yield ok_finding("configuration", f"`tallystick node check` found no problems{suffix}")
     if result.is_running:

@@ -49,8 +49,8 @@ class _PeerResponse:
 
     status: int
     date: str
-    began: float
-    ended: float
+    started_at: float
+    ended_at: float
 
 
 def _check_peer(node_id: NodeId, identity: Identity, precision_ms: int, peer: Peer) -> Finding:
@@ -118,11 +118,11 @@ def _check_peer_clock(
         peer_time = parsedate_to_datetime(response.date).timestamp()
     except ValueError:
         return ok_finding(subject, f"{address} answers")
-    ahead_s = peer_time - response.ended
-    behind_s = response.began - (peer_time + 1)
+    ahead_s = peer_time - response.ended_at
+    behind_s = response.started_at - (peer_time + 1)
     skew_s = max(ahead_s, behind_s, 0.0)
     if skew_s * 1_000 > precision_ms:
-        direction = "ahead of" if peer_time > response.ended else "behind"
+        direction = "ahead of" if peer_time > response.ended_at else "behind"
         return error_finding(
             subject,
             f"{address} answers, but its clock is at least {skew_s:.1f} s {direction} ours",

@@ -20,9 +20,9 @@ ledger.
 class NodeCheckResult:
     """The result of `tallystick node check`."""
 
-    stops: tuple[str, ...]
+    startup_errors: tuple[str, ...]
     """Problems that would prevent the node from starting."""
-    links: tuple[str, ...] = ()
+    peer_errors: tuple[str, ...] = ()
     """Problems that would prevent a connection to one peer."""
     is_running: bool = False
 

@@ -19,7 +19,7 @@ from tallystick.cli.founding.charter import (
     check_charter,
 )
 from tallystick.cli.founding.exchange import find_files, read_document
-from tallystick.cli.onboarding.node_descriptors import Invitation, build_card
+from tallystick.cli.onboarding.node_descriptors import Invitation, build_node_descriptor
 from tallystick.cli.onboarding.token_issuers import check_token_sources
 from tallystick.network.wire.blocks import Hash
 from tallystick.network.wire.digest import Tag
@@ -88,7 +88,7 @@ class Founding(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
             keys = descriptor.validator
             if node is None or keys is None:
                 continue
-            tls_key_hash = bytes.fromhex(build_card(descriptor).key_hash)
+            tls_key_hash = bytes.fromhex(build_node_descriptor(descriptor).key_hash)
             members.append(
                 MemberEntry(
                     node.id, descriptor.name, descriptor.participant, keys.vote_key, tls_key_hash
@@ -115,7 +115,9 @@ class Founding(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
         )
 
     def build_invitation(self) -> Invitation:
-        cards = (build_card(descriptor) for descriptor in self.descriptors if descriptor.node)
+        cards = (
+            build_node_descriptor(descriptor) for descriptor in self.descriptors if descriptor.node
+        )
         return Invitation(
             genesis=msgspec.Raw(genesis_to_json(self.build_genesis())),
             peers=tuple(msgspec.structs.replace(card, joining="") for card in cards),
@@ -195,7 +197,7 @@ def _check_descriptor(descriptor: PartyDescriptor, charter: Charter) -> None:
     if difference := next(_find_role_differences(descriptor, party), None):
         raise OperationalError(f"the {difference} of {party.name} differs from the charter")
     if descriptor.node is not None:
-        build_card(descriptor)
+        build_node_descriptor(descriptor)
     check_token_sources(descriptor)
 
 
@@ -225,7 +227,7 @@ def _iter_exclusive_resources(descriptor: PartyDescriptor) -> Iterator[str]:
     yield from (f"the key {key.hex()}" for key in descriptor.signing_keys)
     yield from (f"the token issuer {url}" for url in check_token_sources(descriptor))
     if (node := descriptor.node) is not None:
-        yield f"the TLS key {build_card(descriptor).key_hash}"
+        yield f"the TLS key {build_node_descriptor(descriptor).key_hash}"
         if node.host:
             yield from (f"port {port} of {node.host}" for port in (node.peer_port, node.api_port))
 

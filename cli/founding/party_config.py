@@ -15,8 +15,8 @@ from tallystick.cli.founding.charter import JOINT_GOVERNOR_NAME, Party
 from tallystick.cli.founding.exchange import read_document, write_document
 from tallystick.cli.founding.node_process import has_node_data
 from tallystick.cli.founding.party_folder import LOOPBACK, PartyFolder
-from tallystick.cli.onboarding.node_descriptors import Invitation, build_card
-from tallystick.cli.onboarding.node_setup import select_listen_address, toml, write_node_files
+from tallystick.cli.onboarding.node_descriptors import Invitation, build_node_descriptor
+from tallystick.cli.onboarding.node_setup import quote_toml, select_listen_address, write_node_files
 from tallystick.cli.onboarding.token_issuers import (
     ISSUERS_FILE,
     SUPERVISOR_SCOPES,
@@ -106,7 +106,7 @@ def configure_party(
         issuers = render_issuer_tables(descriptor, is_own=True)
         issuers += "".join(render_issuer_tables(guest, is_own=False) for guest in guests)
         write_output(settings.configuration / ISSUERS_FILE, issuers.encode())
-        write_node_files(invitation, settings, genesis, build_card(descriptor))
+        write_node_files(invitation, settings, genesis, build_node_descriptor(descriptor))
         endpoint = _build_endpoint(descriptor, folder.settings.host or LOOPBACK, settings.api_port)
         own_nodes = [endpoint if hosts else {**endpoint, "certificate": "node/tls.crt"}]
         books = [_create_books(folder, descriptor, is_observing=bool(hosts))]
@@ -139,7 +139,7 @@ def _write_json(path: Path, document: Mapping[str, object]) -> None:
 
 
 def _build_endpoint(descriptor: PartyDescriptor, host: str, port: int) -> Endpoint:
-    card = build_card(descriptor)
+    card = build_node_descriptor(descriptor)
     url = f"https://{format_url_host(host)}:{port}"
     return {"node": card.id, "name": card.name, "url": url, "tls_key_hash": card.key_hash}
 
@@ -203,7 +203,7 @@ def _create_books(
 
 def _extend_books_config(path: Path, node_names: Sequence[str], host: str) -> None:
     text = path.read_text("utf-8").replace(
-        f"api_host = {toml(host)}", f"api_host = {toml(select_listen_address(host))}"
+        f"api_host = {quote_toml(host)}", f"api_host = {quote_toml(select_listen_address(host))}"
     )
-    text += f"issuers = {toml(ISSUERS_FILE)}\nfollow = [{', '.join(map(toml, node_names))}]\n"
+    text += f"issuers = {quote_toml(ISSUERS_FILE)}\nfollow = [{', '.join(map(quote_toml, node_names))}]\n"
     write_output(path, text.encode())

@@ -273,7 +273,7 @@ def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False)
     async def read_blocked_amounts(
         books: "Books", bank_id: int, _: "FraudConfig"
     ) -> "list[BlockedAmount]":
-        return await books.ask(list_blocked_amounts, Viewer("screening", participant=bank_id))
+        return await books.run_query(list_blocked_amounts, Viewer("screening", participant=bank_id))
 
     amounts = _run_for_bank(config, bank, as_json, read_blocked_amounts)
     documents = list(map(_blocked_amount_to_json, amounts))

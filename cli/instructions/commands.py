@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.outcomes import Outcome
 
 Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
-Which = Annotated[
+AuthorizationArgument = Annotated[
     str,
     typer.Argument(
         metavar="AUTHORIZATION",
@@ -104,7 +104,7 @@ def authorize(
 
 @expand_option_groups
 def capture(
-    authorization: Which,
+    authorization: AuthorizationArgument,
     amount: Amount = "",
     *,
     id_: DerivedId = "",
@@ -130,7 +130,7 @@ def capture(
 
 @expand_option_groups
 def void(
-    authorization: Which,
+    authorization: AuthorizationArgument,
     *,
     id_: DerivedId = "",
     wallet_options: Payer,

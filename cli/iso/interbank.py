@@ -25,7 +25,7 @@ Config = Annotated[Path, typer.Option("--config", help="Path to the gateway's is
 Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
-def make_card(
+def create_gateway_descriptor(
     config: Config,
     address: Annotated[
         str,
@@ -67,7 +67,7 @@ def make_card(
 
     with report_errors(as_json):
         options = WalletOptions(Path(), keystore=root_key, password_file=password_file)
-        signer = None if root_key is None else options.signer()
+        signer = None if root_key is None else options.load_signer()
 
     async def create_descriptor(admin: "GatewayAdmin") -> "tuple[GatewayDescriptor, Path, int]":
         return await admin.create_descriptor(
@@ -92,7 +92,7 @@ def make_card(
     )
 
 
-def trust_card(
+def trust_gateway(
     config: Config,
     file: Annotated[
         Path | None,

@@ -68,7 +68,7 @@ def report(
             f"{day} is not a date such as 2026-12-23", param_hint="--day"
         ) from None
     bic = parse_typed_bic(bic) or bic
-    bic_error = (FORMATS["bic"].misfit(bic) or find_bic_error(bic)) if bic else None
+    bic_error = (FORMATS["bic"].find_schema_error(bic) or find_bic_error(bic)) if bic else None
     if bic_error is not None:
         raise typer.BadParameter(f"{bic} {bic_error}", param_hint="--bic")
     try:

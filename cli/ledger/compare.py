@@ -55,7 +55,7 @@ def compare_ledgers(
     except (OperationalError, OSError) as error:
         fail(as_json, format_error(error))
     display.finish()
-    lines = [difference.sentence]
+    lines = [difference.message]
     if evidence is not None and difference.differs:
         lines.append(f"evidence written to {evidence}")
     print_result(as_json, difference.to_document(), *lines)

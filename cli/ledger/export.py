@@ -220,7 +220,7 @@ def _delete_superseded_tiles(folder: Path, size: int) -> None:
     """
     for tile in iter_tiles(size):
         partial_dir = folder / f"{tile.path}.p"
-        if tile.full and tile.index >= size // WIDTH - 2 and partial_dir.is_dir():
+        if tile.is_full and tile.index >= size // WIDTH - 2 and partial_dir.is_dir():
             for path in sorted(partial_dir.iterdir()):
                 path.unlink()
             partial_dir.rmdir()

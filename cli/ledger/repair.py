@@ -123,16 +123,16 @@ def _repair_result_to_json(result: RepairResult) -> dict[str, object]:
         "fetched": list(result.fetched_heights),
         "kept": None if result.old_ledger_folder is None else str(result.old_ledger_folder),
         "lost_batches": list(result.lost_batches),
-        "without_transactions": list(result.without),
+        "without_transactions": list(result.outline_heights),
         "only_in_kept": list(result.unarchived_heights),
     }
 
 
 def _format_repair_result(result: RepairResult, settings: NodeConfig) -> list[str]:
     incomplete_note = ""
-    if result.without:
+    if result.outline_heights:
         incomplete_note = (
-            f"  {len(result.without):,} blocks starting at {result.without[0]:,} are stored "
+            f"  {len(result.outline_heights):,} blocks starting at {result.outline_heights[0]:,} are stored "
             "without their transactions"
         )
     lines = []

@@ -152,14 +152,14 @@ def _report_to_json(report: Report, seconds: float) -> dict[str, object]:
         "transactions": report.transactions,
         "whole_from": report.whole_from,
         "findings": [finding.to_document() for finding in report.findings],
-        "findings_left_out": report.left_out,
+        "findings_left_out": report.omitted_count,
         "seconds": round(seconds, 3),
         "blocks_per_second": round(report.blocks / seconds) if seconds else None,
     }
 
 
 def _format_report(report: Report, folder: Path, seconds: float) -> list[str]:
-    finding_count = len(report.findings) + report.left_out
+    finding_count = len(report.findings) + report.omitted_count
     heading = (
         f"{folder}: height {report.height:,}, {report.rows:,} rows, "
         f"depth {report.depth.name.lower()}, {seconds:.1f} s"
@@ -174,7 +174,10 @@ def _format_report(report: Report, folder: Path, seconds: float) -> list[str]:
         )
     if not finding_count:
         return [*lines, "sound"]
-    lines += [f"{finding_count:,} findings:", *format_findings(report.findings, report.left_out)]
+    lines += [
+        f"{finding_count:,} findings:",
+        *format_findings(report.findings, report.omitted_count),
+    ]
     if report.exit_code == EXIT_DAMAGED:
         advice = "run `tallystick ledger repair` to rebuild the ledger from certified blocks"
     else:

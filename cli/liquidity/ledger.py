@@ -98,7 +98,7 @@ class SimulatedLedger:
         reasons = collect_reasons(self.execute(issues, elapsed_ms=0))
         invariant(not any(reasons), "an opening balance was not issued")
 
-    def transfer(self, number: int, payment: DayPayment) -> Transfer:
+    def build_transfer(self, number: int, payment: DayPayment) -> Transfer:
         """Build a payment that the ledger rejects unless it is funded."""
         envelope = self._build_envelope(self._roots[payment.payer], number)
         transfer_fields = self._roots[payment.payee], _ASSET, payment.amount_minor

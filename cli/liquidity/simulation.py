@@ -214,7 +214,7 @@ class _GrossRun(_SimulationRun):
                 credited_banks[self.payments[index].payee] = None
         for start in range(0, len(sent_indexes), BLOCK_PAYMENTS_MAX):
             batch = sent_indexes[start : start + BLOCK_PAYMENTS_MAX]
-            transfers = [self.ledger.transfer(index, self.payments[index]) for index in batch]
+            transfers = [self.ledger.build_transfer(index, self.payments[index]) for index in batch]
             reasons = collect_reasons(self.ledger.execute(transfers, step * self.step_ms))
             invariant(not any(reasons), "the ledger rejected a funded payment")
         self.settlement_steps |= dict.fromkeys(sent_indexes, step)
@@ -273,7 +273,7 @@ class _NettingRun(_SimulationRun):
                 )
                 if not reason:
                     self._mark_settled(index, step)
-            ended_payments = [payment for result in results for payment in result.ended]
+            ended_payments = [payment for result in results for payment in result.resolved_payments]
             for payment in ended_payments:
                 is_settled = payment.status == Status.SETTLED
                 invariant(is_settled, "a queued payment ended without settling")

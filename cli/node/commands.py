@@ -63,21 +63,21 @@ def check(config: Config, as_json: Json = False) -> None:
     configure_logging(settings.name, "error")
     problems = check_startup(settings)
     document = {
-        "stops_the_start": problems.stops,
-        "costs_a_link": problems.links,
-        "expires": problems.expires,
-        "silent_issuers": problems.issuers,
+        "stops_the_start": problems.startup_errors,
+        "costs_a_link": problems.peer_errors,
+        "expires": problems.expiry_warnings,
+        "silent_issuers": problems.issuer_errors,
         "running": problems.is_running,
     }
-    lines = [f"error: {message}" for message in problems.stops]
-    lines += [f"cannot connect to this peer: {message}" for message in problems.links]
+    lines = [f"error: {message}" for message in problems.startup_errors]
+    lines += [f"cannot connect to this peer: {message}" for message in problems.peer_errors]
     if not lines:
         running_note = "; the node is running, so its ledger and addresses were not checked"
         lines = [f"{settings.name}: no problems found{running_note if problems.is_running else ''}"]
-    lines += [f"warning: {message}" for message in problems.expires]
-    lines += [f"identity provider unavailable: {message}" for message in problems.issuers]
+    lines += [f"warning: {message}" for message in problems.expiry_warnings]
+    lines += [f"identity provider unavailable: {message}" for message in problems.issuer_errors]
     print_result(as_json, document, *lines)
-    raise typer.Exit(1 if problems.stops or problems.links else 0)
+    raise typer.Exit(1 if problems.startup_errors or problems.peer_errors else 0)
 
 
 @node_app.command("prepare-spare")

@@ -47,13 +47,13 @@ from tallystick.server.http.credential_store import CredentialStore
 class StartupProblems:
     """The problems that `node check` found, as one message each."""
 
-    stops: list[str] = field(default_factory=list)
+    startup_errors: list[str] = field(default_factory=list)
     """Problems that would prevent the node from starting."""
-    links: list[str] = field(default_factory=list)
+    peer_errors: list[str] = field(default_factory=list)
     """Problems that would only prevent a connection to one peer."""
-    expires: list[str] = field(default_factory=list)
+    expiry_warnings: list[str] = field(default_factory=list)
     """Items that have expired or will expire within 90 days. They do not prevent a start."""
-    issuers: list[str] = field(default_factory=list)
+    issuer_errors: list[str] = field(default_factory=list)
     """Errors from fetching identity providers' keys. They do not prevent a start."""
     is_running: bool = False
     """True if the data directory is in use, in which case the ledger and addresses were not
@@ -67,10 +67,10 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
     """
     problems = StartupProblems()
     pin_errors = [find_pin_error(peer) for peer in load_peers(settings)]
-    problems.links = [message for message in pin_errors if message is not None]
-    problems.links += _find_key_mismatches(settings)
+    problems.peer_errors = [message for message in pin_errors if message is not None]
+    problems.peer_errors += _find_key_mismatches(settings)
     now_s = time.time()
-    problems.expires = [
+    problems.expiry_warnings = [
         expiry.describe(now_s)
         for expiry in iter_node_expiries(settings)
         if expiry.count_due_warnings(now_s)
@@ -79,8 +79,8 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
         try:
             check()
         except (OperationalError, OSError) as error:
-            problems.stops.append(str(error))
-    problems.issuers = asyncio.run(_find_issuer_errors(settings))
+            problems.startup_errors.append(str(error))
+    problems.issuer_errors = asyncio.run(_find_issuer_errors(settings))
     addresses = [(settings.peer_host, settings.peer_port), (settings.api_host, settings.api_port)]
     try:
         with readable_copy(settings.data) as data_copy:
@@ -88,13 +88,13 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
                 try:
                     check_address(host, port)
                 except OperationalError as error:
-                    problems.stops.append(str(error))
-            if not problems.stops:
+                    problems.startup_errors.append(str(error))
+            if not problems.startup_errors:
                 _check_composition(replace(settings, data=data_copy))
     except FolderInUse:
         problems.is_running = True
     except OperationalError as error:
-        problems.stops.append(str(error))
+        problems.startup_errors.append(str(error))
     return problems
 
 
@@ -157,7 +157,7 @@ async def _find_issuer_errors(settings: NodeConfig) -> list[str]:
 
     async def probe_issuer(entry: IdentityProviderConfig) -> str:
         try:
-            load_jwks(entry.keys.encode() or await entry.client().fetch_keys())
+            load_jwks(entry.keys.encode() or await entry.create_client().fetch_keys())
         except (OperationalError, ValueError) as error:
             return f"{entry.name}: {error}"
         return ""
@@ -198,6 +198,6 @@ def _check_composition(settings: NodeConfig) -> None:
     node = compose_node(settings) if settings.role == "member" else compose_observer(settings)
 
     async def shut_down() -> None:
-        await node.parts[0].stop()
+        await node.components[0].stop()
 
     asyncio.run(shut_down())

@@ -35,7 +35,7 @@ def invite(
         NO_JWKS,
         Card,
         Invitation,
-        check_card,
+        check_node_descriptor,
         encode_json_file,
     )
     from tallystick.server.auth.jwks import load_jwks
@@ -63,7 +63,7 @@ def invite(
                 host=node_host if is_validator else "",
                 port=port if is_validator else 0,
             )
-            check_card(descriptor, f"{settings.source}: {name}")
+            check_node_descriptor(descriptor, f"{settings.source}: {name}")
             descriptors.append(descriptor)
         jwks = NO_JWKS
         if settings.jwks is not None:
@@ -131,8 +131,8 @@ def prepare(
     the other banks and the governor.
     """
     from tallystick.cli.onboarding.node_descriptors import (
-        card_fingerprint,
         check_node_address,
+        compute_node_fingerprint,
         read_invitation,
     )
     from tallystick.cli.onboarding.node_setup import (
@@ -172,20 +172,20 @@ def prepare(
         new_node = prepare_node(parsed_invitation, node_settings)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
-    fingerprint = card_fingerprint(new_node.card)
+    fingerprint = compute_node_fingerprint(new_node.descriptor)
     document = {
         "config": str(new_node.config),
-        "card": str(new_node.card_file),
+        "card": str(new_node.descriptor_file),
         "fingerprint": fingerprint,
         "genesis_hash": genesis_hash(new_node.genesis).hex(),
         "invitation": parsed_invitation.fingerprint,
-        "joining": new_node.card.joining,
+        "joining": new_node.descriptor.joining,
     }
     group = "node" if is_validator else "observer"
     lines = [
         f"{new_node.config} is ready.",
         (
-            f"Send {new_node.card_file} to every other bank, and read this fingerprint to them by "
+            f"Send {new_node.descriptor_file} to every other bank, and read this fingerprint to them by "
             f"phone: {fingerprint}"
         ),
         (

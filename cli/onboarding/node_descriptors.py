@@ -103,7 +103,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return genesis
 
 
-def build_card(descriptor: PartyDescriptor) -> Card:
+def build_node_descriptor(descriptor: PartyDescriptor) -> Card:
     """Return the node descriptor of a party's node. Raise `OperationalError` if it is invalid."""
     node = descriptor.node
     context = f"the descriptor of {descriptor.name}"
@@ -122,7 +122,7 @@ def build_card(descriptor: PartyDescriptor) -> Card:
         host=node.host,
         port=node.peer_port,
     )
-    check_card(node_descriptor, context)
+    check_node_descriptor(node_descriptor, context)
     if node.validator is None:
         return node_descriptor
     keys = node.validator
@@ -143,24 +143,24 @@ def encode_json_file(document: Card | Invitation) -> bytes:
     return msgspec.json.format(msgspec.json.encode(document)) + b"\n"
 
 
-def read_card(path: Path) -> Card:
+def read_node_descriptor(path: Path) -> Card:
     """Read a node descriptor from a file. Raise `OperationalError` if it is invalid."""
     card = _read_json_file(
         path, Card, CARD_BYTES_MAX, "a node descriptor from `tallystick node prepare`"
     )
-    check_card(card, str(path))
+    check_node_descriptor(card, str(path))
     return card
 
 
 def read_peer(path: Path, genesis_file: Path) -> tuple[Card, str]:
     """Return the node in a party's descriptor or a node descriptor, and that file's fingerprint."""
     if b'"tallystick/descriptor"' not in to_utf8(read_bounded(path, INVITATION_BYTES_MAX)):
-        card = read_card(path)
-        return card, card_fingerprint(card)
+        card = read_node_descriptor(path)
+        return card, compute_node_fingerprint(card)
     descriptor = read_descriptor(path)
     if descriptor.basis != genesis_hash(load_genesis(genesis_file)):
         raise OperationalError(f"{path} was made for a charter or for another network")
-    return build_card(descriptor), descriptor.fingerprint
+    return build_node_descriptor(descriptor), descriptor.fingerprint
 
 
 def read_invitation(path: Path) -> Invitation:
@@ -169,11 +169,11 @@ def read_invitation(path: Path) -> Invitation:
         path, Invitation, INVITATION_BYTES_MAX, "an invitation from `tallystick node invite`"
     )
     for card in invitation.peers:
-        check_card(card, f"{path}: peer {card.id}")
+        check_node_descriptor(card, f"{path}: peer {card.id}")
     return invitation
 
 
-def check_card(descriptor: Card, context: str) -> None:
+def check_node_descriptor(descriptor: Card, context: str) -> None:
     """Raise `OperationalError` if a node descriptor has a value that is not valid in a
     configuration.
     """
@@ -211,7 +211,7 @@ def is_ip_address(host: str) -> bool:
     return True
 
 
-def card_fingerprint(card: Card) -> str:
+def compute_node_fingerprint(card: Card) -> str:
     """Return the fingerprint that operators compare by phone: the first half of the TLS key hash,
     in groups of four digits.
     """

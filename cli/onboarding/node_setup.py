@@ -108,8 +108,8 @@ class PreparedNode:
     """A newly prepared node, and the descriptor to send to the other banks."""
 
     config: Path
-    card: Card
-    card_file: Path
+    descriptor: Card
+    descriptor_file: Path
     genesis: Genesis
 
     @property
@@ -197,15 +197,15 @@ def write_certificate(peer: Card, config_dir: Path) -> str:
 def render_peer_table(peer: Card, certificate: str) -> str:
     """Return the peer's `[[peers]]` table for node.toml."""
     text = (
-        f"\n[[peers]]\nid = {peer.id}\nname = {toml(peer.name)}\n"
-        f"tls_key_hash = {toml(peer.key_hash)}\ncertificate = {toml(certificate)}\n"
+        f"\n[[peers]]\nid = {peer.id}\nname = {quote_toml(peer.name)}\n"
+        f"tls_key_hash = {quote_toml(peer.key_hash)}\ncertificate = {quote_toml(certificate)}\n"
     )
     if peer.host:
-        return text + f"host = {toml(peer.host)}\nport = {peer.port}\n"
+        return text + f"host = {quote_toml(peer.host)}\nport = {peer.port}\n"
     return text + 'role = "observer"           # connects to this node\n'
 
 
-def toml(text: str) -> str:
+def quote_toml(text: str) -> str:
     """Return `text` as a quoted TOML string."""
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
 
@@ -266,12 +266,12 @@ def _render_node_toml(settings: NewNodeSettings, invitation: Invitation, is_join
     keys_dir = data_dir / "keys"
     is_validator = settings.id < OBSERVER_ID_MIN
     text = _NODE_TOML.format(
-        role=toml("member" if is_validator else "observer"),
+        role=quote_toml("member" if is_validator else "observer"),
         id=settings.id,
-        name=toml(settings.name),
-        data=toml(str(data_dir / "data")),
-        tls_key=toml(str(keys_dir / "tls.key")),
-        api_host=toml(settings.api_host),
+        name=quote_toml(settings.name),
+        data=quote_toml(str(data_dir / "data")),
+        tls_key=quote_toml(str(keys_dir / "tls.key")),
+        api_host=quote_toml(settings.api_host),
         api_port=settings.api_port,
     )
     if invitation.jwks != NO_JWKS:
@@ -287,10 +287,10 @@ def _render_node_toml(settings: NewNodeSettings, invitation: Invitation, is_join
         if settings.vote_key_uri:
             vote_key = parse_vote_key_uri(settings.vote_key_uri, settings.name).to_portable_uri()
         text += _VALIDATOR_TOML.format(
-            vote_key=toml(vote_key),
-            checkpoint_key=toml(str(keys_dir / "checkpoint.key")),
-            guard=toml(str(keys_dir / "guard")),
-            peer_host=toml(select_listen_address(settings.host)),
+            vote_key=quote_toml(vote_key),
+            checkpoint_key=quote_toml(str(keys_dir / "checkpoint.key")),
+            guard=quote_toml(str(keys_dir / "guard")),
+            peer_host=quote_toml(select_listen_address(settings.host)),
             peer_port=settings.peer_port,
         )
-    return text + _STORAGE_TOML.format(key=toml(f"file:{keys_dir / 'storage.key'}"))
+    return text + _STORAGE_TOML.format(key=quote_toml(f"file:{keys_dir / 'storage.key'}"))

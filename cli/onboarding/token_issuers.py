@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from tallystick.cli.bootstrap.tokens import issuer_url
-from tallystick.cli.onboarding.node_setup import toml
+from tallystick.cli.onboarding.node_setup import quote_toml
 from tallystick.common.atomic_files import write_output
 from tallystick.network.openid_client import Issuer
 from tallystick.network.wire.errors import OperationalError
@@ -50,7 +50,7 @@ def render_issuer_tables(descriptor: PartyDescriptor, *, is_own: bool) -> str:
         text = _render_table(descriptor.name, key_url, bank=None, scopes=Scope)
     else:
         text = _render_table(descriptor.name, key_url, bank, scopes)
-    text += f"keys = {toml(descriptor.token_keys)}\n"
+    text += f"keys = {quote_toml(descriptor.token_keys)}\n"
     for url in provider_urls:
         text += _render_table(f"{descriptor.name[:56]} sign-on", url, bank, scopes)
     return text
@@ -58,7 +58,7 @@ def render_issuer_tables(descriptor: PartyDescriptor, *, is_own: bool) -> str:
 
 def _render_table(name: str, url: str, bank: int | None, scopes: Iterable[Scope]) -> str:
     return (
-        f"\n[[issuer]]\nname = {toml(name)}\nurl = {toml(url)}\n"
+        f"\n[[issuer]]\nname = {quote_toml(name)}\nurl = {quote_toml(url)}\n"
         f"participant = {json.dumps(bank or ANY_PARTICIPANT)}\n"
         f"scopes = {json.dumps(sorted(scope.value for scope in scopes))}\n"
     )

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId, PaymentId
     from tallystick.wallet.client import Wallet
 
-NOTING_S: Final = 3.0
+UPLOAD_TIMEOUT_S: Final = 3.0
 """Timeout for the upload. It is short because the payments do not depend on it."""
 
 
@@ -34,5 +34,5 @@ async def upload_references(
         del references[index]
     if references and wallet.books.known:
         with suppress(WalletError, TimeoutError):
-            async with asyncio.timeout(NOTING_S):
+            async with asyncio.timeout(UPLOAD_TIMEOUT_S):
                 await wallet.books.store_references(references)

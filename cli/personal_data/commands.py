@@ -81,7 +81,7 @@ def export(
         data = await load_subject_data(books, KINDS, await _find_person(books, person))
         await _log_access(books, "export", data.subject.ids[0])
         # A legal hold would tell the person that they, or a counterparty, are under investigation.
-        disclosed_data = replace(data, hold=None, protected=0)
+        disclosed_data = replace(data, hold=None, protected_count=0)
         document = subject_data_to_json(
             disclosed_data, settings.keep_years, datetime.now(UTC).date()
         )
@@ -190,7 +190,7 @@ def separate(
 
     async def separate_person(books: "Books", _: "BooksConfig") -> None:
         person_ids = {await _find_person(books, identifier) for identifier in identifiers}
-        linked_person_ids, all_identifiers = books.keys.same(min(person_ids))
+        linked_person_ids, all_identifiers = books.keys.get_ids_and_identifiers(min(person_ids))
         unique_identifiers = {text for text in all_identifiers if not text.startswith(NAME)}
         matches_per_argument = [
             unique_identifiers.intersection(identifiers_for_query(identifier))
@@ -261,7 +261,7 @@ def repair(
 
 def _list_linked_identifiers(books: "Books", identifier: str) -> list[str]:
     """Return all identifiers of the person who has `identifier`."""
-    _, identifiers = books.keys.same(books.keys.get_or_create_person(identifier))
+    _, identifiers = books.keys.get_ids_and_identifiers(books.keys.get_or_create_person(identifier))
     return list(identifiers)
 
 
@@ -422,6 +422,8 @@ async def _find_person(books: "Books", text: str) -> "PersonId":
             "BIC/number",
         )
     if len(matches) > 1:
-        identifiers_per_person = [books.keys.same(person_id)[1] for person_id in matches]
+        identifiers_per_person = [
+            books.keys.get_ids_and_identifiers(person_id)[1] for person_id in matches
+        ]
         raise CommandError("AMBIGUOUS", ambiguous_person_message(identifiers_per_person, text))
     return matches[0]

@@ -39,7 +39,9 @@ def subject_data_to_json(data: SubjectData, keep_years: int, today: date) -> dic
                     for balance in account.balances
                 },
                 "last_payment": (
-                    None if account.last is None else format_timestamp(account.last.time_ms)
+                    None
+                    if account.last_line is None
+                    else format_timestamp(account.last_line.time_ms)
                 ),
             }
             for account in data.accounts
@@ -69,8 +71,8 @@ def format_subject_data(data: SubjectData, keep_years: int, today: date) -> list
         )
         last_payment = (
             "no payments"
-            if account.last is None
-            else f"last payment {format_timestamp(account.last.time_ms)}"
+            if account.last_line is None
+            else f"last payment {format_timestamp(account.last_line.time_ms)}"
         )
         lines.append(f"account {account.account.hex()}: {balances or 'nothing'}, {last_payment}")
     for kind, records in data.records.items():

@@ -104,6 +104,6 @@ def _count_by_bar(replay_result: LimitsReplayResult, verdict: Verdict) -> Counte
     first_minute = replay_result.began_ms // 60_000
     minutes = replay_result.ended_ms // 60_000 - first_minute + 1
     bars: Counter[int] = Counter()
-    for minute, count in replay_result.minutes[verdict].items():
+    for minute, count in replay_result.counts_per_minute[verdict].items():
         bars[(minute - first_minute) * BAR_COUNT // max(minutes, BAR_COUNT)] += count
     return bars

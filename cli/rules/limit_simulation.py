@@ -61,15 +61,15 @@ class Totals:
 class LimitsReplayResult:
     """The result of replaying past payments against proposed limits."""
 
-    first: int
-    last: int
+    first_height: int
+    last_height: int
     began_ms: int = 0
     ended_ms: int = 0
     totals: dict[tuple[str, int], Totals] = field(default_factory=dict)
     """Totals for each asset and tier whose limits were tested."""
     differences: list[Difference] = field(default_factory=list)
     """The first `DIFFERENCES_LISTED_MAX` payments with a different outcome."""
-    minutes: dict[Verdict, Counter[int]] = field(
+    counts_per_minute: dict[Verdict, Counter[int]] = field(
         default_factory=lambda: {verdict: Counter() for verdict in Verdict}
     )
     """Number of payments for each verdict, by minute of block time."""
@@ -78,7 +78,7 @@ class LimitsReplayResult:
         """Return how many replayed payments would have had this result under the proposed
         limits.
         """
-        return sum(self.minutes[verdict].values())
+        return sum(self.counts_per_minute[verdict].values())
 
 
 def replay_limits(
@@ -166,7 +166,7 @@ def _record_verdict(
     totals = result.totals[asset, tier]
     totals.payments += 1
     minute = time_ms // 60_000
-    result.minutes[verdict][minute] += 1
+    result.counts_per_minute[verdict][minute] += 1
     if verdict is Verdict.SAME:
         return
     if verdict is Verdict.REFUSED:

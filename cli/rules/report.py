@@ -51,8 +51,8 @@ def replay_result_to_json(
         }
 
     return {
-        "from": result.first,
-        "to": result.last,
+        "from": result.first_height,
+        "to": result.last_height,
         "began": _format_timestamp(result.began_ms),
         "ended": _format_timestamp(result.ended_ms),
         "limits": [describe_limit(limit) for limit in limits],

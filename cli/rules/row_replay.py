@@ -98,7 +98,7 @@ def replay_rows(
     timeline = LimitsReplayResult(
         start_height, end_height, history.time_ms(start_height), history.time_ms(end_height)
     )
-    timeline.minutes |= {Verdict.REFUSED: replay.stopped, Verdict.PASSES: replay.passed}
+    timeline.counts_per_minute |= {Verdict.REFUSED: replay.stopped, Verdict.PASSES: replay.passed}
     document = {"from": start_height, "to": end_height, "sentences": descriptions} | fields
     return RowReplay(document, [*descriptions, heading, *format_result_lines(fields)], timeline)
 
@@ -123,7 +123,7 @@ def _build_unsigned_change(
     return build_change_policy(
         terms,
         ChangeParts(),
-        planner.limit_sets(state),
+        planner.build_limit_sets(state),
         for_bank=planner.for_bank,
         account=terms.root_account(ParticipantId(sender)),
         id=PaymentId(ZERO),

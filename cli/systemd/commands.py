@@ -225,7 +225,9 @@ def _install_units(
             changes += task_changes
         is_node = service.kind in ("node", "observer")
         errors = (
-            run_check_as_user(account.uid, account.gid, service.config).stops if is_node else ()
+            run_check_as_user(account.uid, account.gid, service.config).startup_errors
+            if is_node
+            else ()
         )
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))

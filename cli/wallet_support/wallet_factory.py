@@ -55,7 +55,7 @@ class WalletOptions:
 
         return parse_key_source(self.keystore) if self.keystore else None
 
-    def signer(self) -> "LocalSigner | ExternalSigner":
+    def load_signer(self) -> "LocalSigner | ExternalSigner":
         """Open the key and return its signer.
 
         Raises `BadKeystore` or `SignerUnavailable` if it cannot be opened, or `BadFile` if no key
@@ -131,7 +131,9 @@ class WalletOptions:
         network = NetworkFile.load(self.network)
         signer: Signer | None = None
         if key:
-            signer = self.signer() if self.approvals is None else DeferredSigner(self.approvals)
+            signer = (
+                self.load_signer() if self.approvals is None else DeferredSigner(self.approvals)
+            )
         wallet = CommandWallet(network, signer, self.account or None, self.token())
         if wallet.own_account is None and self.approvals:
             wallet.own_account = self._find_root_account(wallet)

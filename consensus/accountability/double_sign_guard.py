@@ -84,11 +84,11 @@ class DoubleSignGuard:
     the key may sign, and records the statement.
     """
 
-    __slots__ = ("_epoch", "_floor", "_min_height", "_prepared", "_sequence", "_slots")
+    __slots__ = ("_epoch", "_min_height", "_min_view", "_prepared", "_sequence", "_slots")
 
     def __init__(self, epoch: int, record: bytes | None) -> None:
         self._epoch = epoch
-        self._sequence = self._floor = self._min_height = 0
+        self._sequence = self._min_view = self._min_height = 0
         self._slots: dict[tuple[int, int], Slot] = {}
         self._prepared: Slot | None = None
         if record is None:
@@ -101,21 +101,21 @@ class DoubleSignGuard:
             now=epoch,
         )
         self._sequence = stored_record.sequence
-        self._floor = first_view_in_generation(generation_of(stored_record.floor))
+        self._min_view = first_view_in_generation(generation_of(stored_record.floor))
         if stored_record.epoch == epoch:
-            self._floor = stored_record.floor
+            self._min_view = stored_record.floor
             self._min_height = stored_record.low
             self._prepared = stored_record.prepared
             self._slots = {(slot.kind, slot.height): slot for slot in stored_record.slots}
 
     @property
-    def floor(self) -> View:
-        return View(self._floor)
+    def min_view(self) -> View:
+        return View(self._min_view)
 
     @property
     def generation(self) -> int:
         """The only generation in which the key may sign."""
-        return generation_of(self._floor)
+        return generation_of(self._min_view)
 
     @property
     def has_used_generation(self) -> bool:
@@ -123,14 +123,14 @@ class DoubleSignGuard:
         generation's first view.
         """
         first_view = first_view_in_generation(self.generation)
-        return self._floor > first_view or any(
+        return self._min_view > first_view or any(
             slot.view >= first_view for slot in self._slots.values()
         )
 
     @property
     def is_unused(self) -> bool:
         """True if nothing has been signed in this epoch yet."""
-        return not (self._slots or self._floor or self._min_height or self._prepared)
+        return not (self._slots or self._min_view or self._min_height or self._prepared)
 
     @property
     def sequence(self) -> int:
@@ -189,7 +189,7 @@ class DoubleSignGuard:
         if earlier_history.epoch != self._epoch:
             return earlier_history.epoch < self._epoch
         return (
-            earlier_history.floor <= self._floor
+            earlier_history.floor <= self._min_view
             and earlier_history.low <= self._min_height
             and all(self.may_have_signed(*_unpack_slot(slot)) for slot in earlier_history.slots)
         )
@@ -226,7 +226,7 @@ class DoubleSignGuard:
         """
         if not self._try_record_slot(VIEW_CHANGE, view, Height(0), statement):
             return False
-        self._floor = max(self._floor, view)
+        self._min_view = max(self._min_view, view)
         return True
 
     def may_open_view(self, view: View, statement: bytes) -> bool:
@@ -237,11 +237,11 @@ class DoubleSignGuard:
         view. A view of another generation is ignored.
         """
         if generation_of(view) == self.generation:
-            self._floor = max(self._floor, view)
+            self._min_view = max(self._min_view, view)
 
     def enter_generation(self, generation: int) -> None:
         """Forbid signing in all generations before `generation`, in this and every later epoch."""
-        self._floor = max(self._floor, first_view_in_generation(generation))
+        self._min_view = max(self._min_view, first_view_in_generation(generation))
 
     def prune_below(self, height: Height) -> None:
         """Forbid signing below the given block height, and delete the signing history below it.
@@ -254,13 +254,13 @@ class DoubleSignGuard:
                 key: slot for key, slot in self._slots.items() if not 0 < key[1] < height
             }
 
-    def record(self) -> bytes:
+    def encode_next_record(self) -> bytes:
         """Increment the sequence number and return the encoded record to persist."""
         self._sequence += 1
         slots = tuple([self._slots[key] for key in sorted(self._slots)])
         return GUARD_RECORD.encode(
             GuardRecord(
-                self._sequence, self._epoch, self._floor, self._min_height, slots, self._prepared
+                self._sequence, self._epoch, self._min_view, self._min_height, slots, self._prepared
             )
         )
 
@@ -268,7 +268,7 @@ class DoubleSignGuard:
         """Add a consensus message to the signing history. Return False, and add nothing, if it
         conflicts with what this validator signed earlier.
         """
-        if view < self._floor or (height and height < self._min_height):
+        if view < self._min_view or (height and height < self._min_height):
             return False
         if generation_of(view) != self.generation:
             return False

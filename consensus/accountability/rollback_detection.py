@@ -101,14 +101,14 @@ class RollbackCheck:
     which peers have replied.
     """
 
-    needed: int
+    required_replies: int
     """Number of replies required."""
     guard: DoubleSignGuard
     """The guard that replies are compared with: its state at startup until enough peers have
     replied, and the live guard afterwards.
     """
     round: int
-    answered: set[NodeId] = field(default_factory=set)
+    replied_peers: set[NodeId] = field(default_factory=set)
 
     def describe_wait(self, setup: Setup) -> tuple[Phase, tuple[NodeId, ...], int, str]:
         """Describe what the rollback check is waiting for: which peers have not replied, and how
@@ -116,8 +116,8 @@ class RollbackCheck:
 
         The result supplies the leading fields of a `Waiting` status.
         """
-        awaited = find_missing_nodes(setup.vote_keys, {setup.me, *self.answered})
-        needed = self.needed - len(self.answered)
+        awaited = find_missing_nodes(setup.vote_keys, {setup.node_id, *self.replied_peers})
+        needed = self.required_replies - len(self.replied_peers)
         description = f"rollback check replies (what this key has signed) from {format_required_members(needed, awaited)}"
         return Phase.ROLLBACK_CHECK, awaited, needed, description
 
@@ -167,7 +167,7 @@ def send_request(state: RollbackCheckHost, peer: NodeId) -> None:
     the peer connects.
     """
     check = state.pending_rollback_check
-    if check is not None and peer not in check.answered:
+    if check is not None and peer not in check.replied_peers:
         state.send(SignedStatementsRequest(state.setup.epoch, check.round), peer)
 
 
@@ -188,11 +188,11 @@ def on_statements_reply(
     check = state.pending_rollback_check or state.completed_rollback_check
     if check is None or state.halted or reply.round != check.round:
         return False
-    if sender in check.answered or sender == state.setup.me:
+    if sender in check.replied_peers or sender == state.setup.node_id:
         return False
     if check is state.completed_rollback_check:
-        check.answered.add(sender)  # verify only one late reply per peer
-    own_id = state.setup.me
+        check.replied_peers.add(sender)  # verify only one late reply per peer
+    own_id = state.setup.node_id
     if not all(has_valid_signature(state, own_id, statement) for statement in reply.statements):
         state.trace("forged-statement", sender=sender)
         return False
@@ -200,13 +200,13 @@ def on_statements_reply(
         if not is_statement_known(check.guard, state.setup.epoch, statement):
             _halt_on_rollback(state, sender, statement)
             return False
-    check.answered.add(sender)
-    if check is state.completed_rollback_check or len(check.answered) < check.needed:
+    check.replied_peers.add(sender)
+    if check is state.completed_rollback_check or len(check.replied_peers) < check.required_replies:
         return False
     check.guard = state.guard
     state.pending_rollback_check = None
     state.completed_rollback_check = check
-    state.trace("peers-asked", answers=len(check.answered))
+    state.trace("peers-asked", answers=len(check.replied_peers))
     return True
 
 
@@ -326,7 +326,7 @@ def collect_peer_statements(
         is_known = (
             peer in statement_by_peer and generation_of(statement_by_peer[peer].view) == generation
         )
-        if is_known or peer == state.setup.me:
+        if is_known or peer == state.setup.node_id:
             continue
         for statement in get_statements(peer):
             is_current = generation_of(statement.view) == generation

@@ -35,7 +35,7 @@ from tallystick.consensus.engine_api import (
     PeerDown,
     PeerUp,
     ReadIndex,
-    Restored,
+    RestoredState,
     Setup,
     Tick,
     WorkWaiting,
@@ -70,7 +70,7 @@ class Pbft:
     An engine serves one lane, which is a consensus group with its own ledger.
     """
 
-    def __init__(self, setup: Setup, crypto: Crypto, restored: Restored, now_ms: int) -> None:
+    def __init__(self, setup: Setup, crypto: Crypto, restored: RestoredState, now_ms: int) -> None:
         timing = setup.timing
         final_certificate = restored.final
         if final_certificate is not None and final_certificate.epoch != setup.epoch:
@@ -90,30 +90,30 @@ class Pbft:
             first_view if record is None else max(first_view, record.view),
         )
         state.blocks = {block.link: block for block in restored.blocks}
-        state.high = final_certificate
+        state.high_certificate = final_certificate
         if record is not None:
-            state.change = record.change
+            state.own_view_change = record.change
             if record.high is not None:
                 state.update_high_certificate(record.high)
         is_first_start = record is None and state.guard.is_unused
         # View 0 is active from the start. Any other view is re-entered when a peer sends its
         # NEW-VIEW message.
-        state.active = state.view == 0 and state.guard.floor == 0
-        state.last = state.guard.get_last_prepared(state.view)
+        state.active = state.view == 0 and state.guard.min_view == 0
+        state.last_prepared = state.guard.get_last_prepared(state.view)
         state.may_lead = is_first_start
         rollback_detection.start_check(state, state.quorum, restored.guard, now_ms)
         rollback_detection.load_peer_statements(state, restored.peer_statements)
         state.view_timer.on_view_entered(now_ms)
-        own_view_change = state.change
+        own_view_change = state.own_view_change
         if not state.active and own_view_change is not None and own_view_change.view == state.view:
             # We were in the middle of a view change. Our own VIEW-CHANGE message still counts.
-            state.changes[setup.me] = own_view_change
+            state.view_changes[setup.node_id] = own_view_change
             state.view_timer.on_view_left(now_ms)
         self._state = state
         self._initial_view = state.view
         # After a recovery, no NEW-VIEW message exists for the generation's first view.
         is_after_recovery = state.view > 0 and state.view == first_view
-        is_restarted_leader = not is_first_start and state.leader == setup.me
+        is_restarted_leader = not is_first_start and state.leader == setup.node_id
         self._must_leave_initial_view = is_after_recovery or is_restarted_leader
         self.deadline_ms = self._next_tick_ms()
         """The time at which the next `Tick` is due."""
@@ -147,7 +147,7 @@ class Pbft:
                 return self._dispatch_message(sender, message, now_ms)
             case WorkWaiting(ready_count, outstanding_count, arrived_total):
                 state.batcher.record_load(ready_count, arrived_total, now_ms)
-                state.outstanding = outstanding_count
+                state.outstanding_count = outstanding_count
                 state.view_timer.on_work_changed(outstanding_count > 0, now_ms)
             case BlockValidated():
                 normal_case.on_validated(state, event)
@@ -262,11 +262,13 @@ class Pbft:
             # A restarted leader may not remember what it proposed in this view, so it leaves the
             # view unless the others already have.
             self._must_leave_initial_view = False
-            has_moved_on = state.high is not None and state.high.view > state.view
+            has_moved_on = (
+                state.high_certificate is not None and state.high_certificate.view > state.view
+            )
             if state.view == self._initial_view and not has_moved_on:
                 view_change.start_view_change(state, View(state.view + 1), now_ms)
         elif state.has_quorum_connected and state.view_timer.check_timeout(now_ms):
-            state.view_timer.failed += 1
+            state.view_timer.failed_views += 1
             view_change.start_view_change(state, View(state.view + 1), now_ms)
         if now_ms >= state.resend_at_ms:
             if state.resend_at_ms:

@@ -52,7 +52,7 @@ def _report_equivocation(
     double-sign guard prevents such messages.
     """
     key = state.setup.vote_keys.get(signer)
-    if key is None or signer == state.setup.me:
+    if key is None or signer == state.setup.node_id:
         return False
     evidence = state.equivocation_detector.check_pair(signer, key, kind, view, height, pair)
     if evidence is not None:
@@ -76,7 +76,7 @@ def report_double_vote(
     is_proven = _report_equivocation(
         state, sender, kind, second_vote.view, second_vote.height, pair
     )
-    if not is_proven and sender != state.setup.me:
+    if not is_proven and sender != state.setup.node_id:
         state.trace("forged-vote", sender=sender)
 
 
@@ -103,7 +103,7 @@ def report_double_proposal(
 
 def report_double_view_change(state: PbftState, change: ViewChange) -> None:
     """Report the signer of a view change if it sent us a different one for the same view."""
-    earlier_change = state.changes.get(change.signer)
+    earlier_change = state.view_changes.get(change.signer)
     if earlier_change is None or earlier_change.view != change.view:
         return
     if certificate_digest(earlier_change.certificate) == certificate_digest(change.certificate):

@@ -69,7 +69,7 @@ def maybe_propose(state: PbftState, now_ms: int) -> bool:
     proposal_ms = next_proposal_ms(state)
     if proposal_ms is not None and now_ms >= proposal_ms:
         state.building_on = head_hash
-        is_empty = state.view_timer.failed >= EMPTY_AFTER_FAILED_VIEWS
+        is_empty = state.view_timer.failed_views >= EMPTY_AFTER_FAILED_VIEWS
         state.effects.append(MakeBlock(Height(head_height + 1), head_hash, is_empty))
     return starts_view
 
@@ -116,7 +116,7 @@ def on_block_made(state: PbftState, event: BlockMade, now_ms: int) -> None:
         return
     block = event.block
     state.head = (block.height, block.link)
-    state.batcher.waiting = max(0, state.batcher.waiting - event.transactions)
+    state.batcher.pending_count = max(0, state.batcher.pending_count - event.transactions)
     _send_proposal(state, block, now_ms)
 
 
@@ -187,7 +187,7 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
     message = build_proposal_message(
         setup.chain, setup.lane, setup.epoch, view, block.height, block.link, block.parent_link
     )
-    is_authentic = sender == setup.me or state.crypto.verify(
+    is_authentic = sender == setup.node_id or state.crypto.verify(
         setup.vote_keys[sender], message, proposal.signature
     )
     if not is_authentic:
@@ -209,10 +209,10 @@ def _buffer_proposal(state: PbftState, proposal: Proposal) -> None:
 
 def validate_next_block(state: PbftState) -> None:
     """Request validation of the next block that we may vote for, if the leader has proposed it."""
-    if not state.active or state.validating is not None or not state.may_sign:
+    if not state.active or state.validating_hash is not None or not state.may_sign:
         return None
     block = _find_next_block(state)
-    if block is None or block.link in state.refused:
+    if block is None or block.link in state.refused_blocks:
         return None
     if block.link == state.final_link:
         # The block is already final here. Vote again so that the others can finalize it.
@@ -220,7 +220,7 @@ def validate_next_block(state: PbftState) -> None:
         if state.final_certificate is not None:
             state.send(Decided(state.final_certificate))
         return validate_next_block(state)  # the leader may already have proposed its child
-    state.validating = block.link
+    state.validating_hash = block.link
     is_carried_over = state.tip is not None and state.tip.link == block.link
     view_age = state.guard.count_views_between(state.final_view, state.view)
     state.effects.append(ValidateBlock(state.view, block, not is_carried_over, view_age))
@@ -234,8 +234,8 @@ def _find_next_block(state: PbftState) -> Block | None:
     view's tip, or a child of the last final block if the tip is final.
     """
     tip = state.tip
-    if state.last is not None:
-        voted_height, voted_hash = state.last
+    if state.last_prepared is not None:
+        voted_height, voted_hash = state.last_prepared
         if voted_height >= state.final_height:
             return _get_proposed_child(state, voted_height, voted_hash)
     elif tip is not None and tip.height >= state.final_height:
@@ -265,18 +265,18 @@ def on_validated(state: PbftState, event: BlockValidated) -> None:
     """Vote PREPARE for a block that passed validation. If our execution result differs, report that
     to the other validators.
     """
-    if event.view != state.view or event.link != state.validating or not state.active:
+    if event.view != state.view or event.link != state.validating_hash or not state.active:
         return
     if not state.may_sign:
         return
-    state.validating = None
+    state.validating_hash = None
     block = state.blocks.get(event.link)
     if block is None:
         return
     if event.verdict is ValidationResult.AGREE:
         _vote_prepare(state, block)
         return
-    state.refused.add(block.link)
+    state.refused_blocks.add(block.link)
     state.trace("refused", height=block.height, link=block.link, verdict=event.verdict.value)
     if event.verdict is ValidationResult.DISAGREE:
         _send_disagreement(state, block, event.own_link or Link(bytes(32)))
@@ -287,9 +287,9 @@ def _vote_prepare(state: PbftState, block: Block) -> None:
     if not state.guard.may_prepare(
         state.view, block.height, block.link, block.parent_link, state.final_link
     ):
-        state.refused.add(block.link)
+        state.refused_blocks.add(block.link)
         return state.trace("guard-refused", kind="prepare", height=block.height)
-    state.last = (block.height, block.link)
+    state.last_prepared = (block.height, block.link)
     state.own_prepares[block.height] = block.link
     state.effects.append(PersistBlock(block))
     _send_vote(state, Phase.PREPARE, block.height, block.link, block.parent_link)
@@ -315,7 +315,7 @@ def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
     certificate.
     """
     phase, view, height = vote.phase, vote.view, vote.height
-    if sender != state.setup.me:
+    if sender != state.setup.node_id:
         signed_votes.record_vote(state, sender, vote)
     elif phase is Phase.PREPARE:
         state.prepared_view = view
@@ -334,7 +334,7 @@ def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
         return False
     if phase is Phase.COMMIT:
         return height > state.final_height
-    return height not in state.prepared
+    return height not in state.prepared_heights
 
 
 def tally_votes(state: PbftState, now_ms: int) -> None:
@@ -343,7 +343,7 @@ def tally_votes(state: PbftState, now_ms: int) -> None:
     """
     if state.active:
         for height, block_hash in tuple(state.own_prepares.items()):
-            if height in state.prepared:
+            if height in state.prepared_heights:
                 continue
             certificate = state.build_quorum_certificate(
                 Phase.PREPARE, state.view, height, block_hash
@@ -381,7 +381,7 @@ def _on_prepared(state: PbftState, certificate: Certificate) -> None:
     """Vote COMMIT for a prepared block. The prepared certificate is persisted before the vote is
     sent.
     """
-    state.prepared.add(certificate.height)
+    state.prepared_heights.add(certificate.height)
     state.update_high_certificate(certificate)
     if not state.guard.may_commit(state.view, certificate.height, certificate.link):
         return state.trace("guard-refused", kind="commit", height=certificate.height)
@@ -423,10 +423,14 @@ def on_finalized(state: PbftState, certificate: Certificate, now_ms: int) -> Non
     state.update_high_certificate(certificate)
     state.persist()
     state.prune_below(certificate.height)
-    validating_block = state.blocks.get(state.validating) if state.validating is not None else None
+    validating_block = (
+        state.blocks.get(state.validating_hash) if state.validating_hash is not None else None
+    )
     if validating_block is None or validating_block.height <= certificate.height:
-        state.validating = None  # finalized without our vote, so no validation result will arrive
-    state.view_timer.on_block_final(now_ms, state.outstanding > 0)
+        state.validating_hash = (
+            None  # finalized without our vote, so no validation result will arrive
+        )
+    state.view_timer.on_block_final(now_ms, state.outstanding_count > 0)
     state.trace("final", view=certificate.view, height=certificate.height, link=certificate.link)
 
 

@@ -36,7 +36,7 @@ def start_read(state: PbftState, read_round: int) -> None:
         return
     certificate = highest_certificate(state)
     own_height = certificate.height if certificate is not None else state.final_height
-    state.reads[read_round] = {state.setup.me: max(own_height, state.final_height)}
+    state.reads[read_round] = {state.setup.node_id: max(own_height, state.final_height)}
     while len(state.reads) > ROUNDS_MAX:
         del state.reads[min(state.reads)]
     state.send(ReadIndexRequest(state.setup.epoch, read_round))
@@ -49,7 +49,7 @@ def on_read_index_request(state: PbftState, sender: NodeId, request: ReadIndexRe
     The reply need not wait for a disk sync, because the certificate's signers have already
     persisted their votes.
     """
-    if request.epoch == state.setup.epoch and sender != state.setup.me and state.may_sign:
+    if request.epoch == state.setup.epoch and sender != state.setup.node_id and state.may_sign:
         round_ = _mask_round(state, request.round)
         state.send(ReadIndexReply(state.setup.epoch, round_, highest_certificate(state)), sender)
 
@@ -66,10 +66,12 @@ def _mask_round(state: PbftState, round_: int) -> int:
 def highest_certificate(state: PbftState) -> Certificate | None:
     """Return our prepared or commit certificate with the greatest height.
 
-    This can differ from `state.high`, which is ranked by view first.
+    This can differ from `state.high_certificate`, which is ranked by view first.
     """
     certificates = [
-        candidate for candidate in (state.high, state.final_certificate) if candidate is not None
+        candidate
+        for candidate in (state.high_certificate, state.final_certificate)
+        if candidate is not None
     ]
     return max(
         certificates,
@@ -95,7 +97,7 @@ def on_read_index_reply(
     height = certificate.height if certificate is not None else Height(0)
     if certificate is not None:
         finalizes_block = certificate.commits and height > state.final_height
-        needs_verification = finalizes_block or height > reported_heights[state.setup.me]
+        needs_verification = finalizes_block or height > reported_heights[state.setup.node_id]
         if needs_verification and not is_valid_certificate(state, certificate):
             return state.trace("forged-certificate", sender=sender)
         if finalizes_block:

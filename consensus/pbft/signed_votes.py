@@ -36,7 +36,7 @@ def on_statements_request(
     state: PbftState, sender: NodeId, request: SignedStatementsRequest, now_ms: int
 ) -> None:
     """Reply to a validator's rollback check with the statements that we have seen from its key."""
-    if sender != state.setup.me and state.allow_signature_check(sender, now_ms):
+    if sender != state.setup.node_id and state.allow_signature_check(sender, now_ms):
         rollback_detection.send_reply(state, sender, request, get_latest_statements(state, sender))
 
 
@@ -50,7 +50,7 @@ def get_latest_statements(state: PbftState, signer: NodeId) -> tuple[Statement, 
     candidates = [
         _to_statement(message) for message in state.latest_statements.get(signer, {}).values()
     ]
-    candidates += extract_votes((state.high, state.final_certificate), signer)
+    candidates += extract_votes((state.high_certificate, state.final_certificate), signer)
     if state.new_view is not None:
         candidates += [
             _view_change_to_statement(change)
@@ -113,7 +113,7 @@ def _is_newer(state: PbftState, signer: NodeId, kind: Kind, view: View, height: 
     """
     latest = state.latest_statements[signer].get(kind)
     is_later = latest is None or (view, height) > (latest.view, latest.height)
-    return is_later and signer != state.setup.me
+    return is_later and signer != state.setup.node_id
 
 
 def _store_statement(

@@ -20,18 +20,20 @@ from tallystick.network.wire.vote_signing import Phase as VotePhase
 def describe_wait(state: PbftState) -> WaitStatus:
     """Return the first unmet condition for finalizing the next block."""
     if state.halted:
-        return _build_waiting(state, Phase.PEOPLE, (), 0, f"operator action: {state.alarm}")
+        return _build_wait_status(state, Phase.PEOPLE, (), 0, f"operator action: {state.alarm}")
     if not state.has_quorum_connected:
-        missing_nodes = find_missing_nodes(state.members, {state.setup.me, *state.connected})
+        missing_nodes = find_missing_nodes(state.members, {state.setup.node_id, *state.connected})
         needed_count = state.quorum - 1 - len(state.connected)
         description = f"a connection to {format_required_members(needed_count, missing_nodes)}"
-        return _build_waiting(state, Phase.CONNECTIONS, missing_nodes, needed_count, description)
+        return _build_wait_status(
+            state, Phase.CONNECTIONS, missing_nodes, needed_count, description
+        )
     if state.pending_rollback_check is not None:
-        return _build_waiting(state, *state.pending_rollback_check.describe_wait(state.setup))
+        return _build_wait_status(state, *state.pending_rollback_check.describe_wait(state.setup))
     return _describe_active_view_wait(state) if state.active else _describe_view_change_wait(state)
 
 
-def _build_waiting(
+def _build_wait_status(
     state: PbftState,
     phase: Phase,
     missing_nodes: tuple[NodeId, ...],
@@ -46,16 +48,18 @@ def _build_waiting(
 
 def _describe_view_change_wait(state: PbftState) -> WaitStatus:
     """Report what a view change still needs: more VIEW-CHANGE messages, or the NEW-VIEW."""
-    senders = {node for node, change in state.changes.items() if change.view >= state.view}
+    senders = {node for node, change in state.view_changes.items() if change.view >= state.view}
     if len(senders) < state.quorum:
         missing_nodes = find_missing_nodes(state.members, senders)
         needed_count = state.quorum - len(senders)
         required_members = format_required_members(needed_count, missing_nodes)
         description = f"VIEW-CHANGE messages for view {state.view} from {required_members}"
-        return _build_waiting(state, Phase.VIEW_CHANGES, missing_nodes, needed_count, description)
+        return _build_wait_status(
+            state, Phase.VIEW_CHANGES, missing_nodes, needed_count, description
+        )
     hint = _format_next_view_hint(state)
     description = f"the NEW-VIEW message from member {state.leader} for view {state.view}{hint}"
-    return _build_waiting(state, Phase.NEW_VIEW, (state.leader,), 1, description)
+    return _build_wait_status(state, Phase.NEW_VIEW, (state.leader,), 1, description)
 
 
 def _format_next_view_hint(state: PbftState) -> str:
@@ -65,10 +69,10 @@ def _format_next_view_hint(state: PbftState) -> str:
     Once every validator has failed as leader, it will not, because some validators cannot reach
     each other.
     """
-    if state.view_timer.failed < len(state.members):
+    if state.view_timer.failed_views < len(state.members):
         return ", or the next view, which starts automatically"
     return (
-        f"; {state.view_timer.failed} views in a row produced no block, so another view "
+        f"; {state.view_timer.failed_views} views in a row produced no block, so another view "
         "change will not help. Check what each member is waiting for: two of them may be "
         "disconnected from each other"
     )
@@ -83,10 +87,10 @@ def _describe_active_view_wait(state: PbftState) -> WaitStatus:
         return _describe_proposal_wait(state)
     height = min(pending_heights)
     block_hash = state.proposals[height]
-    if state.own_prepares.get(height) != block_hash and block_hash not in state.refused:
+    if state.own_prepares.get(height) != block_hash and block_hash not in state.refused_blocks:
         description = "this node's vote: it is still validating the proposed block"
-        return _build_waiting(state, Phase.JUDGEMENT, (state.setup.me,), 1, description)
-    if height not in state.prepared:
+        return _build_wait_status(state, Phase.JUDGEMENT, (state.setup.node_id,), 1, description)
+    if height not in state.prepared_heights:
         return _describe_vote_wait(state, Phase.PREPARES, VotePhase.PREPARE, height, block_hash)
     return _describe_vote_wait(state, Phase.COMMITS, VotePhase.COMMIT, height, block_hash)
 
@@ -102,9 +106,9 @@ def _describe_vote_wait(
         f"{vote_phase.name} votes for height {height} in view {state.view} from "
         f"{format_required_members(needed_count, missing_voters)}"
     )
-    if block_hash in state.refused:
+    if block_hash in state.refused_blocks:
         description += "; this node refused the block itself"
-    return _build_waiting(state, phase, missing_voters, needed_count, description)
+    return _build_wait_status(state, phase, missing_voters, needed_count, description)
 
 
 def _describe_proposal_wait(state: PbftState) -> WaitStatus:
@@ -115,12 +119,12 @@ def _describe_proposal_wait(state: PbftState) -> WaitStatus:
         tip is not None and tip.height > state.final_height and tip.link not in state.blocks
     )
     if state.is_leader and is_tip_missing:
-        peers = find_missing_nodes(state.members, {state.setup.me})
+        peers = find_missing_nodes(state.members, {state.setup.node_id})
         description = f"the contents of the certified block, from one of {format_members(peers)}"
-        return _build_waiting(state, Phase.TIP, peers, 1, description)
+        return _build_wait_status(state, Phase.TIP, peers, 1, description)
     if state.is_leader and state.building_on is not None:
-        return _build_waiting(
+        return _build_wait_status(
             state, Phase.OWN_BLOCK, (leader,), 1, "the block that this node is building"
         )
     description = f"a proposal from member {leader}{_format_next_view_hint(state)}"
-    return _build_waiting(state, Phase.PROPOSAL, (leader,), 1, description)
+    return _build_wait_status(state, Phase.PROPOSAL, (leader,), 1, description)

@@ -100,8 +100,8 @@ class PbftState:
     final_height: Height
     final_link: Link
     final_certificate: Certificate | None
-    """The certificate of the block at `final_height`, never ranked above `high`. None if nothing is
-    final in this epoch yet.
+    """The certificate of the block at `final_height`, never ranked above `high_certificate`. None
+    if nothing is final in this epoch yet.
     """
     view: View
     active: bool = True
@@ -118,11 +118,11 @@ class PbftState:
     """
     tip: Certificate | None = None
     """The certificate of the block that this view builds on. It is from an earlier view and never
-    ranked above `high`.
+    ranked above `high_certificate`.
     """
-    high: Certificate | None = None
+    high_certificate: Certificate | None = None
     """The highest-ranked prepared or commit certificate that we know. It never decreases."""
-    change: ViewChange | None = None
+    own_view_change: ViewChange | None = None
     """Our most recent view change, for `view` or an earlier view."""
     new_view: NewView | None = None
     """The NEW-VIEW message that started this view. Every active view except view 0 has one."""
@@ -136,25 +136,25 @@ class PbftState:
     """
     own_prepares: dict[Height, Link] = field(default_factory=dict)
     """The blocks that we voted PREPARE for in this view, a subset of `proposals`."""
-    last: tuple[Height, Link] | None = None
+    last_prepared: tuple[Height, Link] | None = None
     """The last block that we voted PREPARE for in this view: the highest in `own_prepares`, or the
     one that the guard recorded before a restart. The next must be its child (see DIVERGENCE.md).
     """
     head: tuple[Height, Link] | None = None
-    """Leader only: our latest proposal in this view, at or above `last`."""
+    """Leader only: our latest proposal in this view, at or above `last_prepared`."""
     building_on: Link | None = None
     """Leader only: the parent of the block that the replica is building."""
-    validating: Link | None = None
+    validating_hash: Link | None = None
     """The block that the replica is validating, one of `proposals`."""
-    refused: set[Link] = field(default_factory=set)
+    refused_blocks: set[Link] = field(default_factory=set)
     """Proposals in this view that we will not vote for."""
-    prepared: set[Height] = field(default_factory=set)
+    prepared_heights: set[Height] = field(default_factory=set)
     """Heights with a prepared certificate in this view, a subset of the heights in `proposals`."""
     ballots: dict[tuple[View, Height, Phase], dict[NodeId, Vote]] = field(default_factory=dict)
     """Each validator's first vote at each position."""
-    genuine: set[tuple[NodeId, bytes, bytes]] = field(default_factory=set)
+    verified_votes: set[tuple[NodeId, bytes, bytes]] = field(default_factory=set)
     """(signer, message, signature) of each vote whose signature has been verified."""
-    changes: dict[NodeId, ViewChange] = field(default_factory=dict)
+    view_changes: dict[NodeId, ViewChange] = field(default_factory=dict)
     """Each validator's highest view change. While the view is active, only those for later views
     are kept.
     """
@@ -180,7 +180,7 @@ class PbftState:
     """One statement from each other validator, which survives a restart."""
     connected: set[NodeId] = field(default_factory=set)
     """The validators that we are connected to."""
-    outstanding: int = 0
+    outstanding_count: int = 0
     """Number of known transactions that are not final."""
     alarm: str | None = None
     halted: bool = False
@@ -237,7 +237,7 @@ class PbftState:
     @property
     def is_leader(self) -> bool:
         """True if we are the leader of this view and may propose."""
-        return self.leader == self.setup.me and self.active and self.may_lead and self.may_sign
+        return self.leader == self.setup.node_id and self.active and self.may_lead and self.may_sign
 
     @property
     def may_sign(self) -> bool:
@@ -309,7 +309,9 @@ class PbftState:
 
     def persist(self) -> None:
         self.effects.append(
-            PersistRecord(RECORD.encode(EngineRecord(self.view, self.high, self.change)))
+            PersistRecord(
+                RECORD.encode(EngineRecord(self.view, self.high_certificate, self.own_view_change))
+            )
         )
 
     def persist_guard(self) -> None:
@@ -317,7 +319,7 @@ class PbftState:
         prunes the guard, so storing it then would hide a rollback from the next start's check.
         """
         if self.pending_rollback_check is None:
-            self.effects.append(PersistGuard(self.guard.record()))
+            self.effects.append(PersistGuard(self.guard.encode_next_record()))
 
     # -- Votes -------------------------------------------------------------------------------------
 
@@ -328,11 +330,11 @@ class PbftState:
         Certificates are ranked by (view, height). On a tie, a commit certificate outranks a
         prepared one.
         """
-        if self.high is not None:
-            current_rank = (self.high.rank, self.high.commits)
+        if self.high_certificate is not None:
+            current_rank = (self.high_certificate.rank, self.high_certificate.commits)
             if (certificate.rank, certificate.commits) <= current_rank:
                 return False
-        self.high = certificate
+        self.high_certificate = certificate
         return True
 
     def build_quorum_certificate(
@@ -381,12 +383,12 @@ class PbftState:
         cached.
         """
         cache_key = sender, message, signature
-        if sender == self.setup.me or cache_key in self.genuine:
+        if sender == self.setup.node_id or cache_key in self.verified_votes:
             return True
         if not self.crypto.verify(self.setup.vote_keys[sender], message, signature):
             self.trace("forged-vote", sender=sender)
             return False
-        self.genuine.add(cache_key)
+        self.verified_votes.add(cache_key)
         return True
 
     # -- Cleanup -----------------------------------------------------------------------------------
@@ -399,22 +401,24 @@ class PbftState:
         self.leader = self.get_leader(view)
         self.active = active
         self.tip = self.head = None
-        self.building_on = self.validating = None
+        self.building_on = self.validating_hash = None
         self.proposals.clear()
         self.proposal_signatures.clear()
         self.own_prepares.clear()
-        self.prepared.clear()
-        self.refused.clear()
+        self.prepared_heights.clear()
+        self.refused_blocks.clear()
         self.disagreements.clear()
-        self.last = self.guard.get_last_prepared(view)
-        self.may_lead = self.last is None  # otherwise we were in this view before a restart
+        self.last_prepared = self.guard.get_last_prepared(view)
+        self.may_lead = (
+            self.last_prepared is None
+        )  # otherwise we were in this view before a restart
         # COMMIT votes from earlier views can still complete a valid certificate.
         self.ballots = {
             (vote_view, height, phase): votes
             for (vote_view, height, phase), votes in self.ballots.items()
             if vote_view >= view or phase is Phase.COMMIT
         }
-        self.genuine.clear()
+        self.verified_votes.clear()
         self.buffered_proposals = {
             buffered_view: proposals
             for buffered_view, proposals in self.buffered_proposals.items()
@@ -430,7 +434,9 @@ class PbftState:
         for table in (self.proposals, self.own_prepares, self.proposal_signatures):
             for stale_height in [entry_height for entry_height in table if entry_height < height]:
                 del table[stale_height]
-        self.prepared = {entry_height for entry_height in self.prepared if entry_height >= height}
-        if len(self.genuine) > 4096:
-            self.genuine.clear()
+        self.prepared_heights = {
+            entry_height for entry_height in self.prepared_heights if entry_height >= height
+        }
+        if len(self.verified_votes) > 4096:
+            self.verified_votes.clear()
         self.guard.prune_below(height)

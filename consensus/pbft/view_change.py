@@ -55,22 +55,26 @@ def start_view_change(state: PbftState, view: View, now_ms: int) -> None:
 
     If that certificate is from `view` or later, change to the view after the certificate's instead.
     """
-    if state.high is not None:
-        view = View(max(view, state.high.view + 1))
+    if state.high_certificate is not None:
+        view = View(max(view, state.high_certificate.view + 1))
     if not state.may_sign or view <= state.view:
         return None
-    statement = certificate_digest(state.high)
+    statement = certificate_digest(state.high_certificate)
     if not state.guard.may_change_view(view, statement):
         return state.trace("guard-refused", kind="view-change", view=view)
     state.begin_view(view, active=False)
     state.new_view = None
-    state.change = sign_view_change(state, view, state.high)
+    state.own_view_change = sign_view_change(state, view, state.high_certificate)
     state.persist()
     state.persist_guard()
-    state.send_after_sync(state.change)
+    state.send_after_sync(state.own_view_change)
     state.effects.append(ViewEntered(view))
     state.view_timer.on_view_left(now_ms)
-    state.trace("view-change", view=view, tip=state.high.rank if state.high is not None else None)
+    state.trace(
+        "view-change",
+        view=view,
+        tip=state.high_certificate.rank if state.high_certificate is not None else None,
+    )
     return None
 
 
@@ -81,7 +85,7 @@ def transfer_leadership(state: PbftState, to: NodeId | None, now_ms: int) -> Non
     Leadership rotates in a fixed order, so `to` must be the next leader or None.
     """
     next_view = View(state.view + 1)
-    if not state.may_sign or not state.active or state.leader != state.setup.me:
+    if not state.may_sign or not state.active or state.leader != state.setup.node_id:
         return state.trace("transfer-refused", why="we do not lead", to=to)
     if to not in (None, state.get_leader(next_view)):
         return state.trace("transfer-refused", why="another member's turn", to=to)
@@ -92,7 +96,9 @@ def transfer_leadership(state: PbftState, to: NodeId | None, now_ms: int) -> Non
 def sign_view_change(state: PbftState, view: View, certificate: Certificate | None) -> ViewChange:
     """Return our signed VIEW-CHANGE message for `view`."""
     message = _build_view_change_message(state, view, certificate)
-    return ViewChange(state.setup.epoch, view, state.setup.me, certificate, state.sign(message))
+    return ViewChange(
+        state.setup.epoch, view, state.setup.node_id, certificate, state.sign(message)
+    )
 
 
 def _build_view_change_message(
@@ -125,7 +131,7 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
         if state.new_view is not None and state.allow_retransmission(sender, now_ms):
             state.send_after_sync(state.new_view, to=sender)
         return None
-    last_change = state.changes.get(sender)
+    last_change = state.view_changes.get(sender)
     if last_change is not None and last_change.view >= change.view:
         is_conflicting = (
             last_change.view == change.view and last_change.signature != change.signature
@@ -133,12 +139,12 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
         if is_conflicting and state.allow_signature_check(sender, now_ms):
             equivocation.report_double_view_change(state, change)
         return None
-    if sender != state.setup.me:
+    if sender != state.setup.node_id:
         if not state.allow_signature_check(sender, now_ms):
             return None
         if not _is_valid_view_change(state, change):
             return state.trace("forged-view-change", sender=sender)
-    state.changes[sender] = change
+    state.view_changes[sender] = change
     _maybe_join_leader_handover(state, change, now_ms)
     _maybe_join_view_change(state, now_ms)
     _maybe_start_new_view(state, now_ms)
@@ -162,7 +168,7 @@ def _is_valid_view_change(state: PbftState, change: ViewChange) -> bool:
 
 def is_valid_certificate(state: PbftState, certificate: Certificate) -> bool:
     """Return True if a quorum of this epoch's validators signed the certificate."""
-    if certificate == state.high or certificate == state.final_certificate:
+    if certificate == state.high_certificate or certificate == state.final_certificate:
         return True
     setup = state.setup
     if certificate.epoch != setup.epoch:
@@ -187,7 +193,8 @@ def _maybe_join_view_change(state: PbftState, now_ms: int) -> None:
     least one of them is honest (section 4.5.2).
     """
     later_views = sorted(
-        (change.view for change in state.changes.values() if change.view > state.view), reverse=True
+        (change.view for change in state.view_changes.values() if change.view > state.view),
+        reverse=True,
     )
     if len(later_views) > state.max_faulty:
         start_view_change(state, later_views[state.max_faulty], now_ms)
@@ -213,14 +220,14 @@ def _maybe_start_new_view(state: PbftState, now_ms: int) -> None:
     """
     if state.active or not state.may_sign:
         return None
-    recent_changes = [change for change in state.changes.values() if change.view >= state.view]
+    recent_changes = [change for change in state.view_changes.values() if change.view >= state.view]
     if len(recent_changes) < state.quorum:
         return None
     state.view_timer.on_quorum_left(now_ms)
     changes = [change for change in recent_changes if change.view == state.view]
-    if len(changes) < state.quorum or state.leader != state.setup.me:
+    if len(changes) < state.quorum or state.leader != state.setup.node_id:
         return None
-    if not any(change.signer == state.setup.me for change in changes):
+    if not any(change.signer == state.setup.node_id for change in changes):
         return None
     sorted_changes = tuple(sorted(changes, key=lambda change: change.signer))
     digest = changes_digest(sorted_changes)
@@ -245,10 +252,10 @@ def on_new_view(state: PbftState, sender: NodeId, new_view: NewView, now_ms: int
     if new_view.epoch != state.setup.epoch or view < state.view or state.halted:
         return None
     if view == 0 or (view == state.view and state.active):
-        if view and sender != state.setup.me and state.allow_signature_check(sender, now_ms):
+        if view and sender != state.setup.node_id and state.allow_signature_check(sender, now_ms):
             equivocation.report_double_new_view(state, sender, new_view)
         return None
-    if sender != state.setup.me and not _is_valid_new_view(state, new_view):
+    if sender != state.setup.node_id and not _is_valid_new_view(state, new_view):
         return state.trace("forged-new-view", sender=sender, view=view)
     if not halt_if_superseded(state, view):
         enter_view(state, new_view, now_ms)
@@ -291,8 +298,8 @@ def enter_view(state: PbftState, new_view: NewView, now_ms: int) -> None:
     state.tip = tip
     if tip is not None:
         state.update_high_certificate(tip)
-    state.changes = {
-        sender: change for sender, change in state.changes.items() if change.view > view
+    state.view_changes = {
+        sender: change for sender, change in state.view_changes.items() if change.view > view
     }
     state.persist()
     state.persist_guard()
@@ -329,8 +336,8 @@ def send_status(state: PbftState, to: NodeId | None = None) -> None:
     """
     setup = state.setup
     state.send(StatusReport(setup.epoch, state.view, state.active, state.final_height), to)
-    if not state.active and state.change is not None:
-        state.send_after_sync(state.change, to)
+    if not state.active and state.own_view_change is not None:
+        state.send_after_sync(state.own_view_change, to)
     request_tip(state)
 
 
@@ -348,15 +355,15 @@ def on_status(state: PbftState, sender: NodeId, report: StatusReport, now_ms: in
     if sender_progress < own_progress:
         if state.active and state.new_view is not None:
             state.send_after_sync(state.new_view, to=sender)
-        elif not state.active and state.change is not None:
-            state.send_after_sync(state.change, to=sender)
+        elif not state.active and state.own_view_change is not None:
+            state.send_after_sync(state.own_view_change, to=sender)
     if state.active and sender_progress <= own_progress:
         _retransmit(state, sender)
 
 
 def _retransmit(state: PbftState, to: NodeId) -> None:
     """Retransmit our proposals and votes for non-final blocks, unchanged, to one validator."""
-    me = state.setup.me
+    me = state.setup.node_id
     if state.is_leader:
         for height in sorted(state.proposals):
             block = state.blocks.get(state.proposals[height])

@@ -28,7 +28,7 @@ class ViewTimer:
     """The timer of the current view."""
 
     timing: Timing
-    failed: int = 0
+    failed_views: int = 0
     """Number of consecutive views that produced no final block."""
     _interval_ms: int = 0
     """Moving average of the interval between final blocks while transactions are pending."""
@@ -48,8 +48,8 @@ class ViewTimer:
         """How long to wait for a final block in this view."""
         adaptive_ms = INTERVALS_PER_TIMEOUT * self._interval_ms
         wait_ms = max(self.timing.view_timeout_ms, adaptive_ms)
-        if self.failed:
-            wait_ms <<= min(self.failed, 10)
+        if self.failed_views:
+            wait_ms <<= min(self.failed_views, 10)
         return min(wait_ms, self.timing.view_timeout_ms_max)
 
     @property
@@ -69,7 +69,7 @@ class ViewTimer:
 
         `has_work` is True if transactions are pending.
         """
-        self.failed = 0
+        self.failed_views = 0
         if not self._idle_allowance_ms:
             # Average over about eight blocks. Idle intervals are skipped, because they say nothing
             # about load.
@@ -121,7 +121,7 @@ class ViewTimer:
     def on_leader_disconnected(self, now_ms: int) -> None:
         """Shorten the timeout because the connection to the leader was lost."""
         self._is_leader_disconnected = True
-        if not self.failed:
+        if not self.failed_views:
             self._suspect_until_ms = now_ms + self.timing.view_timeout_ms // 3
 
     def on_leader_reconnected(self) -> None:

@@ -36,19 +36,19 @@ from tallystick.network.wire.vote_signing import Phase, vote_message
 
 def sign_committed_entries(state: RaftState, now_ms: int) -> None:
     """Countersign every committed entry of the current term that we have not signed yet."""
-    for height in range(state.final_height + 1, state.commit + 1):
-        entry = state.log.entry(height)
-        if entry is None or entry.block.link not in state.executed:
+    for height in range(state.final_height + 1, state.commit_index + 1):
+        entry = state.log.get_entry(height)
+        if entry is None or entry.block.link not in state.executed_blocks:
             return  # it must be executed here before any later entry is signed
         if entry.term == state.term and _needs_countersignature(state, entry):
             _countersign(state, entry)
             if not state.is_leader:
                 # `repeat` resends it at that time
-                state.next_heartbeat_ms = now_ms + state.clock.heartbeat_ms
+                state.next_heartbeat_ms = now_ms + state.election_timer.heartbeat_ms
 
 
 def _needs_countersignature(state: RaftState, entry: Entry) -> bool:
-    earlier = state.signed.get(entry.block.height)
+    earlier = state.own_signatures.get(entry.block.height)
     return earlier is None or (earlier.term, earlier.link) != (entry.term, entry.block.link)
 
 
@@ -64,7 +64,7 @@ def _countersign(state: RaftState, entry: Entry) -> None:
     vote = Countersignature(
         state.setup.epoch, entry.term, block.height, block.link, block.parent_link, signature
     )
-    state.signed[block.height] = vote
+    state.own_signatures[block.height] = vote
     state.must_persist_guard = True
     state.send_after_sync(vote)
     state.trace("countersign", term=entry.term, height=block.height, link=block.link)
@@ -73,8 +73,8 @@ def _countersign(state: RaftState, entry: Entry) -> None:
 
 def retransmit_signatures(state: RaftState) -> None:
     """Retransmit our countersignatures for non-final blocks, in case they were lost."""
-    for height in sorted(state.signed):
-        state.send_after_sync(state.signed[height])
+    for height in sorted(state.own_signatures):
+        state.send_after_sync(state.own_signatures[height])
 
 
 def _build_vote_message(
@@ -215,8 +215,8 @@ def on_certificate(state: RaftState, certificate: Certificate, now_ms: int) -> N
         return
     executed_entries: list[Entry] = []
     for height in range(state.final_height + 1, certificate.height + 1):
-        entry = state.log.entry(height)
-        if entry is not None and entry.block.link in state.executed:
+        entry = state.log.get_entry(height)
+        if entry is not None and entry.block.link in state.executed_blocks:
             executed_entries.append(entry)
     is_complete = len(executed_entries) == certificate.height - state.final_height
     if not is_complete or executed_entries[-1].block.link != certificate.link:
@@ -238,13 +238,13 @@ def on_finalized(state: RaftState, certificate: Certificate, now_ms: int) -> Non
     state.final_height = height
     state.final_link = certificate.link
     state.final_certificate = certificate
-    state.commit = max(state.commit, height)
-    state.verified_height = max(state.verified_height, state.commit)
+    state.commit_index = max(state.commit_index, height)
+    state.verified_height = max(state.verified_height, state.commit_index)
     state.log.compact_to(height - FINAL_BLOCKS_RETAINED)
     state.must_persist = True
     _prune_finalized(state, height)
     state.guard.prune_below(height)
-    state.clock.reset_backoff()
+    state.election_timer.reset_backoff()
     state.block_due_since_ms = state.last_final_ms = now_ms
     state.trace("final", term=certificate.view, height=height, link=certificate.link)
 
@@ -254,9 +254,9 @@ def _prune_finalized(state: RaftState, height: Height) -> None:
 
     Entries awaiting validation are kept if they extend the new last final block.
     """
-    state.signed = {
+    state.own_signatures = {
         signed_height: vote
-        for signed_height, vote in state.signed.items()
+        for signed_height, vote in state.own_signatures.items()
         if signed_height > height
     }
     state.ballots = {
@@ -264,14 +264,14 @@ def _prune_finalized(state: RaftState, height: Height) -> None:
         for (term, vote_height), votes in state.ballots.items()
         if vote_height > height
     }
-    pending_entries = [entry for entry in state.incoming if entry.block.height > height]
+    pending_entries = [entry for entry in state.queued_entries if entry.block.height > height]
     if pending_entries:
         first_block = pending_entries[0].block
-        if first_block.parent_link != state.log.link_at(first_block.height - 1):
+        if first_block.parent_link != state.log.block_hash_at(first_block.height - 1):
             pending_entries = []
-    state.incoming = pending_entries
+    state.queued_entries = pending_entries
     log_hashes = {entry.block.link for entry in state.log.entries if entry.block.height > height}
-    state.executed &= log_hashes
+    state.executed_blocks &= log_hashes
     live_hashes = log_hashes | {entry.block.link for entry in pending_entries}
     if state.validating is not None:
         validating_hash, _ = state.validating

@@ -34,7 +34,7 @@ class ElectionTimer:
 
     timing: Timing
     jitter: Iterator[int]
-    failed: int = 0
+    failed_elections: int = 0
     """Number of consecutive elections and terms that produced no final block."""
     deadline_ms: int = 0
     no_campaign_until_ms: int = 0
@@ -46,7 +46,7 @@ class ElectionTimer:
     @property
     def timeout_max_ms(self) -> int:
         """The maximum election timeout. The minimum is half of this value."""
-        wait_ms = self.timing.view_timeout_ms << max(0, min(self.failed, 11) - 1)
+        wait_ms = self.timing.view_timeout_ms << max(0, min(self.failed_elections, 11) - 1)
         return max(2, min(wait_ms, self.timing.view_timeout_ms_max))
 
     @property
@@ -112,4 +112,4 @@ class ElectionTimer:
 
     def reset_backoff(self) -> None:
         """Reset the timeout backoff after a block becomes final."""
-        self.failed = 0
+        self.failed_elections = 0

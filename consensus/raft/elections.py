@@ -47,17 +47,17 @@ def become_follower(state: RaftState, now_ms: int) -> None:
     state.role = Role.FOLLOWER
     state.leader = None
     state.votes.clear()
-    state.incoming.clear()
-    state.declined.clear()
+    state.queued_entries.clear()
+    state.declined_blocks.clear()
     state.decliners.clear()
     state.progress.clear()
     state.reads.clear()
     state.validating = state.building_on = state.transfer_to = None
     state.has_opening_block = False
-    state.verified_height = state.commit
+    state.verified_height = state.commit_index
     state.leader_commit = 0
-    state.clock.clear_leader_contact()
-    state.clock.restart(now_ms)
+    state.election_timer.clear_leader_contact()
+    state.election_timer.restart(now_ms)
     if was_leader:
         state.trace("stepped-down", term=state.term)
 
@@ -65,8 +65,8 @@ def become_follower(state: RaftState, now_ms: int) -> None:
 def step_down(state: RaftState, reason: str, now_ms: int) -> None:
     """Step down as leader without changing term, and let other validators campaign first."""
     state.trace("gives-up", term=state.term, why=reason)
-    state.clock.failed += 1
-    state.clock.no_campaign_until_ms = now_ms + 2 * state.clock.timeout_max_ms
+    state.election_timer.failed_elections += 1
+    state.election_timer.no_campaign_until_ms = now_ms + 2 * state.election_timer.timeout_max_ms
     become_follower(state, now_ms)
 
 
@@ -77,12 +77,12 @@ def campaign(state: RaftState, now_ms: int) -> None:
     """Start a pre-vote by asking the other validators whether they would vote for us. No term
     changes, so a healthy leader is not disrupted.
     """
-    state.clock.restart(now_ms)
+    state.election_timer.restart(now_ms)
     _maybe_request_catch_up(state)
     if state.is_campaign_blocked(now_ms) or not state.may_campaign:
         return
-    state.clock.failed += 1
-    state.clock.retry(now_ms)
+    state.election_timer.failed_elections += 1
+    state.election_timer.retry(now_ms)
     state.role = Role.PRE_CANDIDATE
     state.votes = {state.me: True}
     state.send(_build_vote_request(state, View(state.term + 1), pre_vote=True))
@@ -99,7 +99,11 @@ def _maybe_request_catch_up(state: RaftState) -> None:
     """
     peers = sorted(state.connected & set(state.setup.vote_keys))
     has_no_replies = set(state.votes) <= {state.me}
-    if peers and has_no_replies and (state.clock.failed or not state.may_campaign):
+    if (
+        peers
+        and has_no_replies
+        and (state.election_timer.failed_elections or not state.may_campaign)
+    ):
         state.catch_up_requests += 1
         state.effects.append(EpochAhead(peers[state.catch_up_requests % len(peers)]))
 
@@ -149,7 +153,9 @@ def on_request_vote(state: RaftState, sender: NodeId, request: RequestVote, now_
         return
     if request.final_height < state.final_height and state.final_certificate is not None:
         state.send(Decided(state.final_certificate), sender)
-    if not request.transfer and (state.is_leader or state.clock.has_recent_leader_contact(now_ms)):
+    if not request.transfer and (
+        state.is_leader or state.election_timer.has_recent_leader_contact(now_ms)
+    ):
         # Leader stickiness (section 4.2.3): do not reply. A candidate that has merely lost contact
         # with the leader must not end the leader's term.
         state.trace("loyal", sender=sender, term=request.term)
@@ -195,7 +201,7 @@ def _defer_to_candidate(
         state.role = Role.FOLLOWER
         state.votes.clear()
     if state.role is Role.FOLLOWER:
-        state.clock.defer_election(now_ms)
+        state.election_timer.defer_election(now_ms)
 
 
 def _try_grant_vote(state: RaftState, candidate: NodeId, request: RequestVote, now_ms: int) -> bool:
@@ -212,7 +218,7 @@ def _try_grant_vote(state: RaftState, candidate: NodeId, request: RequestVote, n
     state.role = Role.FOLLOWER
     state.voted_for = candidate
     state.must_persist = state.must_persist_guard = True
-    state.clock.restart(now_ms)
+    state.election_timer.restart(now_ms)
     state.trace("vote", term=state.term, candidate=candidate)
     return True
 
@@ -277,7 +283,9 @@ def _become_leader(state: RaftState, now_ms: int) -> None:
     }
     # The first `AppendEntries` carries the term's opening block. If we are still executing our own
     # log, send a heartbeat now instead.
-    state.next_heartbeat_ms = now_ms + (state.clock.heartbeat_ms if state.is_tail_executed else 0)
+    state.next_heartbeat_ms = now_ms + (
+        state.election_timer.heartbeat_ms if state.is_tail_executed else 0
+    )
     state.effects.append(ViewEntered(state.term))
     return state.trace(
         "leader", term=state.term, last_height=log.last_height, last_term=log.last_term

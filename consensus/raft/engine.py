@@ -34,7 +34,7 @@ from tallystick.consensus.engine_api import (
     PeerDown,
     PeerUp,
     ReadIndex,
-    Restored,
+    RestoredState,
     Setup,
     Tick,
     WorkWaiting,
@@ -89,7 +89,7 @@ class Raft:
         self,
         setup: Setup,
         crypto: Crypto,
-        restored: Restored,
+        restored: RestoredState,
         jitter: Iterator[int],
         now_ms: int,
         tuning: Tuning = DEFAULT_TUNING,
@@ -116,21 +116,21 @@ class Raft:
             restored.final_height,
             restored.final_link,
             restored.final,
-            guard.floor,
-            commit=restored.final_height,
+            guard.min_view,
+            commit_index=restored.final_height,
             verified_height=restored.final_height,
         )
         # The record and the guard are written together. If the record is nevertheless older, use
         # the guard's floor as our term.
-        if record is not None and record.term >= guard.floor:
+        if record is not None and record.term >= guard.min_view:
             state.term = record.term
             state.voted_for = record.voted_for
         if record is not None and record.final_height > restored.final_height:
             state.pending_restore = restored
         rollback_detection.start_check(state, state.majority, restored.guard, now_ms)
         rollback_detection.load_peer_statements(state, restored.peer_statements)
-        state.next_heartbeat_ms = now_ms + state.clock.heartbeat_ms
-        state.clock.restart(now_ms)
+        state.next_heartbeat_ms = now_ms + state.election_timer.heartbeat_ms
+        state.election_timer.restart(now_ms)
         state.last_final_ms = state.work_since_ms = now_ms
         self._state = state
 
@@ -172,7 +172,7 @@ class Raft:
             case BlockMade():
                 replication.on_block_made(state, event, now_ms)
             case WorkWaiting(ready_count, _, arrived_total):
-                if ready_count and not state.batcher.waiting and not state.blocks_in_flight:
+                if ready_count and not state.batcher.pending_count and not state.blocks_in_flight:
                     state.work_since_ms = now_ms
                 state.batcher.record_load(ready_count, arrived_total, now_ms)
             case CaughtUp(certificate):
@@ -185,7 +185,7 @@ class Raft:
                 if peer in state.progress:
                     state.progress[peer].become_probing()
                 if peer == state.leader:
-                    state.clock.on_leader_disconnected(now_ms)
+                    state.election_timer.on_leader_disconnected(now_ms)
             case ReadIndex(read_round):
                 read_index_and_transfer.start_read(state, read_round, now_ms)
             case HandOver(new_leader):
@@ -268,13 +268,13 @@ class Raft:
             return
         if certificate.view > state.term:
             elections.advance_term(state, certificate.view, now_ms)
-        elif state.is_leader and state.log.link_at(certificate.height) != certificate.link:
+        elif state.is_leader and state.log.block_hash_at(certificate.height) != certificate.link:
             elections.step_down(state, "our log is not the certified one", now_ms)
         countersignatures.on_finalized(state, certificate, now_ms)
         if state.pending_restore is not None:
             self._reload_log(state.pending_restore, certificate, now_ms)
 
-    def _reload_log(self, restored: Restored, certificate: Certificate, now_ms: int) -> None:
+    def _reload_log(self, restored: RestoredState, certificate: Certificate, now_ms: int) -> None:
         """Reload the saved Raft log once the node has fetched the final blocks that its ledger was
         missing at startup. The node may then vote and acknowledge entries again.
         """
@@ -300,8 +300,8 @@ class Raft:
         state.connected.add(peer)
         rollback_detection.send_request(state, peer)
         if not had_quorum and state.has_quorum_connected and state.leader is None:
-            state.clock.failed = 0
-            state.clock.restart(now_ms)
+            state.election_timer.failed_elections = 0
+            state.election_timer.restart(now_ms)
         if state.is_leader and peer in state.progress:
             replication.probe_follower(state, peer, now_ms)
 
@@ -311,10 +311,10 @@ class Raft:
         state = self._state
         if state.is_leader:
             replication.check_quorum(state, now_ms)
-        elif state.clock.check_timeout(now_ms):
+        elif state.election_timer.check_timeout(now_ms):
             elections.campaign(state, now_ms)
         if now_ms >= state.next_heartbeat_ms:
-            state.next_heartbeat_ms = now_ms + state.clock.heartbeat_ms
+            state.next_heartbeat_ms = now_ms + state.election_timer.heartbeat_ms
             rollback_detection.resend_requests(state)
             replication.send_heartbeats(state, now_ms)
             countersignatures.retransmit_signatures(state)
@@ -324,8 +324,8 @@ class Raft:
         """The time at which the next `Tick` is due."""
         state = self._state
         if not state.is_leader:
-            election_deadline_ms = state.clock.deadline_ms
-            must_retransmit = state.signed or state.pending_rollback_check is not None
+            election_deadline_ms = state.election_timer.deadline_ms
+            must_retransmit = state.own_signatures or state.pending_rollback_check is not None
             if must_retransmit:
                 return min(election_deadline_ms, state.next_heartbeat_ms)
             return election_deadline_ms

@@ -77,7 +77,7 @@ def _accept_leader(state: RaftState, sender: NodeId, now_ms: int) -> bool:
             halt=True,
         )
         return False
-    state.clock.on_leader_contact(now_ms)
+    state.election_timer.on_leader_contact(now_ms)
     if state.role is not Role.FOLLOWER:
         state.role = Role.FOLLOWER
         state.votes.clear()
@@ -118,7 +118,7 @@ def _get_term_at(state: RaftState, height: int) -> View | None:
     """
     if height == state.final_height:
         return state.final_term
-    incoming = state.incoming
+    incoming = state.queued_entries
     if incoming and height >= incoming[0].block.height:
         index = height - incoming[0].block.height
         return incoming[index].term if index < len(incoming) else None
@@ -133,8 +133,8 @@ def _queue_entries(state: RaftState, prev_match_height: int, entries: list[Entry
     settled state, raise an alert and return None.
     """
     match_height = prev_match_height
-    if state.incoming:
-        match_height = min(match_height, state.incoming[0].block.height - 1)
+    if state.queued_entries:
+        match_height = min(match_height, state.queued_entries[0].block.height - 1)
     for entry in entries:
         block = entry.block
         if block.height > state.log.last_height + HEIGHTS_AHEAD_MAX:
@@ -145,15 +145,15 @@ def _queue_entries(state: RaftState, prev_match_height: int, entries: list[Entry
             state.raise_alert_once(violation, halt=True)
             return None
         if own_entry is not None and own_entry.term == entry.term:
-            if not state.incoming or block.height < state.incoming[0].block.height:
+            if not state.queued_entries or block.height < state.queued_entries[0].block.height:
                 match_height = block.height
             continue
         if own_entry is not None and block.closes:
             # The epoch's last block does not count as verified until this entry is in our log.
             state.verified_height = min(state.verified_height, Height(block.height - 1))
-        if block.link in state.declined and not _handle_resent_declined_entry(state, entry):
+        if block.link in state.declined_blocks and not _handle_resent_declined_entry(state, entry):
             break
-        state.incoming.append(entry)
+        state.queued_entries.append(entry)
         state.effects.append(CacheBlock(block))
     return Height(match_height)
 
@@ -178,7 +178,9 @@ def _find_protocol_violation(state: RaftState, entry: Entry, own_entry: Entry | 
         is_same_block = (
             entry.carried and own_entry is not None and own_entry.block.link == block.link
         )
-        is_settled = height <= max(state.commit, state.verified_height) or bool(state.incoming)
+        is_settled = height <= max(state.commit_index, state.verified_height) or bool(
+            state.queued_entries
+        )
         if own_entry is not None and is_settled and not is_same_block:
             return (
                 f"the leader of term {state.term} sent a block that contradicts the settled block "
@@ -196,11 +198,11 @@ def _find_protocol_violation(state: RaftState, entry: Entry, own_entry: Entry | 
 
 def _get_entry(state: RaftState, height: int) -> Entry | None:
     """Return the queued or logged entry at `height`, or None."""
-    incoming = state.incoming
+    incoming = state.queued_entries
     if incoming and height >= incoming[0].block.height:
         index = height - incoming[0].block.height
         return incoming[index] if index < len(incoming) else None
-    return state.log.entry(height)
+    return state.log.get_entry(height)
 
 
 def _has_parent_hash(state: RaftState, parent_link: Link, height: int) -> bool:
@@ -210,7 +212,7 @@ def _has_parent_hash(state: RaftState, parent_link: Link, height: int) -> bool:
         return previous.block.link == parent_link
     if height - 1 == state.final_height:
         return state.final_link == parent_link
-    return state.log.link_at(height - 1) == parent_link
+    return state.log.block_hash_at(height - 1) == parent_link
 
 
 # -- Replies ---------------------------------------------------------------------------------------
@@ -250,7 +252,9 @@ def advance_commit(state: RaftState) -> None:
     """Advance our commit index to the leader's, but no further than our log is known to match the
     leader's.
     """
-    state.commit = Height(max(state.commit, min(state.leader_commit, state.verified_height)))
+    state.commit_index = Height(
+        max(state.commit_index, min(state.leader_commit, state.verified_height))
+    )
 
 
 # -- Validation ------------------------------------------------------------------------------------
@@ -267,9 +271,9 @@ def validate_next_entry(state: RaftState) -> None:
     is_fresh = (
         entry.term == state.term
         and not entry.carried
-        and block.height > max(state.leader_commit, state.commit)
+        and block.height > max(state.leader_commit, state.commit_index)
     )
-    is_restored = state.log.link_at(block.height) == block.link
+    is_restored = state.log.block_hash_at(block.height) == block.link
     checks_timestamp = is_fresh and not is_restored
     if state.validating is not None:
         validating_hash, is_checking_timestamp = state.validating
@@ -284,13 +288,13 @@ def validate_next_entry(state: RaftState) -> None:
 def _find_next_unexecuted(state: RaftState) -> Entry | None:
     """Return the next entry to execute, or None."""
     for height in range(state.final_height + 1, state.log.last_height + 1):
-        entry = state.log.entry(height)
-        if entry is not None and entry.block.link not in state.executed:
-            incoming = state.incoming
+        entry = state.log.get_entry(height)
+        if entry is not None and entry.block.link not in state.executed_blocks:
+            incoming = state.queued_entries
             if incoming and incoming[0].block.height <= height:
                 break  # about to be replaced
-            return None if entry.block.link in state.declined else entry
-    return state.incoming[0] if state.incoming else None
+            return None if entry.block.link in state.declined_blocks else entry
+    return state.queued_entries[0] if state.queued_entries else None
 
 
 def on_validated(state: RaftState, event: BlockValidated) -> None:
@@ -304,14 +308,14 @@ def on_validated(state: RaftState, event: BlockValidated) -> None:
     entry = _find_next_unexecuted(state)
     if entry is None or entry.block.link != event.link:
         return
-    is_queued = bool(state.incoming) and entry is state.incoming[0]
+    is_queued = bool(state.queued_entries) and entry is state.queued_entries[0]
     if event.verdict is not ValidationResult.AGREE:
-        in_log = state.log.link_at(entry.block.height) == event.link
+        in_log = state.log.block_hash_at(entry.block.height) == event.link
         _decline_entry(state, entry, event, in_log)
     elif is_queued:
         _append_entry(state, entry)
     else:
-        state.executed.add(event.link)
+        state.executed_blocks.add(event.link)
 
 
 def _append_entry(state: RaftState, entry: Entry) -> None:
@@ -324,13 +328,13 @@ def _append_entry(state: RaftState, entry: Entry) -> None:
     )
     if not is_allowed:
         state.trace("guard-refused", kind="append", height=block.height)
-        state.incoming.clear()
+        state.queued_entries.clear()
         return
-    del state.incoming[0]
+    del state.queued_entries[0]
     if block.height <= state.log.last_height:
         dropped_entries = state.log.truncate_from(block.height)
         dropped_hashes = [dropped_entry.block.link for dropped_entry in dropped_entries]
-        state.executed.difference_update(dropped_hashes)
+        state.executed_blocks.difference_update(dropped_hashes)
         is_reappend = dropped_hashes == [block.link]
         state.trace(
             "take-again" if is_reappend else "truncate",
@@ -339,7 +343,7 @@ def _append_entry(state: RaftState, entry: Entry) -> None:
             entries=len(dropped_entries),
         )
     state.log.append(entry)
-    state.executed.add(block.link)
+    state.executed_blocks.add(block.link)
     state.verified_height = block.height
     state.must_persist = state.must_persist_guard = True
     state.effects.append(PersistBlock(block))
@@ -358,7 +362,7 @@ def _decline_entry(state: RaftState, entry: Entry, event: BlockValidated, in_log
     own_hash: Link | None = None
     if event.verdict is ValidationResult.DISAGREE:
         own_hash = event.own_link or _ZERO_HASH
-    state.declined[block.link] = (event.verdict, own_hash)
+    state.declined_blocks[block.link] = (event.verdict, own_hash)
     state.trace("declined", height=block.height, link=block.link, verdict=event.verdict.value)
     if in_log:
         # We acknowledged this block before the restart and now get a different result, so this
@@ -369,7 +373,7 @@ def _decline_entry(state: RaftState, entry: Entry, event: BlockValidated, in_log
             "execution result than before the restart"
         )
         return
-    state.incoming.clear()
+    state.queued_entries.clear()
     _send_declined(state, entry, own_hash)
 
 
@@ -379,7 +383,7 @@ def _handle_resent_declined_entry(state: RaftState, entry: Entry) -> bool:
 
     It is validated again once it is committed, because its timestamp is then no longer checked.
     """
-    result, own_hash = state.declined[entry.block.link]
+    result, own_hash = state.declined_blocks[entry.block.link]
     if entry.block.height <= state.leader_commit:
         if result is ValidationResult.DISAGREE:
             state.raise_alert_once(
@@ -388,7 +392,7 @@ def _handle_resent_declined_entry(state: RaftState, entry: Entry) -> bool:
                 halt=True,
             )
             return False
-        del state.declined[entry.block.link]
+        del state.declined_blocks[entry.block.link]
         return True
     _send_declined(state, entry, own_hash)
     return False

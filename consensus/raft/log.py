@@ -34,7 +34,7 @@ class RaftLog:
 
     base_height: Height
     base_term: View
-    base_link: Link
+    base_hash: Link
     entries: list[Entry] = field(default_factory=list)
     """`entries[i]` is at height base_height + 1 + i."""
 
@@ -47,8 +47,8 @@ class RaftLog:
         return self.entries[-1].term if self.entries else self.base_term
 
     @property
-    def last_link(self) -> Link:
-        return self.entries[-1].block.link if self.entries else self.base_link
+    def last_hash(self) -> Link:
+        return self.entries[-1].block.link if self.entries else self.base_hash
 
     @property
     def is_closed(self) -> bool:
@@ -57,7 +57,7 @@ class RaftLog:
         """
         return bool(self.entries) and self.entries[-1].block.closes
 
-    def entry(self, height: int) -> Entry | None:
+    def get_entry(self, height: int) -> Entry | None:
         """Return the entry at `height`, or None if it is compacted or beyond the end of the log."""
         index = height - self.base_height - 1
         return self.entries[index] if 0 <= index < len(self.entries) else None
@@ -68,16 +68,16 @@ class RaftLog:
         """
         if height == self.base_height:
             return self.base_term
-        entry = self.entry(height)
+        entry = self.get_entry(height)
         return entry.term if entry is not None else None
 
-    def link_at(self, height: int) -> Link | None:
+    def block_hash_at(self, height: int) -> Link | None:
         """Return the hash of the block at `height`, or None if it is compacted or beyond the end of
         the log.
         """
         if height == self.base_height:
-            return self.base_link
-        entry = self.entry(height)
+            return self.base_hash
+        entry = self.get_entry(height)
         return entry.block.link if entry is not None else None
 
     def get_entries(self, first: int, count: int, bytes_max: int) -> list[Entry]:
@@ -99,7 +99,7 @@ class RaftLog:
         """Append an entry, which must extend the last one."""
         block = entry.block
         invariant(
-            block.height == self.last_height + 1 and block.parent_link == self.last_link,
+            block.height == self.last_height + 1 and block.parent_link == self.last_hash,
             "the appended block does not follow the last log entry",
             height=block.height,
             last_height=self.last_height,
@@ -138,7 +138,7 @@ class RaftLog:
         if count <= 0:
             return
         last = self.entries[count - 1]
-        self.base_height, self.base_term, self.base_link = (
+        self.base_height, self.base_term, self.base_hash = (
             last.block.height,
             last.term,
             last.block.link,
@@ -149,10 +149,10 @@ class RaftLog:
         """Reset the log to start after the given final block, unless the log already contains that
         block.
         """
-        if self.link_at(height) == link:
+        if self.block_hash_at(height) == link:
             return
         self.entries.clear()
-        self.base_height, self.base_term, self.base_link = height, term, link
+        self.base_height, self.base_term, self.base_hash = height, term, link
 
     def find_last_height_by_term(self, term: View, height: int) -> Height:
         """Search backward from the given height for an entry from the given term or an earlier one,

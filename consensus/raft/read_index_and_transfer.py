@@ -53,12 +53,12 @@ def _start_leader_read(state: RaftState, requester: NodeId, token: int, now_ms: 
     """As the leader, start confirming a read. The read is refused until an entry of our term is
     committed, because our commit index may be stale until then.
     """
-    has_current_commit = state.log.term_at(state.commit) == state.term
+    has_current_commit = state.log.term_at(state.commit_index) == state.term
     if not has_current_commit or len(state.reads) >= READS_MAX:
         reason = "too many wait" if has_current_commit else "nothing of our term is committed yet"
         return state.trace("read-refused", token=token, why=reason)
     state.round += 1
-    state.reads.append(PendingRead(requester, token, state.commit, state.round))
+    state.reads.append(PendingRead(requester, token, state.commit_index, state.round))
     return broadcast_read_heartbeat(state, now_ms)
 
 
@@ -93,7 +93,7 @@ def start_transfer(state: RaftState, target: NodeId | None, now_ms: int) -> None
     if not state.is_leader or target not in candidates:
         return state.trace("transfer-refused", to=target)
     state.transfer_to = target
-    state.transfer_until_ms = now_ms + state.clock.timeout_max_ms
+    state.transfer_until_ms = now_ms + state.election_timer.timeout_max_ms
     state.timeout_now_sent = False
     return state.trace("transfer", term=state.term, to=target)
 

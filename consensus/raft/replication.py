@@ -57,7 +57,7 @@ def maybe_propose(state: RaftState, now_ms: int) -> None:
             return
     if not state.blocks_in_flight:
         state.block_due_since_ms = now_ms
-    state.building_on = state.log.last_link
+    state.building_on = state.log.last_hash
     state.effects.append(MakeBlock(Height(state.log.last_height + 1), state.building_on, is_empty))
 
 
@@ -69,15 +69,15 @@ def on_block_made(state: RaftState, event: BlockMade, now_ms: int) -> None:
         return None  # we lost leadership in the meantime
     state.building_on = None
     block = event.block
-    if not state.is_leader or state.log.last_link != event.parent_link:
+    if not state.is_leader or state.log.last_hash != event.parent_link:
         return None
     if not guard_allows_entry(state, block):
         return step_down(state, "the guard refuses our block", now_ms)
     state.log.append(Entry(state.term, block))
-    state.executed.add(block.link)
+    state.executed_blocks.add(block.link)
     state.has_opening_block = True
     state.must_persist = True
-    state.batcher.waiting = max(0, state.batcher.waiting - event.transactions)
+    state.batcher.pending_count = max(0, state.batcher.pending_count - event.transactions)
     state.batcher.last_proposal_ms = now_ms
     state.effects.append(PersistBlock(block))
     own_ack = AppendAck(state.setup.epoch, state.term, block.height, 0, state.final_height)
@@ -111,7 +111,7 @@ def replicate(state: RaftState, now_ms: int) -> None:
             if not progress.probing and in_flight_count >= state.setup.pipeline:
                 break
             _send_append_entries(state, peer, progress, now_ms)
-        if progress.commit_sent < state.commit and not progress.probing:
+        if progress.commit_sent < state.commit_index and not progress.probing:
             _send_append_entries(state, peer, progress, now_ms, with_entries=False)
 
 
@@ -195,9 +195,9 @@ def _send_append_entries(
         heartbeat_round = state.round
     else:
         progress.next += len(batch)
-    progress.commit_sent = state.commit
+    progress.commit_sent = state.commit_index
     request = AppendEntries(
-        epoch, state.term, prev_height, prev_term, wire_entries, state.commit, heartbeat_round
+        epoch, state.term, prev_height, prev_term, wire_entries, state.commit_index, heartbeat_round
     )
     state.send(request, peer)
 
@@ -209,7 +209,7 @@ def _send_final_certificate(
     fetches its missing final blocks.
     """
     if state.final_certificate is not None and (
-        now_ms >= progress.certificate_sent_ms + state.clock.heartbeat_ms
+        now_ms >= progress.certificate_sent_ms + state.election_timer.heartbeat_ms
     ):
         progress.certificate_sent_ms = now_ms
         state.send(Decided(state.final_certificate), peer)
@@ -307,7 +307,7 @@ def on_declined(state: RaftState, sender: NodeId, reply: Declined, now_ms: int) 
         return
     if _accept_reply(state, sender, reply, now_ms) is None:
         return
-    if state.log.link_at(reply.height) != reply.link:
+    if state.log.block_hash_at(reply.height) != reply.link:
         return
     has_different_result = reply.own is not None
     if has_different_result:
@@ -335,15 +335,17 @@ def advance_commit_index(state: RaftState) -> None:
     matches = {peer: progress.match for peer, progress in state.progress.items()}
     matches[state.me] = state.own_match
     index = state.configuration.committed_index(matches)
-    if index > state.commit and state.log.term_at(index) == state.term:  # section 3.6.2, figure 3.7
-        state.commit = Height(index)
+    if (
+        index > state.commit_index and state.log.term_at(index) == state.term
+    ):  # section 3.6.2, figure 3.7
+        state.commit_index = Height(index)
 
 
 def check_quorum(state: RaftState, now_ms: int) -> None:
     """Step down if a majority has not responded within the election timeout, or if a final block is
     long overdue.
     """
-    timeout_ms = state.clock.timeout_max_ms
+    timeout_ms = state.election_timer.timeout_max_ms
     responsive_peers = [
         peer
         for peer, progress in state.progress.items()
@@ -355,7 +357,7 @@ def check_quorum(state: RaftState, now_ms: int) -> None:
     is_block_due = (
         bool(state.blocks_in_flight) or not state.has_opening_block or state.building_on is not None
     )
-    if is_block_due and now_ms >= state.block_due_since_ms + state.clock.stall_timeout_ms:
+    if is_block_due and now_ms >= state.block_due_since_ms + state.election_timer.stall_timeout_ms:
         return step_down(state, "nothing became final", now_ms)
     if state.transfer_to is not None and now_ms >= state.transfer_until_ms:
         state.transfer_to = None

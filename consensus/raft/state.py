@@ -24,7 +24,7 @@ from tallystick.consensus.engine_api import (
     MessageReceived,
     PersistGuard,
     PersistRecord,
-    Restored,
+    RestoredState,
     SendMessage,
     Setup,
     Trace,
@@ -134,7 +134,7 @@ class Progress:
     round: int = 0
     """The last round (`AppendEntries.round`) that the follower acknowledged."""
     commit_sent: int = 0
-    """The last commit index sent to the follower, at most `commit`."""
+    """The last commit index sent to the follower, at most `commit_index`."""
     final_height: int = 0
     """The height of the follower's last final block."""
     match_at_last_heartbeat: int = 0
@@ -176,7 +176,7 @@ class RaftState:
     setup: Setup
     crypto: Crypto
     guard: DoubleSignGuard
-    clock: ElectionTimer
+    election_timer: ElectionTimer
     batcher: BlockBatcher
     configuration: Configuration
     tuning: Tuning
@@ -185,7 +185,7 @@ class RaftState:
     final_link: Link
     final_certificate: Certificate | None
     term: View
-    commit: Height
+    commit_index: Height
     verified_height: Height
     """The height up to which our log is known to match the current leader's, at most
     log.last_height.
@@ -195,13 +195,13 @@ class RaftState:
     leader: NodeId | None = None
     votes: dict[NodeId, bool] = field(default_factory=dict)
     leader_commit: int = 0
-    incoming: list[Entry] = field(default_factory=list)
+    queued_entries: list[Entry] = field(default_factory=list)
     """Entries from the leader that await validation. They extend our log or replace its tail."""
-    executed: set[Link] = field(default_factory=set)
+    executed_blocks: set[Link] = field(default_factory=set)
     """Non-final blocks that this process has executed with a matching block hash."""
     validating: tuple[Link, bool] | None = None
     """The block that the replica is validating, and whether its timestamp is being checked."""
-    declined: dict[Link, tuple[ValidationResult, Link | None]] = field(default_factory=dict)
+    declined_blocks: dict[Link, tuple[ValidationResult, Link | None]] = field(default_factory=dict)
     """Blocks that failed validation, with the result and the block hash that our execution
     produced.
     """
@@ -233,7 +233,7 @@ class RaftState:
     log.
     """
     # Countersigning state:
-    signed: dict[Height, Countersignature] = field(default_factory=dict)
+    own_signatures: dict[Height, Countersignature] = field(default_factory=dict)
     ballots: dict[tuple[View, Height], dict[NodeId, Countersignature]] = field(default_factory=dict)
     latest_signatures: dict[NodeId, Countersignature] = field(default_factory=dict)
     """The highest countersignature received from each other validator."""
@@ -245,7 +245,7 @@ class RaftState:
     """The completed rollback check, kept so that late replies are still verified."""
     stored_statements: dict[NodeId, Statement] = field(default_factory=dict)
     """One statement from each other validator, which survives a restart."""
-    pending_restore: Restored | None = None
+    pending_restore: RestoredState | None = None
     """The state read at startup, set only if the ledger is missing blocks that the engine's record
     marks as final, as after a repair. Our earlier votes and acknowledgements relied on those
     blocks, so we send no new ones until the blocks are restored.
@@ -270,7 +270,7 @@ class RaftState:
 
     @property
     def me(self) -> NodeId:
-        return self.setup.me
+        return self.setup.node_id
 
     @property
     def is_leader(self) -> bool:
@@ -322,7 +322,7 @@ class RaftState:
     def is_tail_executed(self) -> bool:
         """True if this process has executed every non-final block in the log."""
         return all(
-            entry.block.link in self.executed
+            entry.block.link in self.executed_blocks
             for entry in self.log.entries
             if entry.block.height > self.final_height
         )
@@ -331,7 +331,7 @@ class RaftState:
         """Return True if we must not campaign, because we just stepped down or our log contains a
         block that cannot reach a majority.
         """
-        if now_ms < self.clock.no_campaign_until_ms:
+        if now_ms < self.election_timer.no_campaign_until_ms:
             return True
         return any(entry.block.link in self.abandoned_blocks for entry in self.log.entries)
 
@@ -375,7 +375,7 @@ class RaftState:
         if self.must_persist:
             self.effects.append(PersistRecord(self._encode_record()))
         if self.must_persist_guard and self.pending_rollback_check is None:
-            self.effects.append(PersistGuard(self.guard.record()))
+            self.effects.append(PersistGuard(self.guard.encode_next_record()))
             self.must_persist_guard = False
         self.must_persist = False
 
@@ -401,7 +401,7 @@ class RaftState:
         return RECORD.encode(record)
 
 
-def restore_log(restored: Restored, record: EngineRecord | None) -> RaftLog:
+def restore_log(restored: RestoredState, record: EngineRecord | None) -> RaftLog:
     """Rebuild the log from persisted state. Raises `OperationalError` if a block that we have
     acknowledged is missing.
     """
@@ -418,7 +418,7 @@ def restore_log(restored: Restored, record: EngineRecord | None) -> RaftLog:
             raise OperationalError(
                 f"the Raft log refers to a block at height {row_height} that is missing from disk"
             )
-        if block.parent_link != log.last_link:
+        if block.parent_link != log.last_hash:
             return log  # the ledger has since finalized other blocks, which replace these entries
         log.append(Entry(row.term, block))
     return log

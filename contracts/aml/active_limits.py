@@ -105,7 +105,7 @@ def group_limits(limits: Iterable[Limit]) -> ActiveRules:
         elif limit.rule == R04:
             totals[key] = RollingTotal(limit.version, limit.limit_minor)
         elif limit.rule == R28:
-            score_rule = ScoreRule.of(limit.limit_minor)
+            score_rule = ScoreRule.from_limit(limit.limit_minor)
             if score_rule is not None:
                 scores[key] = ScoreLimit(limit.version, score_rule)
     return {

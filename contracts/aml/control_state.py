@@ -49,7 +49,7 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
     def set_limits(self, asset: str, stored: StoredLimitSet) -> None:
         self.limits = tuple(sorted({**dict(self.limits), asset: stored}.items()))
 
-    def flows(self, asset: str) -> Flows:
+    def get_flows(self, asset: str) -> Flows:
         """Return the modifiable counters of an asset."""
         for code, flows in self.counters:
             if code == asset:
@@ -76,7 +76,9 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
         for asset, flows in account.counters:
             for flow in SENT, RECEIVED, HELD:
                 if (account_tally := flows[flow]) is not None:
-                    start_rings(self.flows(asset), flow, 0, time_ms).merge(account_tally, time_ms)
+                    start_rings(self.get_flows(asset), flow, 0, time_ms).merge(
+                        account_tally, time_ms
+                    )
 
     def count_counters(self) -> int:
         """Return the number of counters that `adopt` adds to a customer for this account."""

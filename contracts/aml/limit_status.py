@@ -96,7 +96,7 @@ class StateView:
     def record(self, key: bytes) -> bytes | None:
         return self._record(key)
 
-    def controls(self) -> Controls:
+    def create_controls(self) -> Controls:
         """Return a new view of the controls. Nothing that it changes is stored."""
         return Controls(self, lambda *_: NOT_ASSESSED)
 
@@ -141,5 +141,5 @@ def get_deferred_by_hour(
     controls: Controls, account_id: bytes, asset: str, time_ms: int
 ) -> tuple[tuple[int, int], ...]:
     """Return `Controls.deferred_minor` by hour, as (hours since the Unix epoch, minor units)."""
-    tally = controls.get_account_state(account_id).flows(asset)[DEFERRED]
+    tally = controls.get_account_state(account_id).get_flows(asset)[DEFERRED]
     return () if tally is None else tuple(tally.hourly_totals(time_ms))

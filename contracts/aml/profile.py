@@ -69,7 +69,7 @@ class ProfileContext(Protocol):
     def assessment(self, bank: int, digest: bytes, for_network: bool) -> Assessment: ...
 
 
-class RowVerdict(Struct, gc=False):
+class RuleEvaluation(Struct, gc=False):
     """The combined result of one side's limit rows."""
 
     findings: list[RowFinding]
@@ -122,10 +122,10 @@ class Profile:
         restrictions = account_state.restrictions
         time_ms = context.time_ms
         self._slot = time_ms // SLOT_MS
-        self.scopes: tuple[Flows, ...] = (account_state.flows(asset),)
+        self.scopes: tuple[Flows, ...] = (account_state.get_flows(asset),)
         """The account's counters, and then its customer's if it has one."""
         if customer is not None:
-            self.scopes += (customer.flows(asset),)
+            self.scopes += (customer.get_flows(asset),)
             restrictions += customer.restrictions
         for restriction in restrictions:
             self.flags |= restriction.flags
@@ -167,10 +167,10 @@ class Profile:
             total += held_counter.payments if rule.counts_payments else held_counter.amount_minor
         return total
 
-    def evaluate_rules(self, rules: tuple[Rule, ...], attempt: Attempt) -> RowVerdict:
+    def evaluate_rules(self, rules: tuple[Rule, ...], attempt: Attempt) -> RuleEvaluation:
         """Evaluate one side's rules. A finding's headroom assumes that the payment settles."""
         findings: list[RowFinding] = []
-        result = RowVerdict(findings)
+        result = RuleEvaluation(findings)
         self._context.meter.work += len(rules)
         for rule in rules:
             row = rule.row

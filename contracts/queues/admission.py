@@ -38,7 +38,7 @@ def find_timing_error(working_set: WorkingSet, instruction: Instruction) -> Reje
     due_ms = max(working_set.time_ms, instruction.earliest_ms)
     is_interbank = not instruction.options & InstructionOption.FOR_CUSTOMER
     for asset in instruction.totals_by_asset():
-        phase = working_set.queues.calendar(asset).phase_at(due_ms)
+        phase = working_set.queues.get_calendar(asset).phase_at(due_ms)
         is_exempt = is_interbank and phase is Phase.AFTER_CUSTOMER_CUTOFF
         if phase in _CUTOFF_REASONS and not is_exempt:
             return _CUTOFF_REASONS[phase]

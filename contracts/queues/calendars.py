@@ -10,7 +10,7 @@ from tallystick.contracts import outcomes
 from tallystick.contracts.attestations import has_two_approvals
 from tallystick.contracts.authorization import is_issuer_root
 from tallystick.contracts.outcomes import Decision, rejected_decision
-from tallystick.contracts.reviewers import may_decide
+from tallystick.contracts.reviewers import can_review
 from tallystick.contracts.roles import is_governor
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.business_calendar import (
@@ -36,7 +36,7 @@ def set_calendar(working_set: WorkingSet, transaction: SetCalendar, sender: Acco
         return outcomes.UNKNOWN_ASSET
     if not (is_issuer_root(sender, asset) or is_governor(working_set, transaction.account)):
         return outcomes.NOT_PERMITTED
-    calendar = working_set.queues.calendar(transaction.asset)
+    calendar = working_set.queues.get_calendar(transaction.asset)
     if transaction.replaces != calendar_digest(calendar):
         return outcomes.STALE
     new_calendar = apply_calendar_days(calendar, transaction.days, working_set.time_ms)
@@ -62,7 +62,7 @@ def extend_day(working_set: WorkingSet, transaction: ExtendDay, sender: Account)
     )
     if not is_approved:
         return rejected_decision(RejectReason.ENDORSEMENT_MISSING)
-    calendar = working_set.queues.calendar(transaction.asset)
+    calendar = working_set.queues.get_calendar(transaction.asset)
     new_calendar = apply_day_extension(calendar, transaction, working_set.time_ms)
     return _store_calendar(working_set, transaction, new_calendar)
 
@@ -71,7 +71,7 @@ def _is_operator(working_set: WorkingSet, account_id: bytes, issuer: int) -> boo
     account = working_set.accounts[account_id]
     if account is None:
         return False
-    is_reviewer = account.participant == issuer and may_decide(working_set, account_id, account)
+    is_reviewer = account.participant == issuer and can_review(working_set, account_id, account)
     return is_reviewer or is_governor(working_set, account_id)
 
 

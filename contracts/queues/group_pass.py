@@ -97,7 +97,7 @@ class GroupPass(QueuePass):
         self._payments_to_settle: dict[int, Pending] = {}
         self.banks_rewritten: set[int] = set()
         self.banks_read: set[int] = set()
-        self.served: dict[bytes, QueuedDebtor2] = {}
+        self.served_debtors: dict[bytes, QueuedDebtor2] = {}
         """The new summary of each account that has had its turn."""
         self.steps = 0
         self.is_final = False
@@ -116,9 +116,9 @@ class GroupPass(QueuePass):
         `waiting_debtors` has the debtors that need a turn. The first one gets it if the pass has
         its whole budget.
         """
-        read_queue = partial(self._working.queues.get_entries, asset=self._asset)
+        read_queue = partial(self._working_set.queues.get_entries, asset=self._asset)
         view = QueueView(self._debtors, read_queue, budget.reading_steps)
-        view.select([self._debtors[debtor] for debtor in waiting_debtors])
+        view.select_banks([self._debtors[debtor] for debtor in waiting_debtors])
         self.steps += view.steps
         self.banks_read = view.banks
         self.is_final = view.is_complete
@@ -132,14 +132,14 @@ class GroupPass(QueuePass):
         turns_by_debtor = self._serve_groups(budget, eligible_debtors)
         for position, payment in sorted(self._payments_to_settle.items()):
             moved_amounts = (self._entries[position].amount_minor,)
-            pending.settle(self._working, payment, Cause.FUNDED, moved_amounts)
+            pending.settle(self._working_set, payment, Cause.FUNDED, moved_amounts)
         unchecked_debtors = {entry.debtor for entry in self._unchecked_entries}
         for debtor, turns in turns_by_debtor.items():
             row = self._debtors[debtor]
             windows = view.windows if debtor == first_debtor else 0
             recheck_turns = _RECHECK_TURNS if row.account in unchecked_debtors else 0
             turns = max(turns, windows + 1, recheck_turns)
-            self.served[row.account] = replace(
+            self.served_debtors[row.account] = replace(
                 row,
                 last_pass=number,
                 turns=(row.turns + 1) % TURNS_MODULUS,
@@ -159,7 +159,7 @@ class GroupPass(QueuePass):
         }
         self._entries = [entry for queue in queues.values() for entry in queue]
         debtor_indexes = {queue[0].debtor: debtor for debtor, queue in queues.items() if queue}
-        controls = self._working.controls
+        controls = self._working_set.controls
         outside_payee = len(self._debtors)
         restricted_payees = [
             account for account in debtor_indexes if controls.can_refuse(account, self._asset)
@@ -182,7 +182,7 @@ class GroupPass(QueuePass):
 
     def _load_queue(self, debtor: int, due_ms: int) -> list[QueueEntry]:
         """Record a debtor's funds, and return its payments that can settle."""
-        working_set = self._working
+        working_set = self._working_set
         row = self._debtors[debtor]
         account = self._get_account(row.account)
         now_ms = working_set.time_ms
@@ -208,7 +208,7 @@ class GroupPass(QueuePass):
 
     def _count_rules(self, payee: bytes) -> int:
         """Return the payee's rows for incoming payments. A restriction alone counts as one."""
-        profile = self._working.controls.profiles[payee, self._asset]
+        profile = self._working_set.controls.profiles[payee, self._asset]
         return 0 if profile is None else max(1, len(profile.rules.incoming))
 
     def _find_refused_amounts(self, payees: Collection[bytes]) -> dict[bytes, int]:
@@ -227,7 +227,7 @@ class GroupPass(QueuePass):
 
     def _is_refused(self, payee: bytes, amount_minor: int) -> bool:
         credit = Credit(b"", payee, self._asset, amount_minor)
-        return bool(self._working.controls.find_refused_credits([credit]))
+        return bool(self._working_set.controls.find_refused_credits([credit]))
 
     # -- Turns -------------------------------------------------------------------------------------
 
@@ -329,9 +329,9 @@ class GroupPass(QueuePass):
 
     def _preload_payee_controls(self, payee: bytes) -> int:
         """Load a payee's controls, and return the metered work."""
-        work_before = self._working.meter.work
-        self._working.controls.preload(payee)
-        return self._working.meter.work - work_before
+        work_before = self._working_set.meter.work
+        self._working_set.controls.preload(payee)
+        return self._working_set.meter.work - work_before
 
     def _choose_payments(
         self, group: Queues, candidates: Sequence[int], steps_max: int
@@ -420,7 +420,7 @@ class GroupPass(QueuePass):
 
     def _find_refused_payments(self, positions: Sequence[int]) -> set[int]:
         due = [self._build_credit(self._entries[position]) for position in positions]
-        return {positions[index] for index in self._working.controls.find_refused_credits(due)}
+        return {positions[index] for index in self._working_set.controls.find_refused_credits(due)}
 
     def _commit_payments(
         self, positions: Sequence[int], funding_payments: Collection[int], group: Queues
@@ -435,7 +435,9 @@ class GroupPass(QueuePass):
             self.steps += self._count_ending_steps(bank)
             self.banks_rewritten.add(bank)
             credit = self._build_credit(entry)
-            if not self._working.controls.admit_credits([credit], pending_payment.record.digest):
+            if not self._working_set.controls.admit_credits(
+                [credit], pending_payment.record.digest
+            ):
                 invariant(
                     position not in funding_payments,
                     "a payee refused a credit that funds a payment",
@@ -463,7 +465,7 @@ class GroupPass(QueuePass):
         if entries_by_bank:
             self.is_final = False
         banks = sorted(entries_by_bank)
-        start = self._working.height % (len(banks) or 1)
+        start = self._working_set.height % (len(banks) or 1)
         for bank in banks[start:] + banks[:start]:
             for entry in entries_by_bank[bank]:
                 if not self._try_charge_ending(bank, entry):
@@ -476,7 +478,7 @@ class GroupPass(QueuePass):
 
         Those that were queued at or before `spared_height` move to the next day instead.
         """
-        queues = self._working.queues
+        queues = self._working_set.queues
         for bank in sorted({row.bank for row in self._debtors if row.oldest_ms < close_ms}):
             if not self._can_end_payment(bank):
                 return

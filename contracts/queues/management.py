@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from tallystick.contracts import outcomes, pending
 from tallystick.contracts.outcomes import Decision, rejected_decision
-from tallystick.contracts.reviewers import may_decide
+from tallystick.contracts.reviewers import can_review
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.pending_records import PendingState, pending_key
 from tallystick.network.wire.reason_codes import RejectReason
@@ -26,7 +26,7 @@ def manage_queue(working_set: WorkingSet, transaction: ManageQueue, sender: Acco
     ):
         return rejected_decision(RejectReason.NOT_PENDING)
     is_payer = transaction.account == transaction.payer
-    if not (is_payer or may_decide(working_set, transaction.account, sender)):
+    if not (is_payer or can_review(working_set, transaction.account, sender)):
         return rejected_decision(RejectReason.NOT_PENDING)
     asset = pending.decode_pending(key, record).instruction.legs[0].asset
     queue = working_set.queues.get_queue_for_update(bank, asset)

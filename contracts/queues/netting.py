@@ -195,7 +195,7 @@ class _LocalSearch:
         `indexes` must list the payments by descending amount.
         """
         self._payments = payments
-        self.net = net_positions = _compute_net_positions(funds, payments, indexes)
+        self.net_positions = net_positions = _compute_net_positions(funds, payments, indexes)
         self._ordered_payments = _group_by_debtor(
             payments, sorted([index for index in indexes if payments[index].is_ordered])
         )
@@ -229,7 +229,7 @@ class _LocalSearch:
         Each move is chosen from the `width` payments whose amount is nearest to the shortfall.
         It minimizes the sum of the two accounts' shortfalls, each raised to `power` (1 or 2).
         """
-        net_positions = self.net
+        net_positions = self.net_positions
         move_count = 0
         shortfalls = [
             (net_position, account)
@@ -256,7 +256,7 @@ class _LocalSearch:
         """Reduce an account's shortfall by dropping an outgoing payment or restoring an incoming
         one. Only `width` payments of each kind, with amounts near the shortfall, are compared.
         """
-        net_positions = self.net
+        net_positions = self.net_positions
         shortfall = -net_positions[account]
         options = []
         for is_drop, moves in enumerate((self._dropped[account], self._outgoing[account])):
@@ -331,7 +331,7 @@ class _Solver:
             moves = search.cover_shortfalls(width, power, moves_max)
             self.steps_left -= setup_steps + move_steps * (moves_max if moves is None else moves)
             if moves is not None:
-                self._refill_and_update_best(search.get_kept_payments(), search.net)
+                self._refill_and_update_best(search.get_kept_payments(), search.net_positions)
         self._refill_and_update_best(fifo_selection, fifo_positions)
         if payment_count > SEARCH_PAYMENTS_MAX:
             return False

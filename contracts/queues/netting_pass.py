@@ -117,7 +117,7 @@ class NettingPass(QueuePass):
             entry = entries[index]
             digest = payments[index].record.digest
             is_certain = index in certain_credits
-            if self._working.controls.admit_credits([self._build_credit(entry)], digest):
+            if self._working_set.controls.admit_credits([self._build_credit(entry)], digest):
                 may_release = entry.creditor in debtors or entry.creditor in self._stopped_debtors
                 if may_release and not is_certain:
                     self.is_final = False
@@ -126,7 +126,7 @@ class NettingPass(QueuePass):
                 self._reject(payments.pop(index), Cause.FUNDED, RejectReason.DECLINED)
                 self.is_final = False
         for index, payment in payments.items():
-            pending.settle(self._working, payment, Cause.FUNDED, (entries[index].amount_minor,))
+            pending.settle(self._working_set, payment, Cause.FUNDED, (entries[index].amount_minor,))
         self.settled_count = len(payments)
         self._outcomes_left -= len(payments)
 
@@ -139,7 +139,7 @@ class NettingPass(QueuePass):
         before every pass, and the refusal would unwind the set that was chosen for all banks.
         """
         candidates = [index for index, entry in enumerate(entries) if entry.creditor in debtors]
-        controls = self._working.controls
+        controls = self._working_set.controls
         if not any(controls.can_refuse(account_id, self._asset) for account_id in debtors):
             return set(candidates)
         self.steps += _PAYEE_STEPS * len(candidates)
@@ -151,7 +151,7 @@ class NettingPass(QueuePass):
     def reject_leftovers(self, closed_ms: int) -> None:
         """Reject the payments that were due before the close at `closed_ms`."""
         for bank in self.bank_selection.banks:
-            entries = self._working.queues.get_entries(bank, self._asset)
+            entries = self._working_set.queues.get_entries(bank, self._asset)
             for entry in [queued for queued in entries if queued.from_ms < closed_ms][
                 : self._outcomes_left
             ]:
@@ -161,7 +161,7 @@ class NettingPass(QueuePass):
 
     def _load_due_payments(self, bank: int, due_ms: int) -> list[list[QueueEntry]]:
         """Return the payments that can settle, for each of a bank's accounts that may pay."""
-        working_set = self._working
+        working_set = self._working_set
         queues = []
         entries = working_set.queues.get_entries(bank, self._asset)
         now_ms = working_set.time_ms

@@ -19,44 +19,44 @@ class QueuePass:
     """The base of a pass over one asset, which can end `outcomes_max` payments."""
 
     def __init__(self, working_set: WorkingSet, asset: str, outcomes_max: int) -> None:
-        self._working, self._asset = working_set, asset
+        self._working_set, self._asset = working_set, asset
         self._outcomes_left = outcomes_max
 
     def _recheck_payment(self, entry: QueueEntry) -> bool:
         """Check a payment that is overdue or whose debtor has new keys. Return whether it stays."""
         payment = self._load_pending(entry)
         debtor = self._get_account(entry.debtor)
-        if entry.settle_by_ms < self._working.time_ms:
+        if entry.settle_by_ms < self._working_set.time_ms:
             self._outcomes_left -= 1
-            pending.expire(self._working, payment)
+            pending.expire(self._working_set, payment)
             return False
-        if not is_authorized(self._working, payment.instruction, debtor):
+        if not is_authorized(self._working_set, payment.instruction, debtor):
             self._reject(payment, Cause.CANCELLED, RejectReason.REVOKED)
             return False
         # This takes as long as an outcome, so it uses the same budget.
         self._outcomes_left -= 1
         updated_entry = replace(entry, keys=key_fingerprint(debtor))
-        queue = self._working.queues.get_queue_for_update(debtor.participant, self._asset)
+        queue = self._working_set.queues.get_queue_for_update(debtor.participant, self._asset)
         queue.update(updated_entry)
         return True
 
     def _reject(self, payment: Pending, cause: Cause, reason: RejectReason) -> None:
         self._outcomes_left -= 1
-        pending.reject(self._working, payment, cause, reason)
+        pending.reject(self._working_set, payment, cause, reason)
 
     def _spendable_minor(self, account_id: bytes) -> int:
-        profile = self._working.controls.profiles[account_id, self._asset]
+        profile = self._working_set.controls.profiles[account_id, self._asset]
         blocked_minor = 0 if profile is None else profile.blocked_minor
         return self._get_account(account_id).balance(self._asset) - blocked_minor
 
     def _get_account(self, account_id: bytes) -> Account:
         return require_present(
-            self._working.accounts[account_id], "the payer of a queued payment is missing"
+            self._working_set.accounts[account_id], "the payer of a queued payment is missing"
         )
 
     def _load_pending(self, entry: QueueEntry) -> Pending:
         key = pending_key(self._get_account(entry.debtor).participant, entry.debtor, entry.id)
-        record = pending.read_pending_record(self._working, key)
+        record = pending.read_pending_record(self._working_set, key)
         return pending.decode_pending(
             key, require_present(record, "a queued payment has no pending record")
         )

@@ -38,7 +38,7 @@ class QueueView:
         self.windows = 0
         """The pairs of sections that the first debtor needs, or 0 if this view is enough."""
 
-    def select(self, debtors: Sequence[QueuedDebtor2]) -> None:
+    def select_banks(self, debtors: Sequence[QueuedDebtor2]) -> None:
         """Select the banks to read for the waiting debtors. The first debtor has precedence."""
         first_debtor = debtors[0]
         if self.is_complete:

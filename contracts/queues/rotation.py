@@ -62,7 +62,7 @@ def _refresh_schedule(
     """Return an asset's schedule, updated with what has happened in this block."""
     queues = working_set.queues
     raw_record = working_set.record(netting_key(asset))
-    calendar = queues.calendar(asset)
+    calendar = queues.get_calendar(asset)
     close_ms = calendar.last_close_ms(working_set.time_ms)
     if raw_record is None:
         # An asset whose queues were empty waits behind those that are already due.
@@ -74,13 +74,15 @@ def _refresh_schedule(
         heights = dict(record.shortened_days) | dict.fromkeys(dates, working_set.height)
         days = tuple((day.date, heights[day.date]) for day in calendar.days if day.date in heights)
         record = replace(record, shortened_days=days)
-    if asset in queues.changed:
-        record = _summarize_queues(working_set, asset, record, queues.changed[asset])
+    if asset in queues.changed_banks:
+        record = _summarize_queues(working_set, asset, record, queues.changed_banks[asset])
     if _is_closing(record, close_ms):
         if record.closing_ms == close_ms:
             return record
         return _reset_turns(replace(record, closing_ms=close_ms))
-    has_changed = asset in queues.changed or has_debtor_changed(working_set, asset, record.debtors)
+    has_changed = asset in queues.changed_banks or has_debtor_changed(
+        working_set, asset, record.debtors
+    )
     return _reset_turns(record) if has_changed or changes_controls else record
 
 
@@ -141,7 +143,7 @@ def _select_assets_for_pass(
     closing_assets = []
     due_assets = []
     for asset, record in records.items():
-        calendar = working_set.queues.calendar(asset)
+        calendar = working_set.queues.get_calendar(asset)
         if _is_closing(record, calendar.last_close_ms(now_ms)):
             closing_assets.append((record.not_before_ms, asset))
         elif (
@@ -163,7 +165,7 @@ def _run_pass(
 ) -> NettingRecord2:
     """Run one pass, and return the asset's new schedule."""
     now_ms = working_set.time_ms
-    calendar = working_set.queues.calendar(asset)
+    calendar = working_set.queues.get_calendar(asset)
     close_ms = calendar.last_close_ms(now_ms)
     is_closing = _is_closing(record, close_ms)
     due_ms = close_ms - 1 if is_closing else now_ms
@@ -173,8 +175,8 @@ def _run_pass(
         first_account = record.debtors[waiting_debtors[0]].account
         ended_before = len(working_set.ended_payments)
         netting_pass.run_netting(budget, due_ms, waiting_debtors, record.passes + 1)
-        is_served = first_account in netting_pass.served
-        debtors = tuple(netting_pass.served.get(row.account, row) for row in record.debtors)
+        is_served = first_account in netting_pass.served_debtors
+        debtors = tuple(netting_pass.served_debtors.get(row.account, row) for row in record.debtors)
         record = replace(record, debtors=debtors, passes=record.passes + 1)
         has_ended_payments = len(working_set.ended_payments) > ended_before
         if netting_pass.is_final:

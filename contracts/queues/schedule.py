@@ -57,10 +57,10 @@ def compute_step_budget(block: BlockInput) -> int:
 def run_passes(working_set: WorkingSet, block: BlockInput) -> list[PassReport]:
     """Run the passes that are due, and add the payments that they end to `working.ending`."""
     assets_record = working_set.record(QUEUED_ASSETS_KEY)
-    if assets_record is None and not working_set.queues.changed:
+    if assets_record is None and not working_set.queues.changed_banks:
         return []
     stored = () if assets_record is None else QUEUED_ASSETS.decode_trusted(assets_record).assets
-    assets = sorted({*stored, *working_set.queues.changed})
+    assets = sorted({*stored, *working_set.queues.changed_banks})
     changes_controls = may_change_controls(block)
     run_version = _run_v1_passes if working_set.level.netting == 1 else run_rotation
     records, reports = run_version(working_set, block, assets, changes_controls)
@@ -98,12 +98,14 @@ def _refresh_schedule(working_set: WorkingSet, asset: str, changes_controls: boo
     now_ms = working_set.time_ms
     if raw_record is None:
         # An asset whose queues were empty waits behind those that are already due.
-        closed_ms = working_set.queues.calendar(asset).last_close_ms(now_ms)
+        closed_ms = working_set.queues.get_calendar(asset).last_close_ms(now_ms)
         record = NettingRecord(1, (), closed_ms, not_before_ms=now_ms)
     else:
         record = cast("NettingRecord", decode_netting_record(raw_record))
-    if asset in working_set.queues.changed:
-        record = _summarize_queues(working_set, asset, record, working_set.queues.changed[asset])
+    if asset in working_set.queues.changed_banks:
+        record = _summarize_queues(
+            working_set, asset, record, working_set.queues.changed_banks[asset]
+        )
     elif not changes_controls and not has_debtor_changed(working_set, asset, record.debtors):
         return record
     return replace(record, is_due=True, quiet_rounds=0)
@@ -125,7 +127,7 @@ def _select_assets_for_pass(
     closing_assets = []
     due_assets = []
     for asset, record in records.items():
-        calendar = working_set.queues.calendar(asset)
+        calendar = working_set.queues.get_calendar(asset)
         close_ms = calendar.last_close_ms(now_ms)
         if close_ms and any(row.oldest_ms < close_ms for row in record.debtors):
             closing_assets.append(asset)
@@ -141,7 +143,7 @@ def _run_pass(
     """Run one pass, and return the asset's new schedule."""
     now_ms = working_set.time_ms
     ended_before = len(working_set.ended_payments)
-    close_ms = working_set.queues.calendar(asset).last_close_ms(now_ms)
+    close_ms = working_set.queues.get_calendar(asset).last_close_ms(now_ms)
     is_closing = any(row.oldest_ms < close_ms for row in record.debtors)
     netting_pass = NettingPass(working_set, asset, record, steps_max, outcomes_max)
     if not is_closing:
@@ -155,7 +157,7 @@ def _run_pass(
 
     selection = netting_pass.bank_selection
     woken_banks = {row.bank for row in record.debtors if row.wake_ms <= now_ms}
-    changed_banks = working_set.queues.changed.get(asset, set())
+    changed_banks = working_set.queues.changed_banks.get(asset, set())
     stale_banks = (woken_banks | changed_banks).intersection(selection.banks)
     completed_rounds = 1 if selection.ends_round else 0
     quiet_rounds = 0 if ended_count else record.quiet_rounds + completed_rounds
@@ -185,7 +187,7 @@ def _write_queue_state(
     stored_assets: tuple[str, ...],
 ) -> None:
     """Store the changed queues, each asset's schedule, and the list of assets with queues."""
-    for asset, banks in working_set.queues.changed.items():
+    for asset, banks in working_set.queues.changed_banks.items():
         for bank in sorted(banks):
             entries = working_set.queues.get_entries(bank, asset)
             value = QUEUE_RECORD.encode(QueueRecord(1, entries)) if entries else None

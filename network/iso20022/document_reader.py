@@ -241,7 +241,7 @@ class DocumentReader:
     def _validate_text(self, element: Element, field_format: FieldFormat) -> None:
         """Validate an element's text and convert it to its canonical form."""
         text = element.text
-        schema_error = field_format.misfit(text)
+        schema_error = field_format.find_schema_error(text)
         if schema_error is not None:
             self._record_schema_error(schema_error, text)
             return
@@ -255,8 +255,8 @@ class DocumentReader:
                 element.text = amounts.format_canonical_amount(amount)
         if error is not None:
             self.record_error(self._current_path(), text, error, element.line)
-        elif field_format.plain is not None:
-            element.text = field_format.plain(text)
+        elif field_format.normalize is not None:
+            element.text = field_format.normalize(text)
 
     def _finish_group(self, element: Element, group: Group) -> None:
         """Finish an element that has children: total its payments, apply business rules and parse

@@ -1,8 +1,8 @@
 """Validation rules for the text fields of ISO 20022 messages.
 
-Each format has a schema-level check (`misfit`) and a semantic one (`find_error`). `plain`
-normalizes a value for the canonical form. Amounts depend on their currency, so `amounts` validates
-them.
+Each format has a schema-level check (`find_schema_error`) and a semantic one (`find_error`).
+`normalize` normalizes a value for the canonical form. Amounts depend on their currency, so
+`amounts` validates them.
 """
 
 import re
@@ -33,9 +33,9 @@ Rule = Callable[[str], str | None]
 class FieldFormat:
     """The validation rules for one type of text field. Each returns an error text or None."""
 
-    misfit: Rule
+    find_schema_error: Rule
     find_error: Rule | None = None
-    plain: Callable[[str], str] | None = None
+    normalize: Callable[[str], str] | None = None
     is_amount: bool = False
     past_currencies: bool = False
 
@@ -201,7 +201,7 @@ def _make_amount_format(allow_withdrawn: bool) -> FieldFormat:
 
 FORMATS: Final = {
     "any_text": FieldFormat(lambda _: None),
-    "id": FieldFormat(make_text_format(35).misfit, _find_id_error),
+    "id": FieldFormat(make_text_format(35).find_schema_error, _find_id_error),
     "amount": _make_amount_format(allow_withdrawn=False),
     "amount_told": _make_amount_format(allow_withdrawn=True),
     "rate": _make_number_format(11, 10),

@@ -165,7 +165,7 @@ class ScoreRule(Struct, frozen=True, gc=False):
         return flags * 100_000 + self.high_points
 
     @classmethod
-    def of(cls, limit: int) -> "ScoreRule | None":
+    def from_limit(cls, limit: int) -> "ScoreRule | None":
         """Unpack the fraud score settings from the integer in which the ledger stores them.
 
         Returns None if scoring is turned off (`SCORES_OFF`) or the value is invalid.

@@ -51,7 +51,7 @@ class Tile:
     width: int
 
     @property
-    def full(self) -> bool:
+    def is_full(self) -> bool:
         return self.width == WIDTH
 
     @property
@@ -63,7 +63,7 @@ class Tile:
     def path(self) -> str:
         """The tile's path relative to the log's prefix."""
         level = "entries" if self.level is None else str(self.level)
-        partial = "" if self.full else f".p/{self.width}"
+        partial = "" if self.is_full else f".p/{self.width}"
         return f"tile/{level}/{format_index_path(self.index)}{partial}"
 
     def build_content(self, log: Log, block_hashes: Sequence[bytes]) -> bytes:
@@ -134,7 +134,7 @@ class TileLog(MerkleProver):
             [hashes[32 * index : 32 * index + 32] for index in range(offset, offset + count)]
         )
 
-    def link(self, height: int) -> bytes:
+    def read_block_hash(self, height: int) -> bytes:
         """Read the hash of the block at `height` from the log's static files, without verifying
         it.
         """
@@ -168,7 +168,7 @@ class TileLog(MerkleProver):
         try:
             content = self._fetch(tile.path)
         except Refused:
-            if tile.full:
+            if tile.is_full:
                 raise
             content = self._fetch_from_full_tile(tile)
             if not content:
@@ -202,7 +202,7 @@ def fetch_verified_block_hash(fetch: Fetch, head: LogHead, height: int) -> bytes
             f"{head.size - 1}",
         )
     log = TileLog(fetch, head.size)
-    block_hash = log.link(height)
+    block_hash = log.read_block_hash(height)
     path = log.path(height, head.size)
     if not verify_inclusion(leaf_hash(block_hash), height, head.size, path, head.root):
         raise Refused(

@@ -129,7 +129,7 @@ class TimedMovement(NamedTuple):
 
     height: int
     hour: int
-    moved: Posting
+    posting: Posting
 
 
 class _StatementChecker:
@@ -273,7 +273,7 @@ class _StatementChecker:
             balances = Counter(dict(self._contents[start_index].balances))
             height = self.headers[end_index].height
             for movement in movements:
-                posting = movement.moved
+                posting = movement.posting
                 balances[posting.asset] += posting.in_minor - posting.out_minor
             recorded_balances = dict(self._contents[end_index].balances)
             require_proof(
@@ -292,7 +292,9 @@ class _StatementChecker:
             start_hour = self.headers[start_index].time_ms // HOUR_MS
             computed_totals = Counter(_get_hourly_totals(self._contents[start_index], start_hour))
             for movement in movements:
-                computed_totals[movement.moved.asset, movement.hour] += movement.moved.sent_minor
+                computed_totals[movement.posting.asset, movement.hour] += (
+                    movement.posting.sent_minor
+                )
             recorded_totals = _get_hourly_totals(self._contents[end_index], start_hour)
             require_proof(
                 max(recorded_totals.values(), default=0) < bounds.AMOUNT_MINOR_MAX,
@@ -313,8 +315,8 @@ class _StatementChecker:
         """
         for start_index, end_index, movements in self._iter_intervals():
             start_state, end_state = self._contents[start_index], self._contents[end_index]
-            began_count = sum(movement.moved.began for movement in movements)
-            ended_count = sum(movement.moved.ended for movement in movements)
+            began_count = sum(movement.posting.began for movement in movements)
+            ended_count = sum(movement.posting.ended for movement in movements)
             require_proof(
                 began_count == end_state.began - start_state.began
                 and ended_count == end_state.ended - start_state.ended,

@@ -201,7 +201,7 @@ class Verifier:
         self._block_checks: tuple[Check, ...] = ()
 
     @property
-    def newest(self) -> EpochMembers:
+    def newest_members(self) -> EpochMembers:
         """The validator set of the latest epoch seen in any verified proof or known to `trust`."""
         if self.trust.epoch > self._newest_members.epoch:
             with suppress(Refused):  # reported when a proof needs the invalid step

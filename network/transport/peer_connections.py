@@ -364,7 +364,7 @@ class PeerConnections:
             )
             await close_socket(socket, "your key does not match the node that was dialled")
             return False
-        return await self._run(socket, peer.node)
+        return await self._run_connection(socket, peer.node)
 
     async def _connect(self, session: ClientSession, peer: Peer) -> ClientWebSocketResponse[bool]:
         """Open a WebSocket to a peer.
@@ -435,12 +435,12 @@ class PeerConnections:
             compress=False,
         )
         await socket.prepare(request)
-        await self._run(socket, node)
+        await self._run_connection(socket, node)
         return socket
 
     # Running a connection
 
-    async def _run(self, socket: Socket, node: NodeId) -> bool:
+    async def _run_connection(self, socket: Socket, node: NodeId) -> bool:
         """Exchange hellos and run the connection until it ends. Return whether it was
         established.
         """
@@ -455,7 +455,7 @@ class PeerConnections:
             await close_socket(socket, "the node is stopping")
             return False
         connection = PeerConnection(socket, node, self._sink, self._budgets[node], self._clock)
-        self._replace(node, connection)
+        self._replace_connection(node, connection)
         self._last_logged_errors.pop(node, None)
         self._has_ever_connected = True
         self.removal_reported_by.clear()
@@ -476,7 +476,7 @@ class PeerConnections:
             self._last_logged_errors[node] = reason
             _log.warning(event, peer=node, why=reason)
 
-    def _replace(self, node: NodeId, connection: PeerConnection) -> None:
+    def _replace_connection(self, node: NodeId, connection: PeerConnection) -> None:
         """Register a peer's new connection, and close any older connection to that peer as
         stale.
         """

@@ -36,7 +36,7 @@ class InvariantError(Exception):
     """An internal invariant was violated. The node halts before it signs anything."""
 
     def __init__(self, message: str, **facts: object) -> None:
-        self.sentence = message
+        self.message = message
         self.facts = facts
         super().__init__(
             message + "".join(f" {name}={value!r}" for name, value in sorted(facts.items()))

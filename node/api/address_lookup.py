@@ -21,7 +21,7 @@ from tallystick.network.wire.transactions import ChangeBank, OpenAccount
 from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api import schemas
-from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS
+from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
 from tallystick.node.api.signed_reads import is_restricted
 from tallystick.server.http.parameters import parse_path_bytes
 
@@ -32,7 +32,7 @@ async def check_account_address(request: web.Request) -> web.Response:
     """Respond with whether the Ethereum address in the path belongs to the account."""
     account = AccountId(parse_path_bytes(request, "account", 20))
     eth_address = parse_path_bytes(request, "address", 20)
-    record = request.app[PARTS].node.reader.account(account)
+    record = request.app[DEPENDENCIES].node.reader.account(account)
     belongs = record is not None and (
         eth_address == account
         or (record.threshold == 1 and eth_address in map(derive_address, record.keys))
@@ -60,10 +60,10 @@ async def _was_opened_with_address(
             "The parameter `opened` must be a ledger position (block height and index), such "
             "as 48210-17.",
         )
-    reader = request.app[PARTS].node.reader
+    reader = request.app[DEPENDENCIES].node.reader
     height, index = int(position[1]), int(position[2])
     try:
-        receipt = await request.app[CPU_THROTTLE].receipt(reader, height, index)
+        receipt = await request.app[CPU_THROTTLE].read_receipt(reader, height, index)
     except Refused:
         # Which positions exist would reveal the block's size. Whether it is stored is public.
         if is_restricted(request) and reader.block(height) is not None:

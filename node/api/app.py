@@ -22,7 +22,7 @@ from tallystick.node.api import (
     submission,
 )
 from tallystick.node.api.cpu_throttle import CpuThrottle
-from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS, ApiDependencies
+from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, ApiDependencies
 from tallystick.node.api.description import ABOUT
 from tallystick.server.http.middleware import Handler, MiddlewareParts, make_application
 from tallystick.server.http.openapi import OPENAPI, build_openapi_document, encode_document
@@ -82,7 +82,7 @@ def make_app(
         dependencies.gate, dependencies.quotas, dependencies.meters, dependencies.credentials
     )
     app = make_application(middleware_parts, routes, handlers)
-    app[PARTS] = dependencies
+    app[DEPENDENCIES] = dependencies
     app[backup.BACKUP_LOCK] = asyncio.Lock()
     app[CPU_THROTTLE] = CpuThrottle()
     app[block_feed.LONG_POLLS] = set()

@@ -17,7 +17,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import EXCHANGE_PATH, KEY_PROOF_SUBJECT, Exchange
 from tallystick.network.wire.transactions import Attest
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.node.api.dependencies import PARTS, ApiDependencies
+from tallystick.node.api.dependencies import DEPENDENCIES, ApiDependencies
 from tallystick.node.api.route_terms import READERS
 from tallystick.node.api.submission import MSGPACK, read_body
 from tallystick.server import bounds
@@ -36,7 +36,7 @@ ASSESSMENTS_ROUTE: Final = Route(
     "For a fraud service: deliver the attestations of one batch of payments, and wait for the next "
     "batch. The response has status 204 if no payment arrives.",
     None,
-    kinds=(MSGPACK,),
+    media_types=(MSGPACK,),
     refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY),
     served_by_observer=False,
     is_streaming=True,
@@ -51,7 +51,7 @@ _decode_exchange = msgspec.msgpack.Decoder(Exchange).decode
 
 async def exchange_assessments(request: web.Request) -> web.Response:
     """Accept a service's reply, and respond with the next batch of its payments."""
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]
     with dependencies.quotas.in_flight.reserve(principal.name, 1):
         body_size = min(request.content_length or bounds.BODY_BYTES_MAX, bounds.BODY_BYTES_MAX)

@@ -141,7 +141,7 @@ class LedgerAssessmentRules:
                 needs[raw] = need._replace(digest=digest, services=remaining_services)
         return needs
 
-    def assesses(self) -> bool:
+    def accepts_assessments(self) -> bool:
         """Return whether the ledger accepts assessments, which it does from protocol level 4."""
         return self._reader().record(CONTROLS_FROM_KEY) is not None
 
@@ -152,7 +152,7 @@ class LedgerAssessmentRules:
         if subject == Subject.SCORE:
             is_scorer = transaction.account == self._get_role_holder(_SCORER_ROLE_KEY)
             return "" if is_scorer else f"{no_role} `score`"
-        if subject == Subject.ASSESSMENT and self.assesses():
+        if subject == Subject.ASSESSMENT and self.accepts_assessments():
             account = transaction.account
             has_role = self.is_bank_attester(account) or self.is_network_service(account)
             return "" if has_role else f"{no_role} `attester`, `score` or `screening`"

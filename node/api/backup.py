@@ -15,7 +15,7 @@ from aiohttp import hdrs, web
 from tallystick.network.wire.errors import OperationalError, Refused, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
-from tallystick.node.api.dependencies import PARTS
+from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.node.maintenance.backup_segments import encode_backup_stream
 from tallystick.server import bounds
 from tallystick.server.http.content_negotiation import accepts_only_json
@@ -33,7 +33,7 @@ async def download_backup(request: web.Request) -> web.StreamResponse:
     not start a backup.
     """
     if accepts_only_json(request.headers):
-        reader = request.app[PARTS].node.reader
+        reader = request.app[DEPENDENCIES].node.reader
         model = schemas.BackupResponse(
             height=reader.height, link=reader.link.hex(), state_root=reader.state_root.hex()
         )
@@ -50,7 +50,8 @@ async def download_backup(request: web.Request) -> web.StreamResponse:
         )
     async with lock:
         read_rows = require_present(
-            request.app[PARTS].ledger_rows, "the validator has no source of ledger rows for backups"
+            request.app[DEPENDENCIES].ledger_rows,
+            "the validator has no source of ledger rows for backups",
         )
         chunks = encode_backup_stream(read_rows())
         try:

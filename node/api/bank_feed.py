@@ -11,7 +11,7 @@ from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.block_feed import wait_for_height
 from tallystick.node.api.checkpoints import parse_height
-from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS
+from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
 from tallystick.node.api.route_terms import NEEDED, READERS
 from tallystick.node.api.visibility import check_bank_access
 from tallystick.server import bounds
@@ -45,7 +45,7 @@ FEED_ROUTE = Route(
             ),
         ),
     ),
-    kinds=("application/octet-stream",),
+    media_types=("application/octet-stream",),
     refusals=(
         RejectReason.BAD_REQUEST,
         RejectReason.FOREIGN_ACCOUNT,
@@ -62,7 +62,7 @@ async def get_feed(request: web.Request) -> web.Response:
     """Respond with a `BlockRangeResponse` that holds a `FeedPage`, or with `to` a
     `SignedFeedSummary`.
     """
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     if not dependencies.confidential:
         raise Refused(
             RejectReason.BAD_REQUEST,

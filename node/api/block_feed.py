@@ -13,7 +13,7 @@ from aiohttp import web
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.checkpoints import parse_height
-from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS
+from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
 from tallystick.server import bounds
 
 LONG_POLLS: web.AppKey[set[asyncio.Timeout]] = web.AppKey("waiting", set)
@@ -35,7 +35,7 @@ async def get_blocks(request: web.Request) -> web.Response:
         )
     await wait_for_height(request.app, first_height, min(wait_ms, bounds.BLOCK_WAIT_MS_MAX))
     async with request.app[CPU_THROTTLE].acquire():
-        body = request.app[PARTS].node.reader.run(first_height)
+        body = request.app[DEPENDENCIES].node.reader.run(first_height)
     return web.Response(body=body, content_type=_CONTENT_TYPE)
 
 
@@ -44,13 +44,13 @@ async def get_incoming_findings(request: web.Request) -> web.Response:
     height = parse_height("height", request.query.get("height", ""))
     after = parse_height("after", request.query.get("after", "0"))
     async with request.app[CPU_THROTTLE].acquire():
-        body = request.app[PARTS].node.reader.incoming_batches(height, after)
+        body = request.app[DEPENDENCIES].node.reader.incoming_batches(height, after)
     return web.Response(body=body, content_type=_CONTENT_TYPE)
 
 
 async def wait_for_height(app: web.Application, height: int, wait_ms: int) -> None:
     """Wait until the block at `height` exists, `wait_ms` has passed, or the server stops."""
-    dependencies = app[PARTS]
+    dependencies = app[DEPENDENCIES]
     long_polls = app[LONG_POLLS]
     if dependencies.arrivals is None or wait_ms == 0 or dependencies.node.reader.height >= height:
         return

@@ -14,7 +14,7 @@ from tallystick.network.proofs.json_format import to_document
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
-from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS
+from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
 from tallystick.server import bounds
 from tallystick.server.http.content_negotiation import accepts_only_json
 
@@ -43,7 +43,7 @@ async def get_checkpoint(request: web.Request) -> web.Response:
 
 
 def _build_checkpoint_response(request: web.Request, height: int | None) -> web.Response:
-    document, note = request.app[PARTS].node.reader.checkpoint(height)
+    document, note = request.app[DEPENDENCIES].node.reader.checkpoint(height)
     match request.query.get("form", "document"):
         case "document":
             # Use the canonical encoding, so that a response saved with `curl` can be verified.
@@ -69,7 +69,7 @@ async def get_consistency_proof(request: web.Request) -> web.Response:
         raise Refused(
             RejectReason.BAD_REQUEST, "The parameter `from` must not be greater than `to`."
         )
-    reader = request.app[PARTS].node.reader
+    reader = request.app[DEPENDENCIES].node.reader
     from_root, to_root, proof = reader.prove_consistency(from_height, to_height)
     model = schemas.ConsistencyResponse(
         sizes=[from_height + 1, to_height + 1],
@@ -88,7 +88,7 @@ async def get_block_hashes(request: web.Request) -> web.Response:
         raise Refused(RejectReason.BAD_REQUEST, "The parameter `from` is required.")
     first_height = parse_height("from", from_param)
     async with request.app[CPU_THROTTLE].acquire():
-        reader = request.app[PARTS].node.reader
+        reader = request.app[DEPENDENCIES].node.reader
         packed_hashes = reader.read_block_hashes(first_height, bounds.LINKS_PER_ANSWER_MAX)
     if accepts_only_json(request.headers):
         hex_hashes = [
@@ -109,6 +109,6 @@ async def get_epoch_steps(request: web.Request) -> web.Response:
             "The parameter `from` must be at least 1. The genesis document defines epoch 0.",
         )
     async with request.app[CPU_THROTTLE].acquire():
-        page = request.app[PARTS].node.reader.read_epoch_page(first_epoch)
+        page = request.app[DEPENDENCIES].node.reader.read_epoch_page(first_epoch)
         body = msgspec.json.encode(to_document(page))
     return web.Response(body=body, content_type="application/json")

@@ -34,7 +34,7 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import Period, RestrictionFlag
 from tallystick.node.api import control_schemas as schemas
-from tallystick.node.api.dependencies import PARTS
+from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.node.api.ledger_reads import (
     require_certified_ledger,
     respond_with_record,
@@ -60,9 +60,9 @@ async def get_limits(request: web.Request) -> web.Response:
     check_account_access(principal, account_id, account)
     assets_record = reader.record(ASSETS_KEY)
     added_assets = ASSETS.decode(assets_record).codes if assets_record else ()
-    assets = {*request.app[PARTS].network.exponents, *added_assets}
+    assets = {*request.app[DEPENDENCIES].network.exponents, *added_assets}
     view = StateView(reader.height, reader.time_ms, reader.account, reader.record)
-    current_controls = view.controls()
+    current_controls = view.create_controls()
     status = get_limit_status(current_controls, account_id, assets)
     if not is_bank_or_supervisor(principal, account.participant):
         status = status.for_customer()
@@ -169,7 +169,7 @@ async def get_deal(request: web.Request) -> web.Response:
 
 def _load_requested_account(request: web.Request) -> tuple[Ledger, AccountId, AccountView]:
     account_id = AccountId(parse_path_bytes(request, "account", 20))
-    reader = require_certified_ledger(request.app[PARTS])
+    reader = require_certified_ledger(request.app[DEPENDENCIES])
     account = reader.account(account_id)
     if account is None:
         raise Refused(RejectReason.NOT_FOUND, "There is no such account on the certified ledger.")

@@ -55,7 +55,7 @@ class CpuThrottle:
         async with self._bank_locks.setdefault(bank, asyncio.Lock()), self.acquire():
             yield
 
-    async def receipt(self, reader: Ledger, height: int, index: int) -> Receipt:
+    async def read_receipt(self, reader: Ledger, height: int, index: int) -> Receipt:
         """Return the receipt at `height` and `index`, throttled unless the block is cached."""
         if reader.is_block_cached(height):
             return reader.receipt(height, index)

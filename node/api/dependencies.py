@@ -66,7 +66,7 @@ class Network:
         """Return the 32-byte transaction digest that the payer signs."""
         return self._digester.digest(transaction)
 
-    def headroom(
+    def compute_headrooms(
         self,
         account: AccountView,
         rules: bytes | None,
@@ -138,5 +138,5 @@ class ApiDependencies:
     """Whether callers without `read:all` get signed records instead of state proofs."""
 
 
-PARTS = web.AppKey("parts", ApiDependencies)
+DEPENDENCIES = web.AppKey("parts", ApiDependencies)
 CPU_THROTTLE = web.AppKey("turns", CpuThrottle)

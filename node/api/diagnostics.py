@@ -12,7 +12,7 @@ from tallystick.consensus.stall_status import Phase
 from tallystick.network.proofs.equivocation_file import evidence_to_bytes, evidence_to_document
 from tallystick.node.api import schemas
 from tallystick.node.api.checkpoints import parse_height
-from tallystick.node.api.dependencies import PARTS, ApiDependencies
+from tallystick.node.api.dependencies import DEPENDENCIES, ApiDependencies
 from tallystick.node.api.ports import StatusView
 from tallystick.node.api.stall_messages import describe_wait
 from tallystick.server import bounds
@@ -30,7 +30,7 @@ one view, and they can be fetched in milliseconds.
 
 async def get_stall_report(request: web.Request) -> web.Response:
     """Respond with whether consensus is stalled and what it is waiting for."""
-    report = build_stall_report(request.app[PARTS])
+    report = build_stall_report(request.app[DEPENDENCIES])
     return web.Response(text=report.model_dump_json(), content_type="application/json")
 
 
@@ -41,7 +41,7 @@ async def list_evidence(request: web.Request) -> web.Response:
     limit is sent on its own.
     """
     offset = parse_height("from", request.query.get("from", "0"))
-    files = request.app[PARTS].node.reader.list_evidence()
+    files = request.app[DEPENDENCIES].node.reader.list_evidence()
     documents: list[dict[str, object]] = []
     bytes_left = bounds.EVIDENCE_BYTES_PER_ANSWER_MAX
     for file in files[offset:]:

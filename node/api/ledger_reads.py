@@ -33,7 +33,7 @@ from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Attest
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, body_id, starts_with_fields
 from tallystick.node.api import schemas
-from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS, ApiDependencies
+from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, ApiDependencies
 from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.ports import AccountView, Ledger, LocationView
 from tallystick.node.api.schemas import to_json_value
@@ -81,7 +81,7 @@ def with_quorum_read(handler: Handler) -> Handler:
             case "local":
                 pass
             case "quorum":
-                validator_operations = request.app[PARTS].leading
+                validator_operations = request.app[DEPENDENCIES].leading
                 if validator_operations is None:
                     raise Refused(
                         RejectReason.BAD_REQUEST,
@@ -107,7 +107,7 @@ async def get_receipt(request: web.Request) -> web.Response:
     payment_id = parse_path_bytes(request, "id", 32)
     requested_body_id = parse_query_bytes(request, "body_id", 32)
     digest = parse_query_bytes(request, "digest", 32)
-    reader = request.app[PARTS].node.reader
+    reader = request.app[DEPENDENCIES].node.reader
     location = await _locate_rejected_body(request, account, payment_id, requested_body_id)
     location = location or reader.locate(account, payment_id)
     if location is None:
@@ -118,7 +118,7 @@ async def get_receipt(request: web.Request) -> web.Response:
             RejectReason.NOT_FOUND,
             "No receipt yet: the transaction has not been ordered, or this node does not know it.",
         )
-    receipt = await request.app[CPU_THROTTLE].receipt(reader, location.height, location.index)
+    receipt = await request.app[CPU_THROTTLE].read_receipt(reader, location.height, location.index)
     # Only a client that had the signed bytes can know the body id.
     is_sender = requested_body_id == receipt.outcome.body_id
     # Authorize before revealing anything.
@@ -147,12 +147,12 @@ async def _locate_rejected_body(
     request: web.Request, account: AccountId, id_: bytes, requested_body_id: bytes | None
 ) -> LocationView | None:
     """Find a transaction that was rejected without using its id."""
-    reader = request.app[PARTS].node.reader
+    reader = request.app[DEPENDENCIES].node.reader
     location = None if requested_body_id is None else reader.locate_body(requested_body_id)
     if location is None or not is_restricted(request):
         return location
     # An accepted batch lists other banks' body ids. Their fate must look like that of unknown ones.
-    receipt = await request.app[CPU_THROTTLE].receipt(reader, location.height, location.index)
+    receipt = await request.app[CPU_THROTTLE].read_receipt(reader, location.height, location.index)
     return location if (receipt.outcome.account, receipt.outcome.id) == (account, id_) else None
 
 
@@ -162,7 +162,7 @@ async def find_used_ids(request: web.Request) -> web.Response:
     """
     principal = request[PRINCIPAL]
     account = AccountId(parse_path_bytes(request, "account", 20))
-    reader = request.app[PARTS].node.reader
+    reader = request.app[DEPENDENCIES].node.reader
     check_existing_account_access(principal, account, reader.account(account))
     ids_request = parse_json_body(await read_body(request), schemas.IdsRequest)
     used_ids: list[str] = []
@@ -200,7 +200,7 @@ async def _attach_receipts(
 
     `indexes_by_height` maps each block height to the transactions' indexes in that block.
     """
-    reader = request.app[PARTS].node.reader
+    reader = request.app[DEPENDENCIES].node.reader
     bytes_left = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
     transactions: list[str] = []
     bundles: list[str] = []
@@ -235,7 +235,7 @@ async def get_absence_proof(request: web.Request) -> web.Response:
 
     The client adds the transaction itself to complete the proof.
     """
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]
     account = AccountId(parse_path_bytes(request, "account", 20))
     payment_id = parse_path_bytes(request, "id", 32)
@@ -272,14 +272,16 @@ async def transaction(request: web.Request) -> web.Response:
     """Respond with a transaction's result and position if it has been ordered, or report that it is
     pending at this node.
     """
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]
     account = AccountId(parse_path_bytes(request, "account", 20))
     payment_id = parse_path_bytes(request, "id", 32)
     reader = dependencies.node.reader
     location = reader.locate(account, payment_id)
     if location is not None:
-        receipt = await request.app[CPU_THROTTLE].receipt(reader, location.height, location.index)
+        receipt = await request.app[CPU_THROTTLE].read_receipt(
+            reader, location.height, location.index
+        )
         check_receipt_access(reader, principal, receipt)
         return _json_response(_build_ordered_response(receipt))
     pending_record = _get_authorized_pending_record(reader, principal, account, payment_id)
@@ -375,7 +377,7 @@ async def account(request: web.Request) -> web.Response:
     """Respond with an account's balances and remaining AML limits, and a proof against a certified
     state root.
     """
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]
     account_id = AccountId(parse_path_bytes(request, "account", 20))
     signed_read = await begin_signed_read(request)
@@ -411,8 +413,10 @@ def _describe_account(
     """Return the values of `schemas.AccountFields` after the last final block."""
     reader = dependencies.node.reader
     header = block.header
-    controls = StateView(header.height, header.time_ms, reader.account, reader.record).controls()
-    headrooms = dependencies.network.headroom(
+    controls = StateView(
+        header.height, header.time_ms, reader.account, reader.record
+    ).create_controls()
+    headrooms = dependencies.network.compute_headrooms(
         record,
         reader.record(RULES_KEY),
         header.height,
@@ -443,7 +447,7 @@ async def get_record(request: web.Request) -> web.Response:
     """Respond with a state record and its proof, or with proof that it does not exist. The response
     body can be saved and verified offline.
     """
-    parts, principal = request.app[PARTS], request[PRINCIPAL]
+    parts, principal = request.app[DEPENDENCIES], request[PRINCIPAL]
     key = parse_record_name(request.query.get("name", ""))
     signed_read = await begin_signed_read(request)
     reader = require_certified_ledger(parts)
@@ -483,7 +487,7 @@ def _build_balances(dependencies: ApiDependencies, record: AccountView) -> list[
 @with_quorum_read
 async def get_block(request: web.Request) -> web.Response:
     """Respond with the certified block at the requested height."""
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     height_text = request.match_info["height"]
     is_number = height_text.isascii() and height_text.isdecimal() and len(height_text) <= 19
     if not is_number or int(height_text) > _HEIGHT_MAX:

@@ -18,7 +18,7 @@ from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
-from tallystick.node.api.dependencies import PARTS
+from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.node.api.diagnostics import find_lag_reasons
 from tallystick.node.api.ports import Ledger
 from tallystick.server.http.parameters import parse_path_bytes
@@ -30,7 +30,7 @@ async def get_root_keys(request: web.Request) -> web.Response:
     """Respond with the keys of a bank's root account. Never responds with 404, because wallets take
     that to mean an older node without this route.
     """
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     reader = dependencies.node.reader
     bank_text = request.match_info["bank"]
     status = dependencies.node.status()
@@ -75,7 +75,7 @@ async def check_account_key(request: web.Request) -> web.Response:
     """Respond with whether a key is one of an account's current keys. An account that does not
     exist has none.
     """
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     account = parse_path_bytes(request, "account", 20)
     key = parse_path_bytes(request, "key", 33)
     status = dependencies.node.status()

@@ -82,7 +82,7 @@ ROUTES: tuple[Route, ...] = (
         schemas.TransactionsResponse,
         request=schemas.TransactionsRequest,
         query=(_BATCHES_PARAM,),
-        kinds=("application/json", "application/msgpack"),
+        media_types=("application/json", "application/msgpack"),
         refusals=(
             *_TRANSACTION_REFUSALS,
             RejectReason.BAD_REQUEST,
@@ -201,7 +201,7 @@ ROUTES: tuple[Route, ...] = (
                 ),
             ),
         ),
-        kinds=("application/octet-stream",),
+        media_types=("application/octet-stream",),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.BELOW_SNAPSHOT),
     ),
     FEED_ROUTE,
@@ -217,7 +217,7 @@ ROUTES: tuple[Route, ...] = (
             ("height", f"The height of a block that has findings. {NEEDED}"),
             ("after", "Return only blocks above this height. The default is 0."),
         ),
-        kinds=("application/octet-stream",),
+        media_types=("application/octet-stream",),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND),
     ),
     Route(
@@ -229,7 +229,7 @@ ROUTES: tuple[Route, ...] = (
         "verified offline.",
         None,
         query=(_FORM_PARAM,),
-        kinds=_FILE_OR_NOTE,
+        media_types=_FILE_OR_NOTE,
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND),
         served_by_observer=False,
     ),
@@ -241,7 +241,7 @@ ROUTES: tuple[Route, ...] = (
         "Get the checkpoint at a given height, if one exists.",
         None,
         query=(_FORM_PARAM,),
-        kinds=_FILE_OR_NOTE,
+        media_types=_FILE_OR_NOTE,
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND),
         served_by_observer=False,
     ),
@@ -268,7 +268,7 @@ ROUTES: tuple[Route, ...] = (
         "hashes are the leaves of the Merkle tree over the ledger's history.",
         schemas.LinksResponse,
         query=(("from", f"A certified height. {NEEDED}"),),
-        kinds=_BYTES_OR_JSON,
+        media_types=_BYTES_OR_JSON,
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.BELOW_SNAPSHOT),
     ),
     Route(
@@ -353,7 +353,7 @@ ROUTES: tuple[Route, ...] = (
         "Stream a point-in-time backup of the certified ledger, in the framed format that "
         "`tallystick ledger backup` reads.",
         schemas.BackupResponse,
-        kinds=_BYTES_OR_JSON,
+        media_types=_BYTES_OR_JSON,
         refusals=(RejectReason.OVERLOADED, RejectReason.NOT_READY),
         served_by_observer=False,
     ),
@@ -384,7 +384,7 @@ ROUTES: tuple[Route, ...] = (
         "Get Prometheus metrics. The node can be configured to serve the metrics without a token "
         "on loopback.",
         None,
-        kinds=("text/plain", "application/openmetrics-text"),
+        media_types=("text/plain", "application/openmetrics-text"),
     ),
     Route("openapi", "GET", "/openapi.json", None, "Get this OpenAPI document.", None),
 )
@@ -415,7 +415,7 @@ def _make_confidential(route: Route) -> Route:
     return replace(
         route,
         query=(*route.query, _AT_PARAM),
-        kinds=(*route.kinds, "application/msgpack"),
+        media_types=(*route.media_types, "application/msgpack"),
         response=schemas.ConfidentialAccountResponse if route.response else None,
         msgpack_response="msgpack [[statement, ...], epoch step or nil, [signature, ...]]",
     )

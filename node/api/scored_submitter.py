@@ -177,7 +177,7 @@ class ScoredSubmitter:
 
     def take_batch(self, queue: AssessmentQueue, payments_max: int) -> Question | None:
         """Return a queue's next batch, with this node's time and protocol level."""
-        return queue.take_batch(payments_max, self._now_ms(), self.rules.assesses())
+        return queue.take_batch(payments_max, self._now_ms(), self.rules.accepts_assessments())
 
     async def close(self) -> None:
         """Stop calling services, and wait for the attestations that are being ordered."""

@@ -25,7 +25,7 @@ from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.block_feed import wait_for_height
 from tallystick.node.api.checkpoints import parse_height
-from tallystick.node.api.dependencies import PARTS, ApiDependencies
+from tallystick.node.api.dependencies import DEPENDENCIES, ApiDependencies
 from tallystick.node.api.ports import StateAtHeight
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.middleware import PRINCIPAL
@@ -39,33 +39,37 @@ _SDK_ACCEPT: Final = "application/json, application/problem+json"
 
 def is_restricted(request: web.Request) -> bool:
     """Return whether the network is confidential and the caller may not read everything."""
-    return request.app[PARTS].confidential and Scope.READ_ALL not in request[PRINCIPAL].scopes
+    return (
+        request.app[DEPENDENCIES].confidential and Scope.READ_ALL not in request[PRINCIPAL].scopes
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class SignedRead:
     """One request that is answered with signatures."""
 
-    parts: ApiDependencies
+    dependencies: ApiDependencies
     cosigned_height: int | None
     """The height that another validator chose, or None if this one responds first."""
 
     def open_state(self) -> StateAtHeight:
         """Return the state to sign. Raises `Refused(NOT_FOUND)` if its height is too old."""
-        reader = self.parts.node.reader
+        reader = self.dependencies.node.reader
         return reader.open_state(self.cosigned_height or reader.height)
 
     def sign_statements(self, statements: Sequence[bytes], height: int) -> SignedStatements:
         """Sign statements that belong with the block at `height`."""
-        signer = require_present(self.parts.read_signer, "a confidential node has no read signer")
-        epoch_step = self.parts.node.reader.find_later_epoch_step(height)
+        signer = require_present(
+            self.dependencies.read_signer, "a confidential node has no read signer"
+        )
+        epoch_step = self.dependencies.node.reader.find_later_epoch_step(height)
         signatures = tuple(map(signer.sign_statement, statements))
         return SignedStatements(tuple(statements), epoch_step, signatures)
 
     def sign_records(self, state: StateAtHeight, keys: Sequence[bytes]) -> list[SignedRecord]:
         """Return the records under `keys` with this validator's signature."""
         signed_statements = self._sign_values(state, keys)
-        block = self.parts.node.reader.prove_block(state.height)
+        block = self.dependencies.node.reader.prove_block(state.height)
         return [
             SignedRecord(
                 format=FORMAT,
@@ -94,7 +98,7 @@ class SignedRead:
         return web.Response(body=record_to_bytes(record), content_type="application/json")
 
     def _sign_values(self, state: StateAtHeight, keys: Sequence[bytes]) -> SignedStatements:
-        chain, lane = self.parts.network.chain, self.parts.network.genesis.lane
+        chain, lane = self.dependencies.network.chain, self.dependencies.network.genesis.lane
         statements = [
             build_record_statement(
                 chain, lane, state.height, state.link, key, state.read_value(key)
@@ -121,7 +125,7 @@ async def begin_signed_read(request: web.Request) -> SignedRead | None:
             "This network is confidential, and this client cannot verify its signed records. "
             "Upgrade Tallystick to read balances and other state. Payments and receipts still work.",
         )
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     if "at" not in request.query:
         return SignedRead(dependencies, cosigned_height=None)
     height = parse_height("at", request.query["at"])

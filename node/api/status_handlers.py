@@ -18,7 +18,7 @@ from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
-from tallystick.node.api.dependencies import PARTS, ApiDependencies
+from tallystick.node.api.dependencies import DEPENDENCIES, ApiDependencies
 from tallystick.node.api.diagnostics import find_lag_reasons
 from tallystick.node.api.ports import StatusView
 from tallystick.node.api.signed_reads import is_restricted
@@ -71,7 +71,7 @@ def count_missing_validators(dependencies: ApiDependencies, status: StatusView) 
 
 async def status(request: web.Request) -> web.Response:
     """Respond with the node's height, view, peers and readiness."""
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     node_status = dependencies.node.status()
     network = dependencies.network
     audit = None if dependencies.audit is None else dependencies.audit()
@@ -123,7 +123,7 @@ async def status(request: web.Request) -> web.Response:
 
 async def list_clients(request: web.Request) -> web.Response:
     """Respond with the recent clients of an older or unknown level that the caller may see."""
-    parts = request.app[PARTS]
+    parts = request.app[DEPENDENCIES]
     reader, governor_bank = parts.node.reader, parts.network.genesis.governor
     if (role := reader.record(role_key(GOVERNOR))) is not None:
         holder = reader.account(ROLE.decode_trusted(role).holder)
@@ -136,7 +136,7 @@ async def list_clients(request: web.Request) -> web.Response:
 
 async def transfer_leadership(request: web.Request) -> web.Response:
     """Transfer leadership to another validator, and log the requester and the result."""
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]
     target_text = request.query.get("to")
     if target_text is not None and not (
@@ -173,7 +173,7 @@ async def sign_level_readiness(request: web.Request) -> web.Response:
 
     Without the `operate` scope, only the governor may request it, because nobody else can use it.
     """
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]
     # None means that the token is valid for any bank.
     governor_banks = (None, dependencies.network.genesis.governor)
@@ -213,13 +213,13 @@ async def sign_level_readiness(request: web.Request) -> web.Response:
 
 async def get_genesis(request: web.Request) -> web.Response:
     """Respond with the genesis file as `tallystick network init` wrote it."""
-    body = genesis_to_json(request.app[PARTS].network.genesis)
+    body = genesis_to_json(request.app[DEPENDENCIES].network.genesis)
     return web.Response(body=body, content_type="application/json")
 
 
 async def get_liveness(request: web.Request) -> web.Response:
     """Respond with 200 unless the node has halted."""
-    parts = request.app[PARTS]
+    parts = request.app[DEPENDENCIES]
     if (halted := parts.node.status().halted) is not None:
         reason = _HIDDEN_HALT if parts.confidential else halted
         raise Refused(RejectReason.NOT_READY, f"The node has halted: {reason}")
@@ -228,7 +228,7 @@ async def get_liveness(request: web.Request) -> web.Response:
 
 async def get_readiness(request: web.Request) -> web.Response:
     """Respond with 200 if the node is ready, or 503 with the reasons if it is not."""
-    missing = list_not_ready_reasons(request.app[PARTS])
+    missing = list_not_ready_reasons(request.app[DEPENDENCIES])
     body = {"ready": not missing, "missing": list(missing)}
     return web.json_response(body, status=503 if missing else 200)
 
@@ -242,7 +242,7 @@ async def get_metrics(request: web.Request) -> web.Response:
             "On a confidential network, a node's metrics require read:all, or read:metrics in a "
             "token that belongs to no bank.",
         )
-    return metrics_response(request, request.app[PARTS].registry)
+    return metrics_response(request, request.app[DEPENDENCIES].registry)
 
 
 async def get_openapi(request: web.Request) -> web.Response:

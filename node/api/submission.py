@@ -22,7 +22,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_ids
 from tallystick.node.api import schemas
 from tallystick.node.api.cpu_throttle import CpuThrottle
-from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS, ApiDependencies, Network
+from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, ApiDependencies, Network
 from tallystick.node.api.duplicate_lookup import TEMPORARY_REASONS, resolve_duplicates
 from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.schemas import TransactionsRequest
@@ -79,7 +79,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 async def submit_transactions(request: web.Request) -> web.Response:
     """Submit transactions, wait for the requested state, and respond with one result for each."""
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]
     content_type = request.content_type
     if content_type not in (JSON, MSGPACK) or "Content-Encoding" in request.headers:
@@ -391,7 +391,7 @@ async def build_transaction_result(
     If `batch` is given, the result lists the validators that store the transaction. AML findings,
     such as the fraud score, are removed for customers.
     """
-    dependencies = request.app[PARTS]
+    dependencies = request.app[DEPENDENCIES]
     throttle = request.app[CPU_THROTTLE]
     account, payment_id, digest = identify_transaction(dependencies.network, raw)
     receipt = None
@@ -402,7 +402,9 @@ async def build_transaction_result(
         retry_later_message(answer.reason) if answer.reason in TEMPORARY_REASONS else answer.detail
     )
     if answer.state == "final":
-        full_receipt = await throttle.receipt(dependencies.node.reader, answer.height, answer.index)
+        full_receipt = await throttle.read_receipt(
+            dependencies.node.reader, answer.height, answer.index
+        )
         if request[PRINCIPAL].is_customer:
             full_receipt = strip_findings(full_receipt)
         receipt = receipt_to_document(full_receipt)

@@ -57,7 +57,9 @@ class Step(Struct):
         """Queue a frame to be sent immediately. It must not depend on this step's writes."""
         self.now.append(SendNow(to, pack(channel, payload)))
 
-    def check(self, token: int, bodies: tuple[bytes, ...], ids: tuple[BodyId, ...]) -> None:
+    def request_body_check(
+        self, token: int, bodies: tuple[bytes, ...], ids: tuple[BodyId, ...]
+    ) -> None:
         self.now.append(CheckBodies(token, bodies, ids))
 
     def signal_readable(self, token: int) -> None:

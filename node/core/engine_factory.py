@@ -35,7 +35,7 @@ def create_engine(
     name: EngineName,
     setup: engine_api.Setup,
     crypto: engine_api.Crypto,
-    restored: engine_api.Restored,
+    restored: engine_api.RestoredState,
     now_ms: int,
 ) -> engine_api.Engine:
     """Create the consensus engine at startup or at the start of an epoch. A node outside the
@@ -43,7 +43,7 @@ def create_engine(
 
     Raises `OperationalError` if the engine's persisted record cannot be read.
     """
-    if setup.me not in setup.vote_keys:
+    if setup.node_id not in setup.vote_keys:
         return NonVoterEngine(setup, restored, now_ms)
     try:
         return _create_voting_engine(name, setup, crypto, restored, now_ms)
@@ -57,7 +57,7 @@ def _create_voting_engine(
     name: EngineName,
     setup: engine_api.Setup,
     crypto: engine_api.Crypto,
-    restored: engine_api.Restored,
+    restored: engine_api.RestoredState,
     now_ms: int,
 ) -> engine_api.Engine:
     match name:
@@ -65,7 +65,7 @@ def _create_voting_engine(
             return Pbft(setup, crypto, restored, now_ms)
         case "raft":
             # Validators need different election timeouts. The seed does not have to be secret.
-            seed = setup.genesis_link + setup.me.to_bytes(2, "big") + now_ms.to_bytes(8, "big")
+            seed = setup.genesis_link + setup.node_id.to_bytes(2, "big") + now_ms.to_bytes(8, "big")
             return Raft(setup, crypto, restored, generate_jitter(seed), now_ms)
         case _:
             assert_never(name)

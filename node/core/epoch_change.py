@@ -35,7 +35,7 @@ def discard_epoch_state(
     pool.requeue_proposed()
     unchanged_keys = dict(previous_members.vote_keys.items() & ledger.members.vote_keys.items())
     for batch in forwarding.sent_batches.values():
-        for signatures in (batch.claims, batch.holders):
+        for signatures in (batch.unverified_acks, batch.holders):
             stale_signers = [signer for signer in signatures if signer not in unchanged_keys]
             for signer in stale_signers:
                 del signatures[signer]

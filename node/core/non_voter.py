@@ -19,7 +19,9 @@ class NonVoterEngine:
 
     __slots__ = ("_height", "_members", "_setup", "_since_ms", "_view")
 
-    def __init__(self, setup: engine_api.Setup, restored: engine_api.Restored, now_ms: int) -> None:
+    def __init__(
+        self, setup: engine_api.Setup, restored: engine_api.RestoredState, now_ms: int
+    ) -> None:
         self._since_ms = now_ms + setup.timing.idle_block_ms
         """When the next block is due. The node is not considered stalled while blocks keep
         arriving.
@@ -45,7 +47,7 @@ class NonVoterEngine:
 
     def status(self) -> engine_api.EngineStatus:
         leader = self._members[self._view % len(self._members)]
-        description = f"an epoch whose validator set includes member {self._setup.me}"
+        description = f"an epoch whose validator set includes member {self._setup.node_id}"
         height = Height(self._height + 1)
         waiting = WaitStatus(Phase.PEOPLE, (), 0, self._since_ms, height, description)
         return engine_api.EngineStatus(self._view, False, leader, self._height, 0, waiting, None)

@@ -57,7 +57,7 @@ class ObserverReplica:
         now_ms: int,
         verify: VerifyVote = verify_vote,
     ) -> None:
-        self.me = me
+        self.node_id = me
         self.ledger = Ledger(genesis, store)
         self.reader = LedgerReader(self.ledger)
         self.catch_up = CatchUp(self.ledger, verify)
@@ -139,7 +139,7 @@ class ObserverReplica:
                 self._next_poll_ms = now_ms + POLL_MS
             else:
                 self._check_token += 1
-                step.check(self._check_token, bodies, body_ids(bodies))
+                step.request_body_check(self._check_token, bodies, body_ids(bodies))
 
     def _request_blocks(self, now_ms: int, step: Step) -> None:
         if now_ms < self._next_poll_ms:
@@ -171,7 +171,7 @@ class ObserverReplica:
             for peer, since_ms in self._stall_times.down_since_ms.items()
         )
         return NodeStatus(
-            node=self.me,
+            node=self.node_id,
             engine=ledger.genesis.engine,
             epoch=ledger.members.epoch,
             view=certificate.view if certificate is not None else 0,

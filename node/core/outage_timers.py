@@ -14,7 +14,7 @@ from tallystick.network.wire.ids import NodeId
 class StallTimes:
     """The start times of ongoing stall conditions, measured in `now_ms`."""
 
-    me: NodeId
+    node_id: NodeId
     began_at_height: int
     """The last final height that this process found on disk at startup."""
     down_since_ms: dict[NodeId, int]

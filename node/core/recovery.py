@@ -68,7 +68,7 @@ def build_engine_setup(ledger: Ledger, node_id: NodeId) -> engine_api.Setup:
 
 def load_engine_state(
     ledger: Ledger, node_id: NodeId, validator: ProposalValidator, guard: GuardRecord
-) -> engine_api.Restored:
+) -> engine_api.RestoredState:
     """Load the consensus engine's saved state from the database, and give its non-final blocks to
     the proposal validator.
 
@@ -100,7 +100,7 @@ def load_engine_state(
         if data.header.height > ledger.height and data.header.epoch == ledger.members.epoch:
             validator.cache(block_hash, data, needed=True)
             blocks.append(encode_block(data))
-    return engine_api.Restored(
+    return engine_api.RestoredState(
         engine_record,
         _adopt_generation(ledger, stored_guard),
         ledger.blocks.certificate,
@@ -192,7 +192,7 @@ class SavedProposals:
 
 def build_next_epoch_state(
     ledger: Ledger, node_id: NodeId, guard: bytes | None
-) -> engine_api.Restored:
+) -> engine_api.RestoredState:
     """Return the initial engine state for a new epoch, in which nothing has been signed yet.
     `guard` is the guard's latest record.
 
@@ -200,7 +200,7 @@ def build_next_epoch_state(
     """
     if guard_error := _find_ledger_conflict(ledger, node_id, guard, guard):
         raise InvariantError(guard_error)
-    return engine_api.Restored(
+    return engine_api.RestoredState(
         None,
         _adopt_generation(ledger, guard),
         ledger.blocks.certificate,

@@ -57,15 +57,17 @@ class Replica:
         now_ms: int,
         verify: VerifyVote = verify_vote,
     ) -> None:
-        self.me = signer.node
+        self.node_id = signer.node
         self.ledger = Ledger(genesis, store)
         self.reader = LedgerReader(self.ledger)
-        self.pool = pool = create_mempool(self.ledger, self.me)
+        self.pool = pool = create_mempool(self.ledger, self.node_id)
         self.clock = clock = WallClockTracker(final_ms=now_ms)
         self.proposal_validator = validator = ProposalValidator(self.ledger, pool, clock)
         self.intake = Intake(self.ledger, pool, signer, verify, clock, validator.is_proposed_alone)
         self._batches = self.intake.batches
-        self.block_builder = BlockBuilder(self.me, self.ledger, pool, clock, self.intake.upgrades)
+        self.block_builder = BlockBuilder(
+            self.node_id, self.ledger, pool, clock, self.intake.upgrades
+        )
         self.catch_up = CatchUp(self.ledger, verify)
         self.checkpoints = CheckpointCollector(self.ledger, signer, verify)
         self._catch_up_server = CatchUpServer()
@@ -80,13 +82,13 @@ class Replica:
         self._catch_up_checks: dict[int, list[events.CheckedBody | None]] = {}
         self._next_resend_ms = now_ms + RESEND_MS
         self._quiet_until_ms = 0  # no timer other than the engine's fires before this
-        self._token = self._arrived = 0
+        self._token = self._arrivals_at_resend = 0
         self._started = self._has_voted = False
         self._store = store
         self._step = Step()
         self._guard_to_rewrite = recovery.find_guard_to_rewrite(self.ledger, guard)
         self._crypto = recovery.Crypto(signer, verify)
-        restored = recovery.load_engine_state(self.ledger, self.me, validator, guard)
+        restored = recovery.load_engine_state(self.ledger, self.node_id, validator, guard)
         self._start_engine(restored, now_ms)
         self._saved_proposals = recovery.SavedProposals(self.ledger)
 
@@ -125,18 +127,18 @@ class Replica:
         deadline_ms = min(self._engine.deadline_ms, self._quiet_until_ms)
         return step.to_effects(token, deadline_ms, submissions.has_storage_waiters)
 
-    def _start_engine(self, restored: engine_api.Restored, now_ms: int) -> None:
+    def _start_engine(self, restored: engine_api.RestoredState, now_ms: int) -> None:
         """Start the consensus engine for the ledger's current epoch."""
         ledger = self.ledger
         self._members = ledger.members
         self._pending_counts = (0, 0, 0)
         self._has_voted |= self.is_voter
         member_ids = ledger.members.ids
-        self.stall_times = StallTimes.from_members(self.me, member_ids, ledger.height, now_ms)
+        self.stall_times = StallTimes.from_members(self.node_id, member_ids, ledger.height, now_ms)
         self.peers.set_members(member_ids)
         parameters = ledger.genesis.parameters
         self.censorship_detector = CensorshipDetector.from_parameters(self.pool, parameters)
-        setup = recovery.build_engine_setup(ledger, self.me)
+        setup = recovery.build_engine_setup(ledger, self.node_id)
         self._engine = create_engine(ledger.genesis.engine, setup, self._crypto, restored, now_ms)
 
     def _switch_epoch(self, now_ms: int) -> None:
@@ -148,7 +150,9 @@ class Replica:
         self.checkpoints.signer = self.select_keys(self.ledger.members)
         guard = step.pairs.get(schema.GUARD) or self._store.get(schema.GUARD)
         step.pairs[schema.ENGINE] = None
-        self._start_engine(recovery.build_next_epoch_state(self.ledger, self.me, guard), now_ms)
+        self._start_engine(
+            recovery.build_next_epoch_state(self.ledger, self.node_id, guard), now_ms
+        )
         epoch_change.discard_epoch_state(
             self.ledger, old_members, self.proposal_validator, self.pool, self._batches.forwarding
         )
@@ -161,7 +165,7 @@ class Replica:
     @property
     def is_voter(self) -> bool:
         """True if this node is a validator in the current epoch."""
-        return self.me in self.ledger.members.vote_keys
+        return self.node_id in self.ledger.members.vote_keys
 
     def _start(self, now_ms: int) -> None:
         self._started = True
@@ -264,13 +268,13 @@ class Replica:
             leader = self._engine.status().leader
             if leader in self.peers.up:
                 last_resent = self.intake.members.resend_oldest(
-                    leader, self._arrived, RESEND_COUNT, self._step
+                    leader, self._arrivals_at_resend, RESEND_COUNT, self._step
                 )
                 self.censorship_detector.record_resend(last_resent)
             censorship_event = self.intake.upgrades.detect_censorship(self._engine, self.peers.up)
             if censorship_event is not None:
                 self._drive_engine(censorship_event, now_ms)
-            self._arrived = self.pool.arrived
+            self._arrivals_at_resend = self.pool.arrival_count
             self._batches.submissions.sweep()
             self._catch_up_server.snapshots.close_idle_snapshots(now_ms)
             report_clock_skew(self.clock, self.ledger, now_ms, self._step)
@@ -286,7 +290,9 @@ class Replica:
         self.stall_times.on_peer_up(peer)
         if peer in self.ledger.members:
             self._drive_engine(engine_api.PeerUp(peer), now_ms)
-            self.intake.members.resend_oldest(peer, self.pool.arrived, len(self.pool), self._step)
+            self.intake.members.resend_oldest(
+                peer, self.pool.arrival_count, len(self.pool), self._step
+            )
         self.checkpoints.on_peer_up(peer, self._step)
 
     def _on_persisted(self, token: int, now_ms: int) -> bool:
@@ -295,7 +301,7 @@ class Replica:
         for ids in durable.received:
             self._batches.on_received(ids, self._step)
         had_effects = [
-            self._drive_engine(engine_api.MessageReceived(self.me, message), now_ms)
+            self._drive_engine(engine_api.MessageReceived(self.node_id, message), now_ms)
             for message in durable.own
         ]
         # A non-voter keeps polling.
@@ -351,7 +357,7 @@ class Replica:
             return self._apply_fetched_blocks(known_bodies, (), now_ms)
         token = self.intake.checks.allocate_token()
         self._catch_up_checks[token] = known_bodies
-        return self._step.check(token, raws, ids)
+        return self._step.request_body_check(token, raws, ids)
 
     def _apply_fetched_blocks(
         self,
@@ -398,7 +404,7 @@ class Replica:
                     step.trace("peer-garbage", peer=facts["sender"], reason=name)
             case engine_api.SendMessage(message, to, after_sync):
                 if after_sync:
-                    if to != self.me:
+                    if to != self.node_id:
                         step.send_after_sync(Channel.CONSENSUS, message, to)
                     step.durable.own.append(message)
                 else:
@@ -521,7 +527,7 @@ class Replica:
         """
         engine_status = self._engine.status()
         has_quorum = len(self.peers.members) + 1 >= self.ledger.members.quorum
-        return has_quorum and (engine_status.leader == self.me or not engine_status.active)
+        return has_quorum and (engine_status.leader == self.node_id or not engine_status.active)
 
     def status(self) -> NodeStatus:
         chain = self._engine.status(), self.ledger, self.proposal_validator, self.catch_up

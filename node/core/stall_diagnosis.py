@@ -46,11 +46,11 @@ def refine_stall(
         )
     if status.phase is Phase.JUDGEMENT and validator is not None:
         return _describe_validation_stall(status, validator, peers)
-    if stall_times.disk_since_ms is not None and stall_times.me in status.awaited:
+    if stall_times.disk_since_ms is not None and stall_times.node_id in status.awaited:
         return replace(
             status,
             phase=Phase.DISK,
-            awaited=(stall_times.me,),
+            awaited=(stall_times.node_id,),
             needed=1,
             since_ms=max(status.since_ms, stall_times.disk_since_ms),
             unblocks="this node's disk: pending writes must be synced before the node can send its "

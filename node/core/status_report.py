@@ -45,7 +45,9 @@ def build_node_status(
     wait_status = refine_stall(
         engine.waiting, stall_times, validator, catch_up, peers.members, halted
     )
-    if stall_times.me not in ledger.members and (has_voted or was_removed(ledger, stall_times.me)):
+    if stall_times.node_id not in ledger.members and (
+        has_voted or was_removed(ledger, stall_times.node_id)
+    ):
         wait_status = replace(
             wait_status, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=REMOVED_FROM_VALIDATORS
         )
@@ -53,7 +55,7 @@ def build_node_status(
         (peer, clock.to_wall_ms(since_ms)) for peer, since_ms in stall_times.down_since_ms.items()
     )
     return NodeStatus(
-        node=stall_times.me,
+        node=stall_times.node_id,
         engine=ledger.genesis.engine,
         epoch=ledger.members.epoch,
         view=engine.view,

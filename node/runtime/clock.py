@@ -1,9 +1,9 @@
 """The process's monotonic clock and wall clock, both in milliseconds since the Unix epoch.
 
-`steady_ms()` is monotonic and ignores changes to the system clock. It is used for timeouts, quotas
-and budgets. Calling the clock object returns wall-clock time, which can jump in either direction
-and is used for block time, tokens and ages. A change to the system clock takes effect only after it
-has lasted `HOLD_MS`, so a single bad response from a time server is ignored.
+`monotonic_ms()` is monotonic and ignores changes to the system clock. It is used for timeouts,
+quotas and budgets. Calling the clock object returns wall-clock time, which can jump in either
+direction and is used for block time, tokens and ages. A change to the system clock takes effect
+only after it has lasted `HOLD_MS`, so a single bad response from a time server is ignored.
 
 `node.core.block_time` detects a wrong clock by comparing it with block time.
 """
@@ -36,7 +36,7 @@ class Clock(Protocol):
         """Return wall-clock time in milliseconds since the Unix epoch."""
         ...
 
-    def steady_ms(self) -> int:
+    def monotonic_ms(self) -> int:
         """Return monotonic time in milliseconds: the wall-clock time at startup plus the time
         elapsed since.
         """
@@ -66,9 +66,9 @@ class WallClock:
         """Monotonic time, in nanoseconds, of the next comparison."""
 
     def __call__(self) -> int:
-        return self.steady_ms() + self.ahead_ms
+        return self.monotonic_ms() + self.ahead_ms
 
-    def steady_ms(self) -> int:
+    def monotonic_ms(self) -> int:
         steady_ns = self._steady_ns()
         if steady_ns >= self._next_check_ns:
             self._next_check_ns = steady_ns + CHECK_INTERVAL_MS * 1_000_000

@@ -32,7 +32,7 @@ class ConfigReloader:
         self.is_usable = True
         """False if the last reload failed."""
 
-    def ask(self) -> None:
+    def request_reload(self) -> None:
         """Request a configuration reload. This is the SIGHUP handler."""
         self._reload_requested.set()
 

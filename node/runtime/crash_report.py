@@ -144,7 +144,7 @@ def _describe_error(error: BaseException) -> dict[str, object]:
     is_invariant_error = isinstance(error, InvariantError)
     description: dict[str, object] = {
         "type": type(error).__name__,
-        "sentence": error.sentence if isinstance(error, InvariantError) else sanitize(str(error)),
+        "sentence": error.message if isinstance(error, InvariantError) else sanitize(str(error)),
         "facts": sanitize(error.facts) if isinstance(error, InvariantError) else {},
         "ours": is_invariant_error,
         "places": [line.rstrip() for line in traceback.format_tb(error.__traceback__)],

@@ -152,7 +152,7 @@ class _PendingBatch:
     """A batch that is being written, and the messages to send once it is durable."""
 
     token: int
-    held: list[Outgoing] = field(default_factory=list)
+    held_messages: list[Outgoing] = field(default_factory=list)
 
 
 class Driver(Generic[ReaderT_co, StatusT_co]):
@@ -196,7 +196,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._checks: asyncio.Queue[CheckBodies] = asyncio.Queue()
         self._checkers: list[asyncio.Task[None]] = []
         self._trace: deque[tuple[int, TraceEvent]] = deque(maxlen=TRACE_EVENTS_MAX)
-        self._tick_timer = DeadlineTimer(clock.steady_ms, lambda: self._handle_event(Tick()))
+        self._tick_timer = DeadlineTimer(clock.monotonic_ms, lambda: self._handle_event(Tick()))
         telemetry.watch(
             "clock_ahead_seconds",
             "Local clock minus ledger time, in seconds.",
@@ -325,7 +325,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
     def _handle_event(self, event: Event) -> None:
         if not self._running:
             return None
-        now_ms = self._clock.steady_ms()
+        now_ms = self._clock.monotonic_ms()
         ahead_ms = self._clock.ahead_ms
         if ahead_ms != self._ahead_ms:
             self._ahead_ms = ahead_ms
@@ -347,7 +347,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         if effects.persist is not None:
             self._enqueue_batch(effects.persist, effects.after_persist)
         elif self._pending:
-            self._pending[-1].held.extend(effects.after_persist)
+            self._pending[-1].held_messages.extend(effects.after_persist)
         else:
             for outgoing in effects.after_persist:
                 self._dispatch(outgoing)
@@ -371,7 +371,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
                 invariant(
                     pending.token == token, "batches became durable out of order", token=token
                 )
-                for outgoing in pending.held:
+                for outgoing in pending.held_messages:
                     self._dispatch(outgoing)
             except Exception as error:  # noqa: BLE001  # as in `_handle_event`
                 self._halt_on_error(error)

@@ -239,7 +239,7 @@ def create_thread_verifiers(checker: Checker, threads: int) -> PoolVerifiers:
     return PoolVerifiers(ThreadPoolExecutor(threads, thread_name_prefix="verifier"), run, threads)
 
 
-def process_verifiers(make_checker: Callable[[], Checker], processes: int) -> PoolVerifiers:
+def create_process_verifiers(make_checker: Callable[[], Checker], processes: int) -> PoolVerifiers:
     """Create verifiers backed by a process pool. `make_checker` runs once in each process and must
     be a module-level function or a partial of one.
     """

@@ -49,10 +49,10 @@ class Submissions:
         self._step = step
         self._tokens = tokens
         self._futures: dict[int, asyncio.Future[tuple[Answer, ...]]] = {}
-        self._arrived: list[Submit] = []
+        self._queued_submissions: list[Submit] = []
         """The submissions of this event loop iteration, which the core has not seen yet."""
         self._deadlines: defaultdict[float, _Deadline] = defaultdict(_Deadline)
-        """The deadlines of `_arrived`, by timeout in seconds."""
+        """The deadlines of `_queued_submissions`, by timeout in seconds."""
         self._context = copy_context()
         """The context of shared work, whose log lines must not carry one client's request id."""
 
@@ -70,9 +70,9 @@ class Submissions:
         token = next(self._tokens)
         future: asyncio.Future[tuple[Answer, ...]] = loop.create_future()
         self._futures[token] = future
-        if not self._arrived:
+        if not self._queued_submissions:
             loop.call_soon(self._deliver_queued_submissions, context=self._context)
-        self._arrived.append(Submit(token, tuple(bodies), wait, participant))
+        self._queued_submissions.append(Submit(token, tuple(bodies), wait, participant))
         deadline = self._deadlines[timeout_s]
         deadline.tokens.add(token)
         try:
@@ -100,7 +100,7 @@ class Submissions:
 
     def _deliver_queued_submissions(self) -> None:
         """Pass the arrived submissions to the core and start their timers."""
-        arrived, self._arrived = self._arrived, []
+        arrived, self._queued_submissions = self._queued_submissions, []
         deadlines = self._deadlines
         self._deadlines = defaultdict(_Deadline)
         if arrived:

@@ -162,22 +162,22 @@ async def _time_queries(path: Path) -> dict[str, float]:
     books = Books(database, example_genesis())
     bank = Viewer("bank A", participant=2)
     account = busy_account()
-    month = await books.ask(parse_named_period, "2023-12", ZoneInfo("Europe/Zurich"))
+    month = await books.run_query(parse_named_period, "2023-12", ZoneInfo("Europe/Zurich"))
 
     async def query_first_page() -> None:
-        page = await books.ask(history, bank, account, PaymentQuery())
+        page = await books.run_query(history, bank, account, PaymentQuery())
         _check_result(len(page.lines) == 50)
 
     async def query_monthly_statement() -> None:
-        (totals,) = await books.ask(
+        (totals,) = await books.run_query(
             fetch_statement_totals, bank, account, month.first_height, month.last_height
         )
         query = PaymentQuery(from_ms=month.begin_ms, to_ms=month.end_ms, newest_first=False)
-        page = await books.ask(history, bank, account, query)
+        page = await books.run_query(history, bank, account, query)
         _check_result(len(page.lines) == 50 and totals.payments > 50)
 
     async def query_without_matches() -> None:
-        page = await books.ask(history, bank, account, PaymentQuery(amount_min=10**12))
+        page = await books.run_query(history, bank, account, PaymentQuery(amount_min=10**12))
         _check_result(not page.lines and page.searched_to is not None)
 
     results = {

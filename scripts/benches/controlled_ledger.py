@@ -119,7 +119,7 @@ def build_full_counters(accounts: Mapping[bytes, Account]) -> Records:
     days = range(CREATED_MS - 32 * 24 * HOUR_MS, CREATED_MS - HOUR_MS, HOUR_MS)
     for time_ms in *days, *range(CREATED_MS - HOUR_MS, CREATED_MS + 1, SLOT_MS):
         for flow, ring_bits in (SENT, 0b111), (RECEIVED, 0b110):
-            tally = start_rings(state.flows("USD"), flow, ring_bits, time_ms)
+            tally = start_rings(state.get_flows("USD"), flow, ring_bits, time_ms)
             tally.amount_minor, tally.payments = 2_500, 1
     return {
         controls_key(account_id, account.seed): state.encode_or_none()

@@ -134,7 +134,7 @@ class CraftedLedger:
             }
             controls.limits = tuple((code, limit_set) for code in self.assets)
         if shape.counter_days is not None:
-            flows = _fill_counters(shape.counter_days).flows("")
+            flows = _fill_counters(shape.counter_days).get_flows("")
             controls.counters = tuple((code, flows) for code in self.assets)
         window = Window(hours_since_epoch(CREATED_MS) - shape.history_hours, _AMOUNT_MINOR, 0)
         for _ in range(shape.history_hours):
@@ -243,7 +243,9 @@ class CraftedBlock:
             raise SystemExit("the benchmark built an invalid block")
         changes = layer.changes
         parts = (*raw_bodies, *changes.outcomes, *changes.findings, changes.incoming)
-        size_bytes = sum(map(len, parts)) + sum(len(payment.raw) for payment in changes.ended)
+        size_bytes = sum(map(len, parts)) + sum(
+            len(payment.raw) for payment in changes.resolved_payments
+        )
         outcomes = map(OUTCOME.decode_trusted, changes.outcomes[: len(bodies)])
         rejected = sum(outcome.status == Status.REJECTED for outcome in outcomes)
         return BlockCost(seconds, len(bodies), rejected, changes.work, size_bytes)
@@ -261,6 +263,6 @@ def _fill_counters(days: int) -> ControlState:
     slots = range(CREATED_MS - HOUR_MS, CREATED_MS, SLOT_MS) if days else ()
     for time_ms in *hours, *slots, CREATED_MS:
         for flow in SENT, RECEIVED, HELD:
-            tally = start_rings(controls.flows(""), flow, 0b111, time_ms)
+            tally = start_rings(controls.get_flows(""), flow, 0b111, time_ms)
             tally.amount_minor, tally.payments = 1, 1
     return controls

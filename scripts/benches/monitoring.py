@@ -32,7 +32,7 @@ def backtest_starter_rules(month: Month) -> tuple[Backtest, dict[str, set[str]]]
     detected = defaultdict[str, set[str]](set)
 
     def record_finding(finding: Finding) -> None:
-        for hit in finding.draft:
+        for hit in finding.draft_hits:
             detected[hit.rule.name].add(payments[finding.payment.row].case)
 
     rules = parse_rules(

@@ -78,8 +78,8 @@ def settle_case(case: NettingCase) -> tuple[int, int]:
     ledger.execute(instructions, 0)
     value_minor = last_block = block = 0
     while (result := ledger.execute([], (block := block + 1) * BLOCK_MS)[0]).passes:
-        value_minor += sum(sum(ended_payment.moved) for ended_payment in result.ended)
-        last_block = block if result.ended else last_block
+        value_minor += sum(sum(ended_payment.moved) for ended_payment in result.resolved_payments)
+        last_block = block if result.resolved_payments else last_block
     return value_minor, last_block
 
 

@@ -124,8 +124,8 @@ class ConfidentialDemo:
                 for finding in await asyncio.to_thread(
                     diagnose_bank_access, self.network.folder, token
                 ):
-                    if finding.verdict != Verdict.OK:
-                        passed = self.console.check(False, f"{finding.about}: {finding.says}")
+                    if finding.severity != Verdict.OK:
+                        passed = self.console.check(False, f"{finding.subject}: {finding.message}")
             self.console.print_line(f"{name}: tried its {len(tokens)} tokens on every server")
         return self.console.check(passed, "no bank has read:all, or gets state proofs")
 

@@ -140,7 +140,7 @@ def write_guard_file(path: Path, height: Height, link: Link) -> bytes:
     invariant(
         guard.may_commit(View(0), height, link), "a new double-sign guard refused its first vote"
     )
-    record = guard.record()
+    record = guard.encode_next_record()
     file = GuardFile(path)
     try:
         invariant(

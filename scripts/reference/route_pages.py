@@ -108,7 +108,7 @@ def _render_route(route: Route, operation: Json) -> Iterator[str]:
         _model_link(model.__name__) for model in (route.response, route.short_response) if model
     ]
     details.append(
-        f"**Response:** {' or '.join(models)}{', as ' * bool(models)}{join_code_spans(route.kinds)}"
+        f"**Response:** {' or '.join(models)}{', as ' * bool(models)}{join_code_spans(route.media_types)}"
     )
     yield render_bullets(details)
     parameters = [

@@ -85,7 +85,7 @@ class IdentityProviderConfig:
     keys: str = ""
     """The provider's key set (JWKS). If set, the provider is never contacted."""
 
-    def client(self) -> Issuer:
+    def create_client(self) -> Issuer:
         """Return an OpenID Connect client for this provider."""
         return Issuer(self.url, self.authority)
 
@@ -157,7 +157,7 @@ def _parse_provider(
         name, url, permissions, authority, certificates, login, audience, scope_claims, fixed_keys
     )
     try:
-        provider.client()  # creating a client validates the settings
+        provider.create_client()  # creating a client validates the settings
     except OperationalError as error:
         raise ValueError(f"{context}: {error}") from None
     return provider

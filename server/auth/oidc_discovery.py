@@ -53,8 +53,8 @@ class ProviderKeyCache:
 
         `cache_file` is the cache file. `on_change` is called whenever the keys change.
         """
-        self.entry = config
-        self.issuer = config.client()
+        self.config = config
+        self.issuer = config.create_client()
         self.keys: dict[str, IssuerKey] = {}
         self.unreachable_since_s: float | None = None
         """Unix time in seconds at which the current outage began, or None if the provider is
@@ -73,19 +73,19 @@ class ProviderKeyCache:
 
     @property
     def name(self) -> str:
-        return self.entry.name
+        return self.config.name
 
     @property
     def permissions(self) -> ProviderPermissions:
-        return self.entry.powers
+        return self.config.powers
 
     @property
     def audience(self) -> str:
-        return self.entry.audience
+        return self.config.audience
 
     @property
     def scope_claims(self) -> tuple[str, ...]:
-        return self.entry.scope_claims
+        return self.config.scope_claims
 
     @property
     def endpoints(self) -> ProviderEndpoints | None:
@@ -97,7 +97,7 @@ class ProviderKeyCache:
 
     def reconfigure(self, entry: IdentityProviderConfig) -> None:
         """Apply a new configuration for the same provider URL."""
-        self.entry, self.issuer, self._endpoints = entry, entry.client(), None
+        self.config, self.issuer, self._endpoints = entry, entry.create_client(), None
         self._use_fixed_keys()
 
     def refresh_if_due(self) -> None:
@@ -128,13 +128,13 @@ class ProviderKeyCache:
 
     def _use_fixed_keys(self) -> None:
         """Use the keys from the configuration, if it has any, instead of fetched ones."""
-        if self.entry.keys:
+        if self.config.keys:
             self.close()
-            self._document, self.unreachable_since_s = self.entry.keys.encode(), None
+            self._document, self.unreachable_since_s = self.config.keys.encode(), None
             self.keys = parse_published_keys(self._document)
 
     def _start_refresh(self) -> None:
-        if self._refresh_task is None and not self.entry.keys:
+        if self._refresh_task is None and not self.config.keys:
             self._last_refresh_s = self._clock_s()
             self._refresh_task = asyncio.create_task(
                 self._refresh_keys(), name=f"keys of {self.name}"
@@ -205,12 +205,12 @@ class ProviderKeyCache:
         """
         with suppress(OSError, ValueError, TypeError, AttributeError):
             cached = json.loads(self._cache_file.read_bytes())
-            if cached["issuer"] == self.entry.url:
+            if cached["issuer"] == self.config.url:
                 self._document = str(cached["keys"]).encode()
                 self.keys = parse_published_keys(self._document)
 
     def _save_cached_keys(self) -> None:
-        cached = {"issuer": self.entry.url, "keys": self._document.decode()}
+        cached = {"issuer": self.config.url, "keys": self._document.decode()}
         try:
             self._cache_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             write_output(self._cache_file, json.dumps(cached, indent=1).encode(), private=True)
@@ -260,7 +260,7 @@ class IdentityProviders:
             if cache is None:
                 cache_file = self._cache_folder / f"{quote(config.name, safe='')}.json"
                 cache = ProviderKeyCache(config, cache_file, self._on_change)
-            elif cache.entry != config:
+            elif cache.config != config:
                 cache.reconfigure(config)
             self.by_url[config.url] = cache
         for removed_cache in previous_caches.values():

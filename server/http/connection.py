@@ -55,7 +55,7 @@ class Connection(web.RequestHandler):
         """True from the arrival of the request headers until the response is written."""
         self.last_used_s = time.monotonic()
 
-    def begin(self) -> None:
+    def mark_busy(self) -> None:
         """Mark the connection as busy with a request."""
         self.is_busy = True
 

@@ -44,7 +44,7 @@ class CredentialStore:
     """The token signing keys and client certificates that a server trusts, reloaded when they
     change.
 
-    `AccessControl` reads them through `tokens` and `certified`.
+    `AccessControl` reads them through `tokens` and `principals_by_key_hash`.
     """
 
     def __init__(
@@ -100,7 +100,7 @@ class CredentialStore:
             self.tokens = TokenVerifier(keys or {}, audience, now_ms, issuers=self.issuers)
         if self._providers is not None:
             self._providers.replace_providers(providers)
-        self.certified: dict[bytes, Principal] = {
+        self.principals_by_key_hash: dict[bytes, Principal] = {
             client.key_hash: client.principal for client in certified_principals
         }
         client_certificates = {client.certificate_pem for client in certified_principals}
@@ -108,7 +108,9 @@ class CredentialStore:
 
     def create_access_control(self, metrics_open_on_loopback: bool = False) -> AccessControl:
         """Return an `AccessControl` that authenticates requests with these credentials."""
-        return AccessControl(self.tokens, self.certified, metrics_open_on_loopback, self.issuers)
+        return AccessControl(
+            self.tokens, self.principals_by_key_hash, metrics_open_on_loopback, self.issuers
+        )
 
     def create_tls_context(
         self, certificate: Path, key: Path, password: bytes | None = None
@@ -190,8 +192,10 @@ class CredentialStore:
 
     def _apply_principals(self, clients: tuple[CertifiedPrincipal, ...]) -> None:
         self._trust_certificates({client.certificate_pem for client in clients})
-        self.certified.clear()
-        self.certified.update({client.key_hash: client.principal for client in clients})
+        self.principals_by_key_hash.clear()
+        self.principals_by_key_hash.update(
+            {client.key_hash: client.principal for client in clients}
+        )
 
 
 def _load_jwks_file(path: Path) -> dict[str, IssuerKey]:

@@ -93,7 +93,7 @@ class ApiServer:
         """Count a response in the request metrics when it was sent before routing, such as a parse
         error.
         """
-        self._runner.app[MIDDLEWARE].meters.requests.labels("none", str(status)).inc()
+        self._runner.app[MIDDLEWARE].metrics.requests.labels("none", str(status)).inc()
 
     def _ensure_capacity(self, server: web.Server) -> bool:
         """Return whether another connection can be accepted, closing an idle one if necessary."""

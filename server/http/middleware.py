@@ -60,9 +60,9 @@ CLIENT_GONE: Final = 499
 class MiddlewareParts:
     """The dependencies of the request middleware: access control, rate limits and metrics."""
 
-    gate: AccessControl
+    access_control: AccessControl
     quotas: Quotas
-    meters: RequestMetrics
+    metrics: RequestMetrics
     credentials: CredentialStore | None = None
     """Credentials to reload while the application runs, if any."""
     error_style: ErrorStyle = NODE_ERROR_STYLE
@@ -97,7 +97,7 @@ def make_application(
     for name in ("none", *(route.name for route in routes)):
         # Start at 0: Prometheus cannot see an increase in a series that appears with the first
         # error.
-        parts.meters.requests.labels(name, "500")
+        parts.metrics.requests.labels(name, "500")
     for route in routes:
         invariant(route.name in handlers, "a route in the table has no handler", route=route.name)
         app.router.add_route(route.method, route.path, handlers[route.name])
@@ -144,7 +144,7 @@ async def _authorize_and_handle(
         if cors.is_preflight(request):
             return web.Response(status=204)
         return await handler(request)  # aiohttp's own 404 or 405
-    principal = await parts.gate.authorize_with_key_refresh(request, route)
+    principal = await parts.access_control.authorize_with_key_refresh(request, route)
     if principal is not None:
         await parts.quotas.admit_request(principal.name, principal.participant, route.name)
         request[PRINCIPAL] = principal
@@ -164,7 +164,7 @@ def reauthorize(request: web.Request) -> Principal:
     """
     route = require_present(_find_route(request), "the request has no route")
     return require_present(
-        request.app[MIDDLEWARE].gate.authorize(request, route),
+        request.app[MIDDLEWARE].access_control.authorize(request, route),
         "a streaming route must require authentication",
     )
 
@@ -180,7 +180,7 @@ async def _handle_request(request: web.Request, handler: Handler) -> web.StreamR
     started_s = time.perf_counter()
     request_ids.assign_id(request.headers)
     if isinstance(connection := request.protocol, Connection):
-        connection.begin()
+        connection.mark_busy()
     parts = request.app[MIDDLEWARE]
     route = _find_route(request)
     try:
@@ -190,9 +190,9 @@ async def _handle_request(request: web.Request, handler: Handler) -> web.StreamR
     route_name = route.name if route else "none"
     status = response.status
     elapsed_s = time.perf_counter() - started_s
-    parts.meters.request_series(route_name, status).inc()
+    parts.metrics.request_series(route_name, status).inc()
     if not (route and route.is_streaming):
-        parts.meters.latency_series(route_name).observe(elapsed_s)
+        parts.metrics.latency_series(route_name).observe(elapsed_s)
     if status >= 400:  # logging is costly even when filtered out
         log.debug("refused", route=route_name, status=status, seconds=round(elapsed_s, 4))
     if route and route.is_streaming and status in (429, 503):

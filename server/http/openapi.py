@@ -128,7 +128,7 @@ def _build_responses(route: Route) -> dict[str, Any]:
     success = {
         "description": "Done.",
         "content": {
-            media_type: _build_success_schema(route, media_type) for media_type in route.kinds
+            media_type: _build_success_schema(route, media_type) for media_type in route.media_types
         },
     }
     codes_by_status: dict[int, list[str]] = {500: ["INTERNAL"], 503: ["UNAVAILABLE"]}

@@ -41,7 +41,7 @@ class Route:
     request: type[BaseModel] | None = None
     query: tuple[tuple[str, str], ...] = ()
     """Query parameters as (name, description)."""
-    kinds: tuple[str, ...] = ("application/json",)
+    media_types: tuple[str, ...] = ("application/json",)
     """Media types of a successful response."""
     refusals: tuple[RejectReason, ...] = ()
     for_payer: bool = False
@@ -59,7 +59,7 @@ class Route:
     msgpack_request: str = ""
     """Describes the msgpack request body, or is empty if the route accepts only JSON."""
     msgpack_response: str = ""
-    """Describes the msgpack response body, if `kinds` includes it."""
+    """Describes the msgpack response body, if `media_types` includes it."""
 
     def permits(self, scopes: frozenset[Scope]) -> bool:
         """Return whether a principal with `scopes` may use the route."""

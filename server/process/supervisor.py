@@ -67,7 +67,7 @@ could use up the descriptors that the database needs for its next log, and the n
 class _Process:
     """State shared by `Supervisor` and `run_process` in a process that runs a single node."""
 
-    ending: SimpleQueue[int | None] | None = None
+    exit_codes: SimpleQueue[int | None] | None = None
     """Receives the exit code when shutdown starts, which starts the watchdog thread's countdown."""
 
 
@@ -134,8 +134,8 @@ class Supervisor:
                 notify_service_manager("READY=1")
                 exit_code = await self._wait_for_exit_code()
                 notify_service_manager("STOPPING=1")
-                if _Process.ending is not None:
-                    _Process.ending.put(exit_code)
+                if _Process.exit_codes is not None:
+                    _Process.exit_codes.put(exit_code)
                 return exit_code
 
     async def run_task(
@@ -254,7 +254,7 @@ def run_process(
     takes longer than `end_seconds_max`.
     """
     exit_codes = SimpleQueue[int | None]()
-    _Process.ending = exit_codes
+    _Process.exit_codes = exit_codes
 
     def force_exit_after_timeout() -> None:
         code = exit_codes.get()
@@ -265,7 +265,7 @@ def run_process(
 
     threading.Thread(target=force_exit_after_timeout, name="end", daemon=True).start()
 
-    raise_open_files()
+    raise_open_file_limit()
     if not any(map(os.isatty, (0, 1, 2))):
         signal.signal(signal.SIGHUP, signal.SIG_IGN)  # startup reads the configuration anyway
 
@@ -277,7 +277,7 @@ def run_process(
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             return runner.run(build_and_run())
     except BaseException:
-        _Process.ending = None
+        _Process.exit_codes = None
         exit_codes.put(None)
         raise
 
@@ -296,7 +296,7 @@ def run_service(
         LOG.drain()
 
 
-def raise_open_files() -> None:
+def raise_open_file_limit() -> None:
     """Raise the open file limit to `OPEN_FILES_TARGET`, or to the hard limit if that is lower."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= OPEN_FILES_TARGET:

@@ -248,12 +248,12 @@ class Quotas:
             for route, per_s in rules.route_per_s.items()
         }
         self._request_limit = _PerSecond(requests_per_s, namespace="requests")
-        self._transactions = _PerSecond(transactions_per_s, namespace="transactions")
+        self._transaction_limit = _PerSecond(transactions_per_s, namespace="transactions")
         self._participant_limit = _PerSecond(
             participant_transactions_per_s, namespace="participants"
         )
         lookups_per_s = min(transactions_per_s, bounds.LOOKUPS_PER_S_MAX)
-        self._lookups = _PerSecond(lookups_per_s, namespace="looks")
+        self._lookup_limit = _PerSecond(lookups_per_s, namespace="looks")
         self.waiting = ConcurrencyLimit(
             bounds.WAITING_PER_PRINCIPAL_MAX,
             bounds.WAITING_MAX,
@@ -327,7 +327,7 @@ class Quotas:
         """Return the maximum number of transactions per request. This is the lowest per-second
         limit, because a larger request could never be accepted.
         """
-        principal_max = self._transactions.amount
+        principal_max = self._transaction_limit.amount
         return (
             principal_max
             if participant is None
@@ -370,10 +370,10 @@ class Quotas:
         A lookup checks whether a temporarily refused transaction is already known from an earlier
         submission.
         """
-        remaining = self._limiter.get_window_stats(self._lookups, principal).remaining
+        remaining = self._limiter.get_window_stats(self._lookup_limit, principal).remaining
         allowed = min(count, remaining)
         if allowed:
-            self._limiter.hit(self._lookups, principal, cost=allowed)
+            self._limiter.hit(self._lookup_limit, principal, cost=allowed)
         return allowed
 
     def _transaction_limits(
@@ -381,7 +381,7 @@ class Quotas:
     ) -> list[tuple[RateLimitItem, str, str]]:
         """Return the applicable transaction limits as (limit, key, name for error messages)."""
         limits: list[tuple[RateLimitItem, str, str]] = [
-            (self._transactions, principal, "The quota")
+            (self._transaction_limit, principal, "The quota")
         ]
         if participant is not None:
             limits.append((self._participant_limit, str(participant), "The participant's quota"))

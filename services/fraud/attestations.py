@@ -89,7 +89,7 @@ class ScoreAttester:
         """
         self.validity_ms = min(SCORE_VALIDITY_MS, self._terms.max_validity_ms // 2)
 
-    def said(self, payer: bytes, payment: TxDigest, now_ms: int) -> bytes | None:
+    def get_cached_attestation(self, payer: bytes, payment: TxDigest, now_ms: int) -> bytes | None:
         """Return the cached attestation for a payment, or None if there is no valid one."""
         cached = self._cache.get((payer, id_suffix(payment)))
         if cached is None or cached.digest != payment:
@@ -107,7 +107,7 @@ class ScoreAttester:
         The ledger keeps the first attestation that reaches it, so this matters only if the earlier
         one was never ordered.
         """
-        attestation = self.said(payer, payment, now_ms)
+        attestation = self.get_cached_attestation(payer, payment, now_ms)
         cache_entry = self._cache.get((payer, id_suffix(payment)))
         if attestation is None or cache_entry is None or cache_entry.assessed is None:
             return attestation
@@ -117,7 +117,7 @@ class ScoreAttester:
             return attestation
         return self.attest_assessment(previous_results._replace(screened=screened), now_ms)
 
-    def signed(self, payment: ObservedPayment) -> ScoredPayment | None:
+    def get_signed_score(self, payment: ObservedPayment) -> ScoredPayment | None:
         """Return the fraud score that was signed for a payment before it reached the ledger, or
         None if it is no longer cached.
         """

@@ -55,7 +55,7 @@ class FraudHttpServer(HealthServer):
             return web.json_response({"error": reason}, status=503)
         try:
             score_request = _REQUEST_DECODER.decode(await request.read())
-            scores = await self._score_handler.scores(
+            scores = await self._score_handler.score_payments(
                 score_request.payments,
                 score_request.now_ms,
                 score_request.assess,

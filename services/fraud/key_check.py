@@ -42,7 +42,9 @@ class KeyCheck:
             return
         problem = await find_signer_problem(self.signer)
         try:
-            problem = problem or await self.books.ask(self._find_account_problem, self.signer.key)
+            problem = problem or await self.books.run_query(
+                self._find_account_problem, self.signer.key
+            )
         except OperationalError:  # the scoring stream reports an unavailable database
             return
         if problem and problem != self.status.key_problem:

@@ -101,7 +101,7 @@ async def load_ledger_examples(
     books: Books, settings: FeatureSettings | None = None
 ) -> list[Example]:
     """Return training examples for the payments on the ledger, in chronological order."""
-    labels = await books.ask(read_alert_labels)
+    labels = await books.run_query(read_alert_labels)
     history = PaymentHistory()
     reviewed_examples: list[Example] = []
     unreviewed_examples: deque[Example] = deque(maxlen=EXAMPLES_MAX)

@@ -115,7 +115,7 @@ def read_approval_state(
         OperationalError: A line has an invalid signature or breaks the approval rules. The message
             identifies the first such line.
     """
-    return DecisionLogReader(log_dir, signer_keys, trusted_until, policy).now()
+    return DecisionLogReader(log_dir, signer_keys, trusted_until, policy).read_state()
 
 
 class DecisionLogReader:
@@ -133,7 +133,7 @@ class DecisionLogReader:
         self._verified_lines: Sequence[bytes] = ()
         self._state = ApprovalState()
 
-    def now(self) -> ApprovalState:
+    def read_state(self) -> ApprovalState:
         """Read any new entries in the decision log, and return the current approval state of the
         models.
 

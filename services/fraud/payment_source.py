@@ -183,7 +183,7 @@ async def iter_payment_batches(
     """
     until = BEFORE_ALL
     while True:
-        batch = await books.ask(fetch_payments_after, until, payments_max)
+        batch = await books.run_query(fetch_payments_after, until, payments_max)
         yield batch.payments if settings is None else list(map(settings.apply, batch.payments))
         if batch.is_caught_up:
             return

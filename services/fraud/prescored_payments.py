@@ -28,7 +28,7 @@ class _PayerInFlight:
 
     payments: list[ObservedPayment] = field(default_factory=list)
     """The most recent `RECENT_PAYMENTS_MAX` payments."""
-    part: PaymentHistory | None = None
+    history: PaymentHistory | None = None
     """The payer's history including these payments, or None if it must be rebuilt."""
 
 
@@ -65,17 +65,17 @@ class InFlightPayments:
         ]
         if len(live_payments) < len(in_flight.payments):
             in_flight.payments = live_payments
-            in_flight.part = None
+            in_flight.history = None
         if in_flight.payments:
-            if in_flight.part is None:
-                in_flight.part = self._history.copy_payer_history(payment)
+            if in_flight.history is None:
+                in_flight.history = self._history.copy_payer_history(payment)
                 for earlier_payment in in_flight.payments:
-                    _record_as_settled(in_flight.part, earlier_payment)
-            payment = replace(payment, time_ms=max(payment.time_ms, in_flight.part.time_ms))
-            features = self._history.compute_features_with(in_flight.part, payment)
+                    _record_as_settled(in_flight.history, earlier_payment)
+            payment = replace(payment, time_ms=max(payment.time_ms, in_flight.history.time_ms))
+            features = self._history.compute_features_with(in_flight.history, payment)
             if inspect is not None:
-                inspect(in_flight.part, payment)
-            _record_as_settled(in_flight.part, payment)
+                inspect(in_flight.history, payment)
+            _record_as_settled(in_flight.history, payment)
         else:
             features = self._history.compute_features(payment)
             if inspect is not None:
@@ -88,10 +88,10 @@ class InFlightPayments:
         the cached histories of its payer and payee.
         """
         if (payee_in_flight := self._payers.get((payment.payee, payment.asset))) is not None:
-            payee_in_flight.part = None
+            payee_in_flight.history = None
         key = payment.payer, payment.asset
         if (in_flight := self._payers.get(key)) is not None:
-            in_flight.part = None
+            in_flight.history = None
             in_flight.payments = [
                 pending
                 for pending in in_flight.payments

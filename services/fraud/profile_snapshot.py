@@ -46,12 +46,12 @@ def load_state(path: Path, network: bytes, until: int, version_min: int = 1) -> 
         if sha256(network + data).digest() != checksum:
             raise OperationalError("the state file is corrupt or belongs to another network")
         scorer = PaymentScorer.from_bytes(data)
-        if scorer.memory.position > until:
+        if scorer.history.position > until:
             raise OperationalError(
                 "the fraud service's state file is ahead of the books database: it covers ledger "
                 "positions that the database does not have"
             )
-        if scorer.memory.version < version_min:
+        if scorer.history.version < version_min:
             raise OperationalError(f"the state file lacks the features of version {version_min}")
     except FileNotFoundError:
         return PaymentScorer()

@@ -59,7 +59,7 @@ async def replay_scores(
     rescorer = _Rescorer(recorded_ranges, model_loader)
     async for payments in iter_payment_batches(books, _BATCH_SIZE):
         rescorer.rescore(list(map(settings.apply, payments)))
-        if not rescorer.open:
+        if not rescorer.pending_ranges:
             break
     mismatches = (
         recorded_range
@@ -82,14 +82,14 @@ class _Rescorer:
         self.digests = [
             ScoreDigest(scored_range.after, scored_range.model) for scored_range in recorded
         ]
-        self.open = deque(zip(recorded, self.digests, strict=True))
+        self.pending_ranges = deque(zip(recorded, self.digests, strict=True))
         self._model_loader = model_loader
         self._scorer = PaymentScorer()
 
     def rescore(self, payments: Sequence[ObservedPayment]) -> None:
         """Score the next payments with the model that each recorded range used, and hash them."""
-        while payments and self.open:
-            recorded_range, digest = self.open[0]
+        while payments and self.pending_ranges:
+            recorded_range, digest = self.pending_ranges[0]
             start = bisect_right(payments, recorded_range.after, key=_get_position)
             end = bisect_right(payments, recorded_range.until, key=_get_position)
             for payment in payments[:start]:
@@ -100,7 +100,7 @@ class _Rescorer:
                 digest.add(scores, payments[end - 1].position)
             payments = payments[end:]
             if payments or digest.until == recorded_range.until:
-                self.open.popleft()
+                self.pending_ranges.popleft()
 
 
 def _get_position(payment: ObservedPayment) -> int:

@@ -97,7 +97,7 @@ class ResultBuffer:
             high_threshold: The alert threshold, in basis points.
         """
         self.until = self.written_until = until
-        self.notices: list[dict[str, Any]] = []
+        self.fraud_alerts: list[dict[str, Any]] = []
         self.rule_alerts: list[NewAlert] = []
         self.scored_ranges: dict[int, ScoredRange] = {}
         self._unexplained: list[tuple[ObservedPayment, ScoredPayment]] = []
@@ -106,7 +106,7 @@ class ResultBuffer:
         self._hour = 0
         self._hourly_alert_counts = Counter[bytes]()
 
-    def count(self, scores: Sequence[ScoredPayment], model: bytes, until: int) -> None:
+    def add_scores(self, scores: Sequence[ScoredPayment], model: bytes, until: int) -> None:
         """Add a batch of scores to the running hash that a replay later verifies, and advance the
         ledger position scored so far.
         """
@@ -138,21 +138,21 @@ class ResultBuffer:
         if not self._unexplained:
             return False
         payment, scored_payment = self._unexplained.pop()
-        self.notices.append(
+        self.fraud_alerts.append(
             {
                 "position": payment.position,
                 "bank": payment.bank,
                 "score": scored_payment.score,
                 "is_high": scored_payment.score >= self._high_threshold,
                 "model": scored_payment.model.digest,
-                "reasons": msgspec.json.encode(scored_payment.reasons()),
+                "reasons": msgspec.json.encode(scored_payment.explain()),
             }
         )
         return True
 
     def mark_written(self) -> None:
         """Clear the buffer after a successful `write`."""
-        self.notices, self.scored_ranges, self.written_until = [], {}, self.until
+        self.fraud_alerts, self.scored_ranges, self.written_until = [], {}, self.until
         self.rule_alerts = []
 
     def _consume_hourly_quota(self, payment: ObservedPayment) -> bool:
@@ -174,8 +174,10 @@ def write_results(
     """
     if read_recorded_position(connection) < buffer.written_until:
         raise RecordedScoresLost
-    for start in range(0, len(buffer.notices), _BATCH_SIZE):
-        batch = {alert["position"]: alert for alert in buffer.notices[start : start + _BATCH_SIZE]}
+    for start in range(0, len(buffer.fraud_alerts), _BATCH_SIZE):
+        batch = {
+            alert["position"]: alert for alert in buffer.fraud_alerts[start : start + _BATCH_SIZE]
+        }
         existing_query = select(NOTICES.c.position).where(NOTICES.c.position.in_(batch))
         for position in connection.scalars(existing_query).all():
             del batch[position]

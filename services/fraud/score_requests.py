@@ -79,7 +79,7 @@ class ScoreRequestHandler:
         self._scorer = scorer
         self._attester = attester
         self._checker = BodyChecker(books.genesis)
-        self._in_flight = InFlightPayments(scorer.memory, attester.validity_ms)
+        self._in_flight = InFlightPayments(scorer.history, attester.validity_ms)
         self._payers: dict[bytes, Payer] = {}
         self._new_payers: BoundedCache[bytes, int] = BoundedCache(limit=NEW_PAYERS_MAX)
         """The node's time at which a payer that the books lack was first seen."""
@@ -104,13 +104,13 @@ class ScoreRequestHandler:
         any.
         """
         self._in_flight.mark_ordered(payment)
-        return self._attester.signed(payment) if payment.went.is_new else None
+        return self._attester.get_signed_score(payment) if payment.went.is_new else None
 
     def was_clear(self, payment: ObservedPayment) -> bool:
         """Return whether this service screened an ordered payment and found no hit."""
         return self._attester.was_clear(payment)
 
-    async def scores(
+    async def score_payments(
         self,
         raw_transactions: Sequence[bytes],
         now_ms: int,
@@ -192,7 +192,7 @@ class ScoreRequestHandler:
         }
         if not missing_accounts:
             return account_info
-        indexed_ms, indexed_accounts = await self._books.ask(
+        indexed_ms, indexed_accounts = await self._books.run_query(
             lambda snapshot: (snapshot.as_of.time_ms, fetch_payers(snapshot, missing_accounts))
         )
         account_info |= indexed_accounts
@@ -251,7 +251,7 @@ class ScoreRequestHandler:
         return verified_payments, results
 
     def _ledger_time_ms(self, now_ms: int) -> int:
-        return max(now_ms, self._time_ms, self._scorer.memory.time_ms)
+        return max(now_ms, self._time_ms, self._scorer.history.time_ms)
 
     async def _verify_names(
         self,
@@ -291,7 +291,7 @@ class ScoreRequestHandler:
         assessed. A required assessment therefore expires soon, which stops the delayed payment.
         Any other lasts until the payment's deadline, or the payer could wait for a hit to expire.
         """
-        history = self._scorer.memory
+        history = self._scorer.history
         now_ms = self._ledger_time_ms(now_ms)
         self._scorer.settings.advance(history.position)
         attestations: list[bytes] = []

@@ -33,7 +33,7 @@ class ScoredPayment(Struct, frozen=True, gc=False):
     """The score in basis points."""
     model: Model
 
-    def reasons(self) -> tuple[Reason, ...]:
+    def explain(self) -> tuple[Reason, ...]:
         """Return the reasons for the score, strongest first. This costs as much as ten scores."""
         return explain_score(self.features, self.model.feature_contributions(self.features))
 
@@ -44,7 +44,7 @@ class PaymentScorer:
     """
 
     def __init__(self, model: TrainedTrees | None = None) -> None:
-        self.memory = PaymentHistory()
+        self.history = PaymentHistory()
         self.settings = SettingsLog()
         """The thresholds and kinds of customer, which callers apply to each payment first."""
         self.trees: defaultdict[int, OnlineTrees] = defaultdict(OnlineTrees)
@@ -55,7 +55,7 @@ class PaymentScorer:
         """The model awaiting approval. It also scores ordered payments, but its scores have no
         effect.
         """
-        self.odd = AnomalyRate()
+        self.anomaly_rate = AnomalyRate()
         self.shadow_anomaly_rate = AnomalyRate()
         self._recent_features: deque[Features] = deque(maxlen=DRIFT_SAMPLE_SIZE)
 
@@ -71,13 +71,13 @@ class PaymentScorer:
             HistoryOutdated: A model reads features that the loaded history cannot compute.
         """
         feature_versions = [candidate.feature_version for candidate in (model, shadow) if candidate]
-        self.memory.require_version(max(feature_versions, default=1))
+        self.history.require_version(max(feature_versions, default=1))
         old_digest = self.digest
         self.model = model
         self.shadow = shadow
         self.shadow_anomaly_rate = AnomalyRate()
         if self.digest != old_digest:
-            self.odd = AnomalyRate()
+            self.anomaly_rate = AnomalyRate()
 
     def score_batch(self, batch: Sequence[tuple[ObservedPayment, Features]]) -> list[ScoredPayment]:
         """Score these payments without updating the history. Payments that the online model cannot
@@ -108,20 +108,20 @@ class PaymentScorer:
         scored_payments: list[ScoredPayment] = []
         for payment in payments:
             if payment.went.is_new:
-                features = self.memory.compute_features(payment)
+                features = self.history.compute_features(payment)
                 batch.append((payment, features))
                 if self.model is None:  # score before learning from the payment
                     scored_payments += self.score_batch([(payment, features)])
                 self.trees[payment.bank].learn(features, payment.time_ms)
             if inspect is not None:
-                inspect(self.memory, payment)
-            self.memory.record_payment(payment)
+                inspect(self.history, payment)
+            self.history.record_payment(payment)
         if self.model is not None:
             scored_payments = self.score_batch(batch)
         feature_rows = [features for _, features in batch]
         self._recent_features.extend(feature_rows)
         for result in scored_payments:
-            self.odd.record_score(result.score)
+            self.anomaly_rate.record_score(result.score)
         if self.shadow is not None:
             for score in self.shadow.score_batch(feature_rows):
                 self.shadow_anomaly_rate.record_score(score)
@@ -139,10 +139,10 @@ class PaymentScorer:
         if payment.went.is_new and (trees := self.trees[payment.bank]).should_learn(
             payment.time_ms
         ):
-            trees.learn(self.memory.compute_features(payment), payment.time_ms)
-        self.memory.record_payment(payment)
+            trees.learn(self.history.compute_features(payment), payment.time_ms)
+        self.history.record_payment(payment)
 
-    def drifted(self) -> tuple[DriftedFeature, ...]:
+    def list_drifted_features(self) -> tuple[DriftedFeature, ...]:
         """Return the features whose recent distribution has drifted from the approved model's
         training data.
         """
@@ -157,7 +157,7 @@ class PaymentScorer:
         restart.
         """
         trees = {bank: model.dump() for bank, model in sorted(self.trees.items())}
-        return msgspec.msgpack.encode((self.memory.dump(), trees))
+        return msgspec.msgpack.encode((self.history.dump(), trees))
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "PaymentScorer":
@@ -171,7 +171,7 @@ class PaymentScorer:
         except msgspec.DecodeError as error:
             raise OperationalError(f"cannot decode the saved payment history ({error})") from None
         scorer = cls()
-        scorer.memory = PaymentHistory.from_dump(history)
+        scorer.history = PaymentHistory.from_dump(history)
         scorer.trees.update(
             {bank: OnlineTrees.from_bytes(saved_model) for bank, saved_model in trees.items()}
         )

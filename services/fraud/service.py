@@ -220,7 +220,7 @@ def _apply_active_rules(stream: ScoringStream) -> None:
     stream.monitor.reload()
     stream.progress.rule_errors = len(stream.monitor.errors)
     if stream.monitor.active:
-        stream.scorer.memory.require_version(FEATURE_VERSION)
+        stream.scorer.history.require_version(FEATURE_VERSION)
 
 
 def apply_approved_models(
@@ -232,7 +232,7 @@ def apply_approved_models(
     previous model then stays active, unless it was rolled back. A shadow model that has been
     tampered with is skipped.
     """
-    state = approvals.now()
+    state = approvals.read_state()
     scorer = stream.scorer
     error_message = ""
     loaded_models = {

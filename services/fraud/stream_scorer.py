@@ -68,10 +68,10 @@ class ScoringStream:
         self.monitor = monitor or RuleMonitor()
         self.progress = FraudServiceStatus()
         self._books = books
-        self._record = results
+        self._results = results
         self._handler = handler
         self._screener = screener
-        self._position = scorer.memory.position
+        self._position = scorer.history.position
         self._last_write_s = -math.inf
         self._backoff_s = 0.0
 
@@ -94,7 +94,7 @@ class ScoringStream:
 
     async def process_next_batch(self) -> bool:
         """Process the next batch of payments, and return whether the stream has caught up."""
-        batch = await self._books.ask(poll_payments, self._position, PAYMENTS_MAX)
+        batch = await self._books.run_query(poll_payments, self._position, PAYMENTS_MAX)
         if batch is None:
             self.progress.is_caught_up = True
             return True
@@ -116,18 +116,18 @@ class ScoringStream:
             self.progress.is_caught_up = True
         else:
             self.progress.height = decode_position(self._position).height - 1
-            self.progress.lag_ms = batch.as_of.time_ms - self.scorer.memory.time_ms
+            self.progress.lag_ms = batch.as_of.time_ms - self.scorer.history.time_ms
         return batch.is_caught_up
 
     async def write_results(self) -> None:
         """Write pending results and the service's health to the database. If that fails, raise
         `OperationalError` and keep the results for a retry.
         """
-        while self._record.explain_next_alert():  # noqa: ASYNC110  # requests are served between steps
+        while self._results.explain_next_alert():  # noqa: ASYNC110  # requests are served between steps
             await asyncio.sleep(0)
         health = self._update_health()
-        await self._books.database.write(write_results, self._record, health, unix_ms())
-        self._record.mark_written()
+        await self._books.database.write(write_results, self._results, health, unix_ms())
+        self._results.mark_written()
         self._last_write_s = time.monotonic()
 
     async def _screen_late(self, payments: Sequence[ObservedPayment]) -> None:
@@ -136,7 +136,7 @@ class ScoringStream:
             unscreened = [
                 payment
                 for payment in payments
-                if payment.position > self._record.until
+                if payment.position > self._results.until
                 and not (self._handler and self._handler.was_clear(payment))
             ]
             await screen_ordered_payments(self._screener, unscreened)
@@ -145,16 +145,16 @@ class ScoringStream:
         """Score payments and queue their alerts. Those already recorded only update the history."""
         payments = list(map(self.scorer.settings.apply, payments))
         recorded_count = bisect_right(
-            payments, self._record.until, key=lambda payment: payment.position
+            payments, self._results.until, key=lambda payment: payment.position
         )
         for payment in payments[:recorded_count]:
             self.scorer.update_without_scoring(payment)
         if new_payments := payments[recorded_count:]:
             scores = self.scorer.process_payments(new_payments, self.monitor.queue_alerts)
             alerts = self.monitor.drain_alerts()
-            self._record.rule_alerts += alerts
+            self._results.rule_alerts += alerts
             self.progress.rule_alerts += len(alerts)
-            self._record.count(scores, self.scorer.digest, new_payments[-1].position)
+            self._results.add_scores(scores, self.scorer.digest, new_payments[-1].position)
             scores_by_leg = {
                 (result.payment.position, result.payment.leg): result for result in scores
             }
@@ -163,7 +163,7 @@ class ScoringStream:
                     None if self._handler is None else self._handler.mark_ordered(payment)
                 )
                 score = signed_score or scores_by_leg.get((payment.position, payment.leg))
-                if score is not None and self._record.queue_alert(payment, score):
+                if score is not None and self._results.queue_alert(payment, score):
                     self.progress.alert_count += 1
             self.progress.payments += len(new_payments)
         self._position = payments[-1].position
@@ -171,7 +171,7 @@ class ScoringStream:
     def _is_write_due(self) -> bool:
         last_health = self.progress.health
         has_changes = (
-            self._record.scored_ranges
+            self._results.scored_ranges
             or last_health is None
             or last_health.model != self.scorer.digest.hex()
         )
@@ -197,10 +197,10 @@ class ScoringStream:
             height=self.progress.height,
             model=scorer.digest.hex(),
             is_approved=scorer.model is not None,
-            judged=len(scorer.odd) if len(scorer.odd) >= DRIFT_SAMPLE_MIN else 0,
-            odd_per_mille=scorer.odd.per_mille,
-            is_score_drift=scorer.odd.is_drift,
-            drifted=scorer.drifted(),
+            judged=len(scorer.anomaly_rate) if len(scorer.anomaly_rate) >= DRIFT_SAMPLE_MIN else 0,
+            odd_per_mille=scorer.anomaly_rate.per_mille,
+            is_score_drift=scorer.anomaly_rate.is_drift,
+            drifted=scorer.list_drifted_features(),
             shadow="" if scorer.shadow is None else scorer.shadow.digest.hex(),
             shadow_odd_per_mille=scorer.shadow_anomaly_rate.per_mille,
         )

@@ -15,7 +15,7 @@ from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.sync.node_client import read_token
 from tallystick.services.fraud.config import FraudConfig
-from tallystick.wallet.core.payee_credential import PayeeCredential, check_badge
+from tallystick.wallet.core.payee_credential import PayeeCredential, check_payee_credential
 from tallystick.wallet.errors import BadFile, WalletError
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints
@@ -93,7 +93,7 @@ class ValidatorAccess:
             return None
         try:
             credential = PayeeCredential.read(text)
-            check_badge(credential, now_ms)
+            check_payee_credential(credential, now_ms)
             await self._credential_checker.check(credential, ROOT_KEYS_TIMEOUT_S)
         except WalletError:
             return None

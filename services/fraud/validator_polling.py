@@ -110,7 +110,7 @@ class ValidatorPolling:
             required_indexes = [index - start for index in request.required]
             credentials = {index - start: text for index, text in request.payee_credentials.items()}
             try:
-                attestations += await self._handler.scores(
+                attestations += await self._handler.score_payments(
                     request.payments[start:processed_count],
                     now_ms,
                     request.assess,

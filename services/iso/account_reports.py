@@ -3,7 +3,7 @@ and an intraday report (camt.052) for the current day. Days are business dates w
 calendar, so they can differ between an account's currencies.
 
     reporter = Reporter(books, bank=2, by=Writer("BANKDEFF", …), zone=zone, known=source)
-    async for file in reporter.day(STATEMENT, account, date(2026, 12, 23), now): …
+    async for file in reporter.generate_daily_reports(STATEMENT, account, day, now): …
 
 Each page is a separate query, so memory use and transactions stay small on a busy day. Final blocks
 never change, so the pages are consistent and a repeated report has the same ids.
@@ -35,7 +35,7 @@ from tallystick.network.iso20022.values import Account, Header
 from tallystick.network.wire.errors import Refused, invariant
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import INDEX_MAX, Place
+from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Asset
 from tallystick.services.books.database.visibility import Viewer
@@ -116,7 +116,7 @@ class _ReportSpec:
 @dataclass(frozen=True, slots=True)
 class _Page:
     entries: list[Entry]
-    next: Place | PendingCursor | None
+    next: LedgerPosition | PendingCursor | None
     """Where the next page starts. In an intraday report, pending entries follow the booked ones."""
     opening_minor: int
     closing_minor: int
@@ -141,7 +141,7 @@ class Reporter:
     def viewer(self) -> Viewer:
         return Viewer("reports", participant=self.bank)
 
-    async def day(
+    async def generate_daily_reports(
         self,
         name: str,
         account: bytes,
@@ -163,11 +163,13 @@ class Reporter:
             Refused: The account belongs to another bank (FOREIGN_ACCOUNT) or does not exist
                 (NOT_FOUND), or every currency is omitted (NOT_READY).
         """
-        for spec in await self.books.ask(self._build_report_specs, name, account, day, asked):
-            cursor: Place | PendingCursor = Place(spec.first_height - 1, INDEX_MAX)
+        for spec in await self.books.run_query(self._build_report_specs, name, account, day, asked):
+            cursor: LedgerPosition | PendingCursor = LedgerPosition(
+                spec.first_height - 1, INDEX_MAX
+            )
             page_number, balance_minor = 1, None
             while True:
-                report_page = await self.books.ask(self._fetch_page, spec, cursor)
+                report_page = await self.books.run_query(self._fetch_page, spec, cursor)
                 opening_minor = (
                     report_page.opening_minor if balance_minor is None else balance_minor
                 )
@@ -176,7 +178,7 @@ class Reporter:
                 )
                 is_last = report_page.next is None
                 if is_last and balance_minor != report_page.closing_minor:
-                    await self.books.ask(self._warn_about_difference, spec)
+                    await self.books.run_query(self._warn_about_difference, spec)
                     balance_minor = report_page.closing_minor
                 balances = _build_balances(
                     spec, report_page, opening_minor, balance_minor, page_number == 1, is_last
@@ -295,14 +297,14 @@ class Reporter:
         return sorted(specs, key=lambda spec: spec.money.currency)
 
     def _fetch_page(
-        self, snapshot: ReadSnapshot, spec: _ReportSpec, after: Place | PendingCursor
+        self, snapshot: ReadSnapshot, spec: _ReportSpec, after: LedgerPosition | PendingCursor
     ) -> _Page:
         """Return the next page of a report's entries, with the day's opening and closing
         balances.
         """
         entries: list[Entry] = []
-        next_cursor: Place | PendingCursor | None = after
-        if isinstance(after, Place):
+        next_cursor: LedgerPosition | PendingCursor | None = after
+        if isinstance(after, LedgerPosition):
             entries, next_cursor = self._fetch_booked_entries(snapshot, spec, after)
             if next_cursor is None and spec.name == INTRADAY_REPORT:
                 next_cursor = PendingCursor()
@@ -327,10 +329,10 @@ class Reporter:
         return _Page(entries, next_cursor, opening_minor, closing_minor, spendable_minor)
 
     def _fetch_booked_entries(
-        self, snapshot: ReadSnapshot, spec: _ReportSpec, after: Place
-    ) -> tuple[list[Entry], Place | None]:
+        self, snapshot: ReadSnapshot, spec: _ReportSpec, after: LedgerPosition
+    ) -> tuple[list[Entry], LedgerPosition | None]:
         """Return a page of booked entries, and a cursor if there are more."""
-        before = Place(spec.last_height + 1, 0)
+        before = LedgerPosition(spec.last_height + 1, 0)
         entries: list[Entry] = []
         query: PaymentQuery | None = PaymentQuery(
             after=after,

@@ -77,7 +77,7 @@ ROUTES: Final = (
         "status that it knows. Resending the same request body returns the same status, or the "
         "final status if it is known by then.",
         None,
-        kinds=(XML,),
+        media_types=(XML,),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.OVERSIZED, RejectReason.NOT_READY),
     ),
     Route(
@@ -87,7 +87,7 @@ ROUTES: Final = (
         frozenset({Scope.GATEWAY, Scope.READ_OWN}),
         "Get the latest status reports for the payments with this UETR.",
         None,
-        kinds=(XML,),
+        media_types=(XML,),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.NOT_READY),
     ),
     Route(
@@ -97,7 +97,7 @@ ROUTES: Final = (
         None,
         "Receive encrypted payment messages from another bank's gateway.",
         None,
-        kinds=("application/octet-stream",),
+        media_types=("application/octet-stream",),
     ),
     Route(
         "healthz",
@@ -122,7 +122,7 @@ ROUTES: Final = (
         frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_METRICS}),
         "Prometheus metrics.",
         None,
-        kinds=("text/plain", "application/openmetrics-text"),
+        media_types=("text/plain", "application/openmetrics-text"),
     ),
     Route("openapi", "GET", "/openapi.json", None, "This OpenAPI document.", None),
 )
@@ -172,10 +172,10 @@ def make_iso_app(
         "metrics": _get_metrics,
         "openapi": _get_openapi,
     }
-    access_control = middleware.gate.with_grant(
-        partial(_grant_implied_scope, middleware.gate, parts.token_file)
+    access_control = middleware.access_control.with_grant(
+        partial(_grant_implied_scope, middleware.access_control, parts.token_file)
     )
-    app = make_application(replace(middleware, gate=access_control), ROUTES, handlers)
+    app = make_application(replace(middleware, access_control=access_control), ROUTES, handlers)
     app[GATEWAY_PARTS] = parts
     app[OPENAPI] = encode_document(
         build_openapi_document(ROUTES, installed_version(), API_DESCRIPTION)
@@ -208,10 +208,10 @@ async def _submit_messages(request: web.Request) -> web.Response:
     """Handle `POST /v1/iso20022`: store the messages and return their status reports."""
     parts = _authorize_caller(request)
     result = await parts.intake.ingest_request(await request.read())
-    if result.bad is not None:
-        refusal = await parts.answers.reject_file(result.bad, "request", in_folder=False)
+    if result.rejection is not None:
+        refusal = await parts.answers.reject_file(result.rejection, "request", in_folder=False)
         return web.Response(status=422, body=refusal, content_type=XML)
-    parts.worker.call()
+    parts.worker.wake()
     deadline_s = time.monotonic() + parts.answer_s
     if not result.repeated:  # the worker passes the responses on, so the store need not be read
         timeout_s = min(FIRST_POLL_S, parts.answer_s)

@@ -44,7 +44,7 @@ class CustomerRestrictions:
                 try:
                     controls = await self._wallet.controls(account)
                 except WalletError:  # for example, the token may only submit
-                    return await self._books.ask(self._check_indexed, account)
+                    return await self._books.run_query(self._check_indexed, account)
             return _status_for_flags(restriction.flags for restriction in controls.restrictions)
 
         verdicts = await asyncio.gather(*map(check_account, accounts))

@@ -21,7 +21,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Instruction, Seize
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.payment_lookup import find_id_use
 from tallystick.services.iso.payment_status import (
@@ -177,7 +177,7 @@ class DuplicateCheck:
         if outcome.ever:
             return None
         try:
-            return await self._books.ask(self._find_in_books, account, payment_id)
+            return await self._books.run_query(self._find_in_books, account, payment_id)
         except Refused:
             return EarlierTransaction(_BOOKS_BEHIND)
 
@@ -256,7 +256,7 @@ def status_for_outcome(outcome: ReceiptOutcome) -> Verdict:
     match outcome:
         case Settled():
             receipt = outcome.receipt
-            place = Place(receipt.outcome.height, receipt.outcome.index)
+            place = LedgerPosition(receipt.outcome.height, receipt.outcome.index)
             return Verdict(SETTLED, settled_ms=receipt.block.header.time_ms, entry=str(place))
         case Rejected():
             return ledger_rejection_status(outcome.reason)

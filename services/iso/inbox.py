@@ -227,9 +227,9 @@ class Inbox:
         accepted: dict[Path, IntakeResult] = {}
         results = await self._ingest_files(list(filter(self._is_unread, files)))
         for file, result in results.items():
-            if isinstance(result, IntakeResult) and result.bad is not None:
+            if isinstance(result, IntakeResult) and result.rejection is not None:
                 try:
-                    if await self._reject_file(file, result.bad, settle_s):
+                    if await self._reject_file(file, result.rejection, settle_s):
                         self._answered.add(file)
                 except OperationalError:
                     raise

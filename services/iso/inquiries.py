@@ -113,7 +113,7 @@ class InquiryHandler:
     reporter: Reporter
     ledger: Ledger
     notice_sender: NoticeSender | None
-    by: RespondingBank
+    responder: RespondingBank
     account: bytes
     """The ledger account that the gateway pays from."""
 
@@ -163,7 +163,7 @@ class InquiryHandler:
         """
         reporter = self.reporter
         error = None
-        outbound = await reporter.books.ask(
+        outbound = await reporter.books.run_query(
             build_response_notices, reporter.bank, row.key, message, resolution
         )
         if self.notice_sender is None:
@@ -174,14 +174,21 @@ class InquiryHandler:
             if not all(failure.is_final for failure in failures):
                 results.later.append(row.number)
                 return
-            error = f"The payer's bank rejected the camt.029: {failures[0].sentence}"
+            error = f"The payer's bank rejected the camt.029: {failures[0].message}"
         if error is None:
             results.silent.append(row.number)
             return
         message_id = response_message_id(row.key, "undelivered")
         reference = message.reference or ""
         content = build_rejection_file(
-            self.by, reference, "NARR", error, None, _received_at(row), message_id, message.header
+            self.responder,
+            reference,
+            "NARR",
+            error,
+            None,
+            _received_at(row),
+            message_id,
+            message.header,
         )
         results.final.append(Reply(row, REJECTED, message_id, content))
 
@@ -203,7 +210,7 @@ class InquiryHandler:
             return
         message_id = response_message_id(row.key, "day")
         now = datetime.fromtimestamp(now_ms / 1_000, UTC)
-        content = build_business_day_file(self.by, message, days, now, message_id)
+        content = build_business_day_file(self.responder, message, days, now, message_id)
         results.final.append(Reply(row, "RPRT", message_id, content))
 
     async def _build_report_replies(self, row: store.MessageRow, message: Message) -> list[Reply]:
@@ -221,7 +228,7 @@ class InquiryHandler:
         message_id = response_message_id(row.key, "none")
         reference = message.reference or ""
         content = build_rejection_file(
-            self.by,
+            self.responder,
             reference,
             "NARR",
             NO_REPORT_TEXT,
@@ -261,7 +268,7 @@ class InquiryHandler:
         for index, resolution in enumerate(resolutions, 1):
             message_id = response_message_id(row.key, f"{index} {is_decided}")
             content = build_recall_resolution(
-                self.by, message, index, *resolution, _received_at(row), message_id
+                self.responder, message, index, *resolution, _received_at(row), message_id
             )
             replies.append(
                 Reply(row, resolution.status if is_decided else "PDCR", message_id, content)
@@ -349,9 +356,9 @@ class InquiryHandler:
         """
         books = self.reporter.books
         uetr = recalled.original.ids.uetr or ""
-        payments = await books.ask(find_settled_payments, [key], self.account)
+        payments = await books.run_query(find_settled_payments, [key], self.account)
         bank = payments[0].payee_bank if payments else None
-        returns = await books.ask(settled_with_uetr, uetr, "pacs.004") if payments else []
+        returns = await books.run_query(settled_with_uetr, uetr, "pacs.004") if payments else []
         for returned in returns:
             is_from_payee = returned.payer_bank == bank and returned.payee == self.account
             if is_from_payee and returned.asset == payments[0].asset:
@@ -380,7 +387,7 @@ class InquiryHandler:
                 bank, [OutboundNotice(row.key, key, message)]
             )
             if failure is not None and failure.is_final:
-                text = f"The payee's bank rejected the recall: {failure.sentence}"
+                text = f"The payee's bank rejected the recall: {failure.message}"
                 return Resolution("RJCR", "NARR", text)
         return Resolution(
             "PDCR", None, "The payment has settled. The payee's bank has been asked to return it."
@@ -412,7 +419,14 @@ class InquiryHandler:
         status = verdict.status, verdict.reason, verdict.text
         settled, entry = verdict.settlement_time, verdict.entry
         return build_payment_status_report(
-            self.by, request, position, *status, now, message_id, settled=settled, entry=entry
+            self.responder,
+            request,
+            position,
+            *status,
+            now,
+            message_id,
+            settled=settled,
+            entry=entry,
         )
 
 

@@ -84,7 +84,7 @@ class IntakeResult:
     """Row numbers of the new messages. Set only for an HTTP request or a small file."""
     repeated: list[int] = field(default_factory=list)
     """Row numbers of earlier messages that this file repeats with the same content."""
-    bad: FileRejection | None = None
+    rejection: FileRejection | None = None
 
 
 _Resolved: TypeAlias = NewMessage | store.MessageRow | None
@@ -203,7 +203,7 @@ class Intake:
     async def ingest_file(self, chunks: Iterable[bytes], is_request: bool = False) -> IntakeResult:
         """Validate and store the messages of a file, which is given in chunks of any size.
 
-        If the file is invalid, nothing is stored and `IntakeResult.bad` gives the reason. Set
+        If the file is invalid, nothing is stored and `IntakeResult.rejection` gives the reason. Set
         `is_request` if the caller waits for the responses and needs the messages' row numbers.
         """
         async with self._lock:
@@ -221,7 +221,7 @@ class Intake:
                 await asyncio.shield(self._database.write_durably(store.drop_file, file))
                 if not isinstance(error, _BadFile | Unreadable):
                     raise
-                result.bad = _describe_rejection(error)
+                result.rejection = _describe_rejection(error)
             self._unfinished_file = None
             return result
 
@@ -405,7 +405,7 @@ def _describe_rejection(error: _BadFile | Unreadable) -> FileRejection:
 def _convert_to_result(error: Exception) -> IntakeResult | Exception:
     """Return the rejection for an error that is the sender's, and any other error unchanged."""
     if isinstance(error, _BadFile | Unreadable):
-        return IntakeResult(bad=_describe_rejection(error))
+        return IntakeResult(rejection=_describe_rejection(error))
     return error
 
 

@@ -72,7 +72,7 @@ class LedgerStatus:
                 used[key] = earlier[alias]
         return used
 
-    async def verdicts(
+    async def resolve_statuses(
         self, payments: Sequence[Paid], used: Mapping[bytes, EarlierTransaction]
     ) -> Verdicts:
         """Determine the status of each payment from the ledger transaction that has already used

@@ -35,7 +35,7 @@ class StoredMessages:
     vault: Vault
     bank: int
     """This bank's participant id."""
-    paying: bytes
+    paying_account: bytes
     """The account that the gateway pays from."""
     bic: str = ""
     """The bank's BIC, used to look up account numbers. If empty, accounts are found by IBAN
@@ -57,7 +57,9 @@ class StoredMessages:
         self, connection: Connection, payments: Collection[ReportedPayment]
     ) -> dict[ReportedPayment, tuple[Message, int]]:
         """Return the messages that this bank submitted to its gateway for these payments."""
-        own_payments = {payment.id: payment for payment in payments if payment.payer == self.paying}
+        own_payments = {
+            payment.id: payment for payment in payments if payment.payer == self.paying_account
+        }
         rows = [
             row
             for row in taken_messages.find_messages(connection, own_payments).values()

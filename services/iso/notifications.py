@@ -15,7 +15,7 @@ import structlog
 from tallystick.network.iso20022.camt_writer import NOTIFICATION, Money, Report, build_report_file
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.app.reader import retry_until_success, sleep_unless_stopped
-from tallystick.services.books.database.cursor import INDEX_MAX, Place
+from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
@@ -42,13 +42,13 @@ class Outbox(Protocol):
     retried.
     """
 
-    async def position(self) -> Place | None:
+    async def position(self) -> LedgerPosition | None:
         """Return the ledger position up to which all notifications have been published, or None if
         the outbox has never been used.
         """
         ...
 
-    async def publish(self, files: Sequence[ReportFile], until: Place) -> None:
+    async def publish(self, files: Sequence[ReportFile], until: LedgerPosition) -> None:
         """Publish each file exactly once and save the position, atomically even if the process
         crashes.
         """
@@ -63,7 +63,7 @@ class Notifier:
     outbox: Outbox
     accounts: frozenset[bytes] | None = None
     """The accounts whose entries are reported, or None for all of the bank's accounts."""
-    begin: Place | None = None
+    begin: LedgerPosition | None = None
     """The position after which a new outbox starts, or None to start at the latest block."""
     ending: asyncio.Event = field(default_factory=asyncio.Event)
     """Set this event to stop after the current batch."""
@@ -92,7 +92,7 @@ class Notifier:
             log.warning("notifications are blocked; will retry", why=reason)
         self._blocked_reason = reason
 
-    async def start(self) -> Place:
+    async def start(self) -> LedgerPosition:
         """Initialize the outbox if it is new, and return the position that it has reached.
 
         Raises:
@@ -100,7 +100,7 @@ class Notifier:
         """
         position = await self.outbox.position()
         if position is None:
-            latest: Place = await self.reporter.books.ask(_latest_position)
+            latest: LedgerPosition = await self.reporter.books.run_query(_latest_position)
             position = self.begin or latest
             await self.outbox.publish((), position)
         return position
@@ -108,15 +108,15 @@ class Notifier:
     async def step(self) -> bool:
         """Publish the next batch of notifications, or return False if there is no new block."""
         position = await self.start()
-        files, until = await self.reporter.books.ask(self._build_next_batch, position)
+        files, until = await self.reporter.books.run_query(self._build_next_batch, position)
         if until <= position:
             return False
         await self.outbox.publish(files, until)
         return True
 
     def _build_next_batch(
-        self, snapshot: ReadSnapshot, position: Place
-    ) -> tuple[list[ReportFile], Place]:
+        self, snapshot: ReadSnapshot, position: LedgerPosition
+    ) -> tuple[list[ReportFile], LedgerPosition]:
         """Build the next batch of camt.054 notifications after a ledger position, and return it
         with the position to continue from.
         """
@@ -157,5 +157,5 @@ class Notifier:
         return files, cursor or latest_position
 
 
-def _latest_position(snapshot: ReadSnapshot) -> Place:
-    return Place(snapshot.as_of.height, INDEX_MAX)
+def _latest_position(snapshot: ReadSnapshot) -> LedgerPosition:
+    return LedgerPosition(snapshot.as_of.height, INDEX_MAX)

@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.iso.account_reports import ReportFile
 from tallystick.services.iso.interbank.atomic_folder import STAGING_DIR, AtomicFolder
 
@@ -36,9 +36,9 @@ class FolderOutbox:
         self._published_position_file = path.parent / f".{path.name}-position"
         self._open_folder = open_folder
         self._folder: AtomicFolder | None = None
-        self._position: Place | None = None
+        self._position: LedgerPosition | None = None
 
-    async def position(self) -> Place | None:
+    async def position(self) -> LedgerPosition | None:
         """Return the position of the last notification. The first call also recovers from a
         crash.
         """
@@ -46,7 +46,7 @@ class FolderOutbox:
             self._folder = await self._run_file_operation(self._recover_folder)
         return self._position
 
-    async def publish(self, files: Sequence[ReportFile], until: Place) -> None:
+    async def publish(self, files: Sequence[ReportFile], until: LedgerPosition) -> None:
         """Publish notifications exactly once, and advance the saved position to `until`."""
         await self.position()
         folder, self._folder = self._folder, None  # after a failure, the next call runs recovery
@@ -61,7 +61,7 @@ class FolderOutbox:
             raise OperationalError(f"{error.filename or self._path}: {error.strerror}") from None
 
     def _stage_and_publish(
-        self, folder: AtomicFolder, files: Sequence[ReportFile], until: Place
+        self, folder: AtomicFolder, files: Sequence[ReportFile], until: LedgerPosition
     ) -> None:
         if files:
             folder.stage({file.name: file.content for file in files})
@@ -88,7 +88,7 @@ class FolderOutbox:
         folder.discard_all_but(())  # they contain personal data that may be erased in the meantime
         return folder
 
-    def _find_resume_position(self) -> Place | None:
+    def _find_resume_position(self) -> LedgerPosition | None:
         """Return the ledger position to resume from. Every notification up to it has been published
         or is waiting in the staging folder.
         """
@@ -105,13 +105,13 @@ class FolderOutbox:
         return published
 
 
-def _parse_position_from_name(name: str) -> Place:
+def _parse_position_from_name(name: str) -> LedgerPosition:
     """Parse the ledger position from a notification's file name."""
     _, height, index, _ = name.split("-")
-    return Place(int(height), int(index))
+    return LedgerPosition(int(height), int(index))
 
 
-def _read_position_file(file: Path) -> Place:
+def _read_position_file(file: Path) -> LedgerPosition:
     try:
         return parse_position(file.read_text("ascii").strip())
     except (Refused, ValueError):

@@ -66,8 +66,8 @@ class PaymentFinder:
     database: Database
     vault: Vault
     answers: GatewayResponses
-    before: DuplicateCheck
-    paying: PaymentProcessor
+    duplicate_check: DuplicateCheck
+    processor: PaymentProcessor
 
     async def find(self, original: Original) -> FoundPayment | None:
         """Return the latest attempt of the payment that a message refers to.
@@ -81,7 +81,7 @@ class PaymentFinder:
         if await self._has_unassigned_message(derive_attempt_id(payment.key, 1)):
             return payment._replace(verdict=_NOT_ON_LEDGER)
         if original.settlement_date is not None:
-            dates = await self.before.missed_dates([payment.key])
+            dates = await self.duplicate_check.missed_dates([payment.key])
             missed_date = dates.get(payment.key, date.max)
             if missed_date is None:
                 payment = payment._replace(verdict=_OUTCOME_UNKNOWN)
@@ -95,9 +95,9 @@ class PaymentFinder:
         """Return the ledger's status of a stored payment."""
         (message,) = await self.decrypt_messages([row])
         if message is None:
-            earlier = (await self.before.find_earlier_transactions([row.key])).get(row.key)
+            earlier = (await self.duplicate_check.find_earlier_transactions([row.key])).get(row.key)
             return _NOT_ON_LEDGER if earlier is None else earlier.verdict
-        verdict = await self.paying.status((row, message))
+        verdict = await self.processor.status((row, message))
         return _NOT_ON_LEDGER if verdict is None or needs_assignment(message, verdict) else verdict
 
     async def decrypt_messages(self, rows: Sequence[store.MessageRow]) -> list[Message | None]:
@@ -133,7 +133,7 @@ class PaymentFinder:
         latest: dict[bytes, FoundPayment] = {}
         ids = [derive_payment_id(name, uetr) for name in MESSAGE_TYPES]
         while ids:
-            used = await self.before.find_earlier_transactions(
+            used = await self.duplicate_check.find_earlier_transactions(
                 [id_ for id_ in ids if id_ not in rows]
             )
             next_ids = []
@@ -150,12 +150,12 @@ class PaymentFinder:
 
     async def _stored_status(self, row: store.MessageRow) -> Verdict:
         """Return a stored payment's final response, or else its status on the ledger."""
-        responses = (await self.answers.of([row.number])).get(row.number, ())
+        responses = (await self.answers.load_responses([row.number])).get(row.number, ())
         status = next(filter(None, (parse_status(content) for _, content in responses)), None)
         if status is None or status.status == PENDING:
             return await self.current_status(row)
         if status.status == SETTLED:  # the ledger also has its entry and its settlement time
-            earlier = (await self.before.find_earlier_transactions([row.key])).get(row.key)
+            earlier = (await self.duplicate_check.find_earlier_transactions([row.key])).get(row.key)
             if earlier is not None and earlier.verdict.status == SETTLED:
                 return earlier.verdict
         return Verdict(*status)

@@ -11,7 +11,11 @@ from sqlalchemy import or_, select, true
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import Place, decode_position, first_position_in
+from tallystick.services.books.database.cursor import (
+    LedgerPosition,
+    decode_position,
+    first_position_in,
+)
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.index.projection.decoded_transactions import SEIZE
@@ -36,7 +40,7 @@ class SettledPayment:
     id: bytes
 
     @property
-    def place(self) -> Place:
+    def place(self) -> LedgerPosition:
         return decode_position(self.position)
 
 

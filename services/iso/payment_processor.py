@@ -196,7 +196,7 @@ class PaymentProcessor:
         self, payments: Sequence[Paid], used: Mapping[bytes, EarlierTransaction]
     ) -> Verdicts:
         """Return the statuses of payments whose ids are used on the ledger."""
-        verdicts = await self._statuses.verdicts(payments, used)
+        verdicts = await self._statuses.resolve_statuses(payments, used)
         now_ms = self._wallet.now_ms()
         return {
             row.number: await self._value_dates.with_warning(message, verdicts[row.number], now_ms)
@@ -302,7 +302,7 @@ class PaymentProcessor:
         used = await self._ledger.refusals.record(
             {row.key: verdict for (row, _), verdict in final}, lookup_ms
         )
-        report(await self._statuses.verdicts([payment for payment, _ in final], used))
+        report(await self._statuses.resolve_statuses([payment for payment, _ in final], used))
 
     async def _pay_bank(
         self, bank: int, routed: Sequence[RoutedPayment], lookup_ms: int, report: Report
@@ -414,13 +414,13 @@ class PaymentProcessor:
     ) -> Verdict:
         """Return the status of a payment whose message was not delivered to the payee's bank."""
         if failure.is_final:
-            return gateway_rejection_status(failure.code, failure.sentence)
+            return gateway_rejection_status(failure.code, failure.message)
         if self._submitter.is_overdue(row):
             return gateway_rejection_status(
-                BANK_UNREACHABLE, f"The payee's bank could not be reached: {failure.sentence}"
+                BANK_UNREACHABLE, f"The payee's bank could not be reached: {failure.message}"
             )
         return Verdict(
-            PENDING, None, f"The payee's bank has not accepted the message yet: {failure.sentence}"
+            PENDING, None, f"The payee's bank has not accepted the message yet: {failure.message}"
         )
 
     def _sign_payments(self, routed: Sequence[RoutedPayment]) -> dict[int, bytes]:

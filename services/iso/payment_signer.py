@@ -31,7 +31,7 @@ from tallystick.services.iso.queue_terms import (
 )
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.hold_builder import CLOCK_SKEW_MS
-from tallystick.wallet.core.instruction_builder import instruction
+from tallystick.wallet.core.instruction_builder import build_instruction
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import build_envelope
 
@@ -130,7 +130,7 @@ class PaymentSigner:
                 options |= InstructionOption.FOR_CUSTOMER
             if terms.may_hold:
                 options |= InstructionOption.MAY_HOLD
-            draft = instruction(
+            draft = build_instruction(
                 wallet.terms,
                 [Leg(wallet.account, *transfer_args)],
                 account=wallet.account,

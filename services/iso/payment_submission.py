@@ -130,7 +130,7 @@ class PaymentSubmitter:
         )
         used |= await self.before.find_earlier_transactions([row.key for row, _ in duplicates])
         on_ledger = [payment for payment in (*abandoned, *duplicates) if payment[0].key in used]
-        return verdicts | await self.statuses.verdicts(on_ledger, used)
+        return verdicts | await self.statuses.resolve_statuses(on_ledger, used)
 
     async def _needs_second_signature(self, row: store.MessageRow, refusal: NotAccepted) -> bool:
         """Return whether a payment was refused because it exceeds the account's signing limits.

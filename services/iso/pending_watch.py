@@ -45,7 +45,7 @@ class PendingWatch:
 
     async def check(self) -> None:
         """Make the messages of newly ended payments due."""
-        ids, self._position = await self.books.ask(self._read_ended_payments)
+        ids, self._position = await self.books.run_query(self._read_ended_payments)
         if ids:
             rows = await self.books.database.read(store.find_messages, ids)
             numbers = [row.number for row in rows.values() if row.state is not State.CHECKED]

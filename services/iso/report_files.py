@@ -41,7 +41,7 @@ async def write_reports(
     vault = open_vault(config, source)
     database, genesis = books.database, books.genesis
     try:
-        holder, bank = await books.ask(_resolve_account_and_bank, account)
+        holder, bank = await books.run_query(_resolve_account_and_bank, account)
         name = (await books.load_banks()).name_of(bank)
         writer = RespondingBank(bic or None, None, None, name)
         chain = chain_of(genesis_hash(genesis))
@@ -54,7 +54,7 @@ async def write_reports(
         reporter = Reporter(books, bank, writer, load_time_zone(config.time_zone), data_source)
         await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
         files = []
-        async for file in reporter.day(KINDS[kind], holder, day, now):
+        async for file in reporter.generate_daily_reports(KINDS[kind], holder, day, now):
             files.append(folder / file.name)
             await asyncio.to_thread(write_output, files[-1], file.content)
         return files

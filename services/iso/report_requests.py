@@ -42,7 +42,7 @@ class _Declined(Exception):
     def __init__(self, code: str, text: str, element: str) -> None:
         super().__init__(text)
         self.code = code
-        self.sentence = text
+        self.message = text
         self.element = element
 
 
@@ -69,9 +69,9 @@ async def generate_requested_reports(
     for number, requested in enumerate(request.reports, 1):
         element_path = f"AcctRptgReq/RptgReq[{number}]"
         try:
-            validated = await reporter.books.ask(_validate_request, reporter, requested)
+            validated = await reporter.books.run_query(_validate_request, reporter, requested)
             for day in validated.days:
-                async for file in reporter.day(
+                async for file in reporter.generate_daily_reports(
                     validated.name, validated.account, day, now, query, message.header
                 ):
                     yield file
@@ -81,7 +81,7 @@ async def generate_requested_reports(
                 message,
                 number,
                 error.code,
-                error.sentence,
+                error.message,
                 f"{element_path}/{error.element}",
                 now,
             )

@@ -72,7 +72,7 @@ class GatewayResponses:
         """True if an error may have left stored responses unpublished."""
         # Under overload, hundreds of requests stop waiting and read the store together.
         self._look_up_open = batch_lookups(self._read_open_rows, store.KEYS_PER_QUERY_MAX)
-        self._look_up_responses = batch_lookups(self.of, store.KEYS_PER_QUERY_MAX)
+        self._look_up_responses = batch_lookups(self.load_responses, store.KEYS_PER_QUERY_MAX)
 
     async def begin(self) -> None:
         """Recover the output folder at startup: publish the response files that the database has
@@ -114,7 +114,9 @@ class GatewayResponses:
         """Send the final status of these payments, and return whether any response was new."""
         if not verdicts:
             return False
-        return await self.end(await asyncio.to_thread(self._build_status_replies, verdicts))
+        return await self.send_final_replies(
+            await asyncio.to_thread(self._build_status_replies, verdicts)
+        )
 
     async def send_pending_statuses(
         self, messages: Sequence[tuple[store.MessageRow, Message, str]]
@@ -123,16 +125,18 @@ class GatewayResponses:
         if not messages:
             return
         updates = [(row, message, Verdict(PENDING, None, text)) for row, message, text in messages]
-        await self.open(await asyncio.to_thread(self._build_status_replies, updates))
+        await self.send_interim_replies(
+            await asyncio.to_thread(self._build_status_replies, updates)
+        )
 
     async def send_warnings(self, warnings: Sequence[StatusUpdate]) -> None:
         """Send each of these PDNG statuses once, in place of the payment's earlier PDNG."""
         if warnings:
-            await self.open(
+            await self.send_interim_replies(
                 await asyncio.to_thread(self._build_status_replies, warnings), supersede=True
             )
 
-    async def open(self, replies: Sequence[Reply], supersede: bool = False) -> None:
+    async def send_interim_replies(self, replies: Sequence[Reply], supersede: bool = False) -> None:
         """Store and publish interim responses, except for messages that already have a response.
 
         With `supersede`, they replace other interim responses.
@@ -158,7 +162,7 @@ class GatewayResponses:
             await self.republish(sorted({number for _, number in answers}), set(ids))
             await self._database.write(store.mark_published, ids)
 
-    async def end(self, replies: Sequence[Reply]) -> bool:
+    async def send_final_replies(self, replies: Sequence[Reply]) -> bool:
         """Store and publish final responses, and return whether any was new.
 
         A message never gets a second final response.
@@ -207,7 +211,7 @@ class GatewayResponses:
         If `only_ids` is given, only the responses with those ids are published.
         """
         for start in range(0, len(numbers), store.KEYS_PER_QUERY_MAX):
-            responses = await self.of(numbers[start : start + store.KEYS_PER_QUERY_MAX])
+            responses = await self.load_responses(numbers[start : start + store.KEYS_PER_QUERY_MAX])
             files = {
                 response_file_name(id_): content
                 for answers in responses.values()
@@ -217,7 +221,7 @@ class GatewayResponses:
             if self._folder is not None and files:
                 await asyncio.to_thread(self._folder.write_and_publish, files)
 
-    async def of(self, numbers: Sequence[int]) -> Mapping[int, list[tuple[str, bytes]]]:
+    async def load_responses(self, numbers: Sequence[int]) -> Mapping[int, list[tuple[str, bytes]]]:
         """Return the (id, content) of the current responses, by message number.
 
         Messages without a response, or whose data subjects were erased, are omitted.

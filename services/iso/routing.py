@@ -100,7 +100,7 @@ class DirectoryRouter:
         targets = [self._extract_target(message) for message in messages]
         identifiers = {mark for target in targets for mark in _target_identifiers(target)}
         identifiers |= {mark for message in messages for mark in self._debtor_identifiers(message)}
-        directory = await self._books.ask(self._read_directory, identifiers)
+        directory = await self._books.run_query(self._read_directory, identifiers)
         routes = []
         for message, target in zip(messages, targets, strict=True):
             if isinstance(message.content, Initiation):
@@ -110,7 +110,9 @@ class DirectoryRouter:
                 route = _resolve_route(target, directory)
             if isinstance(message.content, Return):
                 bank = route.bank if isinstance(route, Route) else None
-                route = await self._books.ask(self._resolve_return_route, message.content, bank)
+                route = await self._books.run_query(
+                    self._resolve_return_route, message.content, bank
+                )
             debtor = _find_first_match(directory, self._debtor_identifiers(message))
             if isinstance(route, Route) and debtor is not None and self._is_customer(debtor):
                 route = replace(route, customer=debtor.account)

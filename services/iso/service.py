@@ -224,7 +224,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         intake = _build_intake(database, vault, zone, inquiries)
         await intake.begin()
         await responses.begin()
-        inbox = Inbox(config.folder / "in", intake, responses, worker.call)
+        inbox = Inbox(config.folder / "in", intake, responses, worker.wake)
         components = bank, database, intake, inbox, responses, worker, metrics, registry
         api_parts = ApiParts(
             *components, config.answer_s, config.token, inquiries.build_status_report
@@ -240,7 +240,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
             _build_server(settings, config, source, api_parts, genesis, interbank_handler),
             Monitor(database, wallet, worker, holder, unix_ms),
             inquiries.ledger.rules,
-            PendingWatch(books, wallet.account, worker.call, unix_ms),
+            PendingWatch(books, wallet.account, worker.wake, unix_ms),
             None if interbank is None else interbank.lost_messages,
             MessageIndexer(database, vault),
         )
@@ -277,7 +277,7 @@ def _build_worker(
     responses: GatewayResponses,
     inquiries: InquiryHandler,
 ) -> GatewayWorker:
-    ledger, paying = inquiries.ledger, inquiries.finder.paying
+    ledger, paying = inquiries.ledger, inquiries.finder.processor
     attempts = PaymentAttempts(ledger.before, ledger.refusals, database, vault)
     parts = WorkerParts(database, vault, paying, attempts, responses, inquiries, unix_ms)
     return GatewayWorker(parts, config.open_after_s * 1_000)
@@ -287,7 +287,7 @@ def _build_intake(
     database: Database, vault: Vault, zone: ZoneInfo, inquiries: InquiryHandler
 ) -> Intake:
     find_reused_msg_id = inquiries.ledger.claims.find_reused_msg_id
-    should_accept_early = inquiries.finder.paying.should_accept_early
+    should_accept_early = inquiries.finder.processor.should_accept_early
     return Intake(database, vault, unix_ms, zone, find_reused_msg_id, should_accept_early)
 
 

@@ -21,7 +21,6 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from sqlalchemy import ColumnElement, Connection, bindparam, delete, func, insert, select, update
-from sqlalchemy import Row as SqlRow
 
 from tallystick.services.iso.stored_messages import NewMessage, split_subject_ids
 from tallystick.services.iso.tables import ANSWERS, MESSAGES, State
@@ -360,7 +359,7 @@ def _lock_rows_in_state(connection: Connection, numbers: Sequence[int], *states:
     return locked
 
 
-def _to_message_row(row: SqlRow[Any]) -> MessageRow:
+def _to_message_row(row: Sequence[Any]) -> MessageRow:
     number, key, name, state, people, ciphertext, signed, received_ms = row
     return MessageRow(number, key, name, State(state), people, ciphertext, signed, received_ms)
 

@@ -67,10 +67,10 @@ class WorkerParts:
 
     database: Database
     vault: Vault
-    paying: PaymentProcessor
+    processor: PaymentProcessor
     attempts: PaymentAttempts
     answers: GatewayResponses
-    asked: InquiryResponder
+    inquiries: InquiryResponder
     now_ms: Callable[[], int]
 
 
@@ -97,7 +97,7 @@ class GatewayWorker:
         """Why messages cannot be processed now; empty if they can."""
         return self.signer_error or self.credential_error or self._error
 
-    def call(self) -> None:
+    def wake(self) -> None:
         """Wake the worker because new messages have been stored."""
         self._wakeup.set()
 
@@ -230,9 +230,9 @@ class GatewayWorker:
     async def _answer_inquiries(self, inquiries: Sequence[Paid]) -> None:
         """Answer non-payment messages, and reschedule those that have no final response yet."""
         parts = self._parts
-        results = await parts.asked.answer(inquiries)
-        await parts.answers.end(results.final)
-        await parts.answers.open(results.interim)
+        results = await parts.inquiries.answer(inquiries)
+        await parts.answers.send_final_replies(results.final)
+        await parts.answers.send_interim_replies(results.interim)
         await parts.answers.end_without_response(results.silent)
         now_ms = parts.now_ms()
         await parts.database.write(store.reschedule, results.later, now_ms + RECHECK_MS)
@@ -246,7 +246,7 @@ class GatewayWorker:
         unfinished = dict(payments)
         latest_statuses: Verdicts = {}
         unassigned: list[Paid] = []
-        async with aclosing(parts.paying.pay(list(payments.values()))) as reports:
+        async with aclosing(parts.processor.pay(list(payments.values()))) as reports:
             async for verdicts in reports:
                 latest_statuses |= verdicts
                 final_statuses = []

@@ -244,7 +244,9 @@ class Vault:
 
         return self.keys.read(read_matches)
 
-    def same(self, person: PersonId) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
+    def get_ids_and_identifiers(
+        self, person: PersonId
+    ) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
         """Return all ids and identifiers of a person. Both are empty after an erasure."""
         cipher = self.mark_cipher
 
@@ -281,7 +283,7 @@ class Vault:
 
     def get_legal_hold(self, person: PersonId) -> tuple[str, int] | None:
         """Return the reason and start time (ms) of a person's legal hold, if there is one."""
-        ids, _ = self.same(person)
+        ids, _ = self.get_ids_and_identifiers(person)
         query = select(HOLDS).where(HOLDS.c.person.in_(ids)).order_by(HOLDS.c.since_ms)
         row = self.keys.read(lambda connection: connection.execute(query).first())
         return None if row is None else (self.mark_cipher.decrypt(row.sealed), row.since_ms)
@@ -302,7 +304,7 @@ class Vault:
         """Destroy all encryption keys and identifiers of a person, and purge them from disk. Return
         the number of keys destroyed.
         """
-        destroyed = self.destroy_keys(self.same(person)[0])
+        destroyed = self.destroy_keys(self.get_ids_and_identifiers(person)[0])
         self.scrub()
         return destroyed
 

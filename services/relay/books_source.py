@@ -4,7 +4,7 @@ the expected network.
 
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.network_check import check_network
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
@@ -20,7 +20,7 @@ class BooksSource:
         self._filter = event_filter
         self._is_network_checked = False
 
-    async def read_events_after(self, place: Place, payments_max: int) -> EventBatch:
+    async def read_events_after(self, place: LedgerPosition, payments_max: int) -> EventBatch:
         """Return the next batch of payment events after a ledger position.
 
         Raises:
@@ -28,12 +28,12 @@ class BooksSource:
             WrongNetwork: The database belongs to another network.
         """
         await self._check_network_once()
-        return await self._books.ask(read_events_after, self._filter, place, payments_max)
+        return await self._books.run_query(read_events_after, self._filter, place, payments_max)
 
     async def latest_block(self) -> AsOf:
         """Return the latest block in the books database."""
         await self._check_network_once()
-        return await self._books.ask(_get_latest_block)
+        return await self._books.run_query(_get_latest_block)
 
     async def _check_network_once(self) -> None:
         """Check, on first use, that the database belongs to the expected network."""

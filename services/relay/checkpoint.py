@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from tallystick.services.books.database.cursor import INDEX_MAX, Place
+from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
 from tallystick.services.relay.errors import RelayMisconfigured
 
 KEY: Final = b"position"
@@ -37,8 +37,8 @@ class Position(msgspec.Struct, frozen=True):
     """
 
     @property
-    def place(self) -> Place:
-        return Place(self.height, self.index)
+    def place(self) -> LedgerPosition:
+        return LedgerPosition(self.height, self.index)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class RelayIdentity:
     readers: str
     relay: str
 
-    def build_checkpoint(self, place: Place, events: int) -> Position:
+    def build_checkpoint(self, place: LedgerPosition, events: int) -> Position:
         """Build the checkpoint record for a ledger position and the total number of events
         published up to it.
         """
@@ -131,9 +131,9 @@ def decode_position(value: bytes | None) -> Position:
         ) from None
 
 
-def position_before_block(height: int) -> Place:
+def position_before_block(height: int) -> LedgerPosition:
     """Return the position just before the first event of the block at `height`."""
-    return Place(height - 1, INDEX_MAX) if height > 0 else Place(0, 0)
+    return LedgerPosition(height - 1, INDEX_MAX) if height > 0 else LedgerPosition(0, 0)
 
 
 def _describe_filter(settings: Position | RelayIdentity) -> str:

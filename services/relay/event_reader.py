@@ -23,7 +23,7 @@ from tallystick.services.books.database import view_models
 from tallystick.services.books.database.cursor import (
     INDEX_MAX,
     Cursor,
-    Place,
+    LedgerPosition,
     decode_position,
     last_position_in,
     parse_position,
@@ -91,7 +91,7 @@ class EventBatch:
     """A batch of events in ledger order."""
 
     events: Sequence[Event | PendingEvent]
-    until: Place
+    until: LedgerPosition
     """The batch is complete up to this position."""
     until_ms: int
     """The time of the block at `until`."""
@@ -99,9 +99,9 @@ class EventBatch:
     """The latest block in the books database."""
 
     @property
-    def newest(self) -> Place:
+    def newest(self) -> LedgerPosition:
         """The position at the end of the latest block in the books database."""
-        return Place(self.as_of.height, INDEX_MAX)
+        return LedgerPosition(self.as_of.height, INDEX_MAX)
 
     @property
     def is_caught_up(self) -> bool:
@@ -110,7 +110,7 @@ class EventBatch:
 
 
 def read_events_after(
-    snapshot: ReadSnapshot, event_filter: EventFilter, after: Place, payments_max: int
+    snapshot: ReadSnapshot, event_filter: EventFilter, after: LedgerPosition, payments_max: int
 ) -> EventBatch:
     """Return the events of up to `payments_max` payments after position `after`."""
     check_service_bank(snapshot, event_filter.participant)

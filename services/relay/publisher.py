@@ -16,7 +16,7 @@ import structlog
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.app.reader import retry_until_success, sleep_unless_stopped
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.relay.checkpoint import Position, RelayIdentity, TopicState
 from tallystick.services.relay.cloud_events import Message, common_headers, encode_event
@@ -34,7 +34,7 @@ IDLE_CHECKPOINT_S: Final = 10.0
 many empty blocks.
 """
 
-START: Final = Place(0, 0)
+START: Final = LedgerPosition(0, 0)
 
 log = structlog.get_logger("relay")
 
@@ -42,7 +42,7 @@ log = structlog.get_logger("relay")
 class Source(Protocol):
     """Interface for reading events in ledger order."""
 
-    async def read_events_after(self, place: Place, payments_max: int) -> EventBatch: ...
+    async def read_events_after(self, place: LedgerPosition, payments_max: int) -> EventBatch: ...
 
 
 class Topic(Protocol):
@@ -63,7 +63,7 @@ class RelayStatus:
 
     blocked_reason: str = "the relay has not started publishing yet"
     """Why publishing is currently blocked, or empty if it is not."""
-    published: Place = START
+    published: LedgerPosition = START
     """The position up to which all events have been published."""
     published_ms: int = 0
     """The time of the block at `published`."""
@@ -162,7 +162,7 @@ class Relay:
         finally:
             read_task.cancel()
 
-    async def _read_batch(self, position: Place) -> EventBatch | None:
+    async def _read_batch(self, position: LedgerPosition) -> EventBatch | None:
         """Return the next batch, retrying until the books database can provide it. Return None if
         the relay is stopping.
         """

@@ -16,7 +16,7 @@ from tallystick.services.books.compliance.alerts.store import (
     raise_alerts,
 )
 from tallystick.services.books.compliance.screening.hits import ScreenedParty, add_hit
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.personal_data.vault import Vault
@@ -56,7 +56,7 @@ class MuleScenario:
     def make_fan_in_alert(self, payment: int = -1, **overrides: object) -> NewAlert:
         """Return Alder Bank's alert on one of the payments that the mule received."""
         outcome = self.received[payment]
-        position = Place(outcome.height, outcome.index).position
+        position = LedgerPosition(outcome.height, outcome.index).position
         fields = {
             "source": AlertSource.RULE,
             "bank": ALDER,

@@ -10,7 +10,7 @@ from sqlalchemy import Connection, delete, insert
 
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.transactions import Ruling
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.store.fraud_tables import (
     HEALTH,
     NOTICES,
@@ -71,8 +71,8 @@ class FraudAlertScenario:
     later", the final outcome of "let go".
     """
 
-    def get_position(self, name: str) -> Place:
-        return Place(self.outcomes[name].height, self.outcomes[name].index)
+    def get_position(self, name: str) -> LedgerPosition:
+        return LedgerPosition(self.outcomes[name].height, self.outcomes[name].index)
 
     def write_alerts(self, connection: Connection) -> None:
         """Write the alerts for `SCORES`, and delete all dispositions and health reports."""

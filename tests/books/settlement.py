@@ -32,7 +32,7 @@ from tallystick.network.wire.transactions.controls import (
     RestrictionFlag,
 )
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, AccountHolder, FakeLedger
 
 CUSTOMER: Final = b"c" * 32
@@ -53,7 +53,7 @@ class SettlementScenario:
     """
 
     town: FakeLedger = field(default_factory=FakeLedger)
-    places: dict[str, Place] = field(default_factory=dict)
+    places: dict[str, LedgerPosition] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         banks = ALDER, ALDER, ALDER, ALDER, BIRCH, BIRCH, CEDAR
@@ -77,7 +77,7 @@ class SettlementScenario:
                 name,
                 outcome.reason,
             )
-            self.places[name.lstrip("!")] = Place(outcome.height, outcome.index)
+            self.places[name.lstrip("!")] = LedgerPosition(outcome.height, outcome.index)
         return outcomes
 
     def make_instruction(

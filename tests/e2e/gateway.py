@@ -31,7 +31,7 @@ class GatewayDriver:
         result = await self.gateway.inbox._intake.ingest_file(
             ["<All>{}</All>".format("".join(texts)).encode()]
         )
-        assert result.bad is None
+        assert result.rejection is None
 
     async def process_messages(self) -> list[str]:
         """Process each open message once, then consume the new responses and return their statuses

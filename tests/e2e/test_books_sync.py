@@ -127,7 +127,7 @@ async def test_repeatedly_killed_follower_loses_nothing(
         assert heights == list(range(len(heights)))
         settled = 0
         for position in connection.scalars(select(tables.payments.c.position)).all():
-            verdict = verifier.receipt(receipts.at(decode_position(position)))
+            verdict = verifier.receipt(receipts.build_receipt(decode_position(position)))
             assert verdict.ok, verdict
             settled += verdict.status is Status.SETTLED
         assert connection.scalar(select(func.sum(tables.blocks.c.transactions))) == settled
@@ -182,11 +182,17 @@ async def test_monitor_reports_only_stopped_validator(
     statuses = HttpStatusSource(config_of(network.folder), network.file)
     monitor = NodeMonitor(database, statuses)
     await monitor.poll_once()
-    assert [member.is_up for member in await books.ask(list_validator_statuses, bank)] == [True] * 4
+    assert [member.is_up for member in await books.run_query(list_validator_statuses, bank)] == [
+        True
+    ] * 4
     stopped_name = network.running[-1]
     await asyncio.to_thread(network.stop_node, stopped_name)
     await monitor.poll_once()
-    down = [member for member in await books.ask(list_validator_statuses, bank) if not member.is_up]
+    down = [
+        member
+        for member in await books.run_query(list_validator_statuses, bank)
+        if not member.is_up
+    ]
     assert [(member.name, member.state) for member in down] == [(stopped_name, MemberState.SILENT)]
     assert down[0].sentence
     await statuses.close()

@@ -134,7 +134,7 @@ def get_account(name: str) -> str:
 
 def list_verdicts(name: str) -> list[Verdict]:
     findings = diagnose_bank_access(Path(name), Path(name, "tokens", f"{name}.jwt"))
-    return [finding.verdict for finding in findings]
+    return [finding.severity for finding in findings]
 
 
 @pytest.mark.parametrize(

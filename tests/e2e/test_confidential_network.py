@@ -97,7 +97,9 @@ def test_one_change_cannot_set_tiers_at_two_banks(network: RunningNetwork) -> No
 def list_errors(network: RunningNetwork, token_file: Path) -> dict[str, str]:
     findings = diagnose_bank_access(network.folder, token_file)
     assert findings
-    return {finding.about: finding.says for finding in findings if finding.verdict != Verdict.OK}
+    return {
+        finding.subject: finding.message for finding in findings if finding.severity != Verdict.OK
+    }
 
 
 def test_doctor_warns_a_bank_that_hosts_a_network_role(network: RunningNetwork) -> None:
@@ -143,7 +145,7 @@ def test_doctor_reports_bank_identity_provider_with_read_all_scope(
     config = replace(load_config(network.folder / "nodes/operator-a/node.toml"), issuers=issuers)
     for participant, verdict in (('"any"', Verdict.OK), ("3", Verdict.ERROR)):
         issuers.write_text(table.replace('"any"', participant))
-        assert max(finding.verdict for finding in diagnose_node_access(config)) == verdict
+        assert max(finding.severity for finding in diagnose_node_access(config)) == verdict
 
 
 def test_generated_configs_use_the_banks_own_books_service(

@@ -58,14 +58,14 @@ def test_restored_books_service_needs_enough_unpruned_validators_to_catch_up(
         network.start_books("bank-b")
         network.fund(network.account("bank-a"), "100.00")
         with network.blocking_wallet("bank-a") as payer:
-            network._known(payer.pay(account, "1.25", "USD"))
+            network._wait_until_replicated(payer.pay(account, "1.25", "USD"))
             body = json.dumps({"account": account.hex(), "reason": "Unusual payer"}).encode()
             case = books.call(
                 "POST", "/v1/cases", body, token, {"Content-Type": "application/json"}
             )
             assert case.status == 200, case.body
             backup = json.loads(run_cli(f"tallystick books backup {CONFIG} --to backups --json"))
-            payment = network._known(payer.pay(account, "2.50", "USD"))
+            payment = network._wait_until_replicated(payer.pay(account, "2.50", "USD"))
 
         def restore_backup() -> None:
             network.stop_books("bank-b")
@@ -92,4 +92,4 @@ def read_alerts(network: RunningNetwork) -> str:
     query = network._books["bank-b"].database.read(
         list_open_alerts_of_kind, BooksAlertKind.HISTORY_GONE
     )
-    return " ".join(network._wait(query).values())
+    return " ".join(network._run_coroutine(query).values())

@@ -90,7 +90,7 @@ def uetr() -> str:
 async def wait_until_indexed(hub, id_: bytes) -> None:
     books = hub.gateway.pending.books
     async with asyncio.timeout(60):
-        while not await books.ask(find_settled_payments, [id_]):
+        while not await books.run_query(find_settled_payments, [id_]):
             await asyncio.sleep(0.1)
 
 
@@ -138,7 +138,7 @@ async def test_rejected_message_is_not_retried_after_restore(net, new_office, ue
 
 async def test_file_is_rejected_if_retry_is_dated_too_far_ahead(net, new_office, uetr):
     async def file_rejection(hub, text: str) -> str | None:
-        rejection = (await hub.gateway.inbox._intake.ingest_file([text.encode()])).bad
+        rejection = (await hub.gateway.inbox._intake.ingest_file([text.encode()])).rejection
         return rejection and rejection.reason
 
     office = new_office()
@@ -289,7 +289,7 @@ async def test_retried_return_reduces_refundable_amount(net, new_office, uetr):
             assert await hub.answers(payment_on(uetr, 0, RETURN)) == ["ACSC"]
             return_id = derive_payment_id(RETURN, uetr, 2)
             await wait_until_indexed(hub, return_id)
-            use = await hub.gateway.pending.books.ask(find_id_use, bank.account, return_id)
+            use = await hub.gateway.pending.books.run_query(find_id_use, bank.account, return_id)
             outcome = await bank.resolve(bank.account, return_id)
             assert use.time_ms == outcome.receipt.block.header.time_ms
         with pytest.raises(RefundTooLarge):

@@ -141,7 +141,7 @@ async def test_held_payment_carries_message_root_and_announced_deadline(net, off
             return [root]
 
     async with run_gateway(office, may_wait=True) as gateway, net.wallet("bank-a") as bank:
-        gateway.gateway.worker._parts.paying._sender = FakeInterbankSender()
+        gateway.gateway.worker._parts.processor._sender = FakeInterbankSender()
         assert await gateway.answers(build_message(uetr, amount="200.00")) == ["PDNG"]
         held = await bank.resolve(bank.account, derive_payment_id("pacs.008", uetr))
     signed = decode(held.receipt.transaction)
@@ -366,7 +366,7 @@ async def test_unresponsive_bank_does_not_delay_other_payments(office, uetr):
 
     async with run_gateway(office) as gateway:
         parts = gateway.gateway.worker._parts
-        parts.paying._sender = BlockingInterbankSender()
+        parts.processor._sender = BlockingInterbankSender()
         await gateway.take(
             build_message(uetr), build_message(str(uuid.uuid4())).replace("BANKFRPP", "BANKITMM")
         )

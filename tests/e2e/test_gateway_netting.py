@@ -128,7 +128,7 @@ async def test_full_queue_rejects_payment_until_recall_frees_slot(net, office):
         return build_message(uetr).replace("EUR", "USD")
 
     async with run_gateway(office) as gateway:
-        signer, now_ms = gateway.gateway.worker._parts.paying._ledger.signing, unix_ms()
+        signer, now_ms = gateway.gateway.worker._parts.processor._ledger.signing, unix_ms()
         queue = QueueTerms(now_ms + 3_600_000, 0, Priority.NORMAL, is_for_customer=False)
         terms = SigningTerms(now_ms, 600_000, may_hold=False, queue=queue)
         payments = [

@@ -125,7 +125,7 @@ async def test_queued_payment_is_pending_then_settles_once(net, office, backup, 
         "</IntrBkSttlmDt>", "</IntrBkSttlmDt><SttlmPrty>URGT</SttlmPrty>"
     )
     async with run_gateway(office) as gateway:
-        gateway.gateway.worker._parts.paying._sender = FakeInterbankSender()
+        gateway.gateway.worker._parts.processor._sender = FakeInterbankSender()
         assert await gateway.answers(order) == ["PDNG"]
         assert "queued until the account has enough funds" in gateway.responses[0]
         async with run_gateway(backup) as restored:
@@ -190,7 +190,7 @@ async def test_only_settlement_accounts_can_queue(net, office, backup, tmp_path,
         assert isinstance(decode(outcome.receipt.transaction), Transfer)
         assert (
             await gateway.gateway.inbox._intake.ingest_file([future_order.encode()])
-        ).bad.reason == "DT04"
+        ).rejection.reason == "DT04"
         assert await bank.assign_bank_role("settlement-account", account)
         await gateway.gateway.rules.refresh()
         assert await gateway.answers(future_order) == ["PDNG"]

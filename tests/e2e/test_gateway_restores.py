@@ -216,7 +216,7 @@ async def test_restored_store_reports_status_from_ledger(net, office, monkeypatc
         async with run_gateway(office) as hub:
             assert await hub.answers(build_message(uetr, STATUS_REQUEST)) == [status]
             assert await hub.answers(build_message(uetr, RECALL)) == [resolution]
-            report = await hub.gateway.worker._parts.asked.build_status_report(uetr, None)
+            report = await hub.gateway.worker._parts.inquiries.build_status_report(uetr, None)
             assert report is None if uetr == unused_uetr else f">{status[:4]}<".encode() in report
 
 
@@ -291,7 +291,9 @@ async def test_reused_msgid_is_rejected_after_restore(net, office, amounts):
         assert await hub.answers(first) == ["ACSC"] * 2
     restore_store(empty_backup)
     async with run_gateway(office) as hub:
-        assert (await hub.gateway.inbox._intake.ingest_file([second.encode()])).bad.reason == "DU01"
+        assert (
+            await hub.gateway.inbox._intake.ingest_file([second.encode()])
+        ).rejection.reason == "DU01"
         redated_file = re.sub("<CreDtTm>[^<]*", "<CreDtTm>2026-01-02T03:04:05Z", first)
         assert await hub.answers(redated_file) == ["ACSC"] * 2
     assert await fetch_payee_balance(net) == balance + 3_00
@@ -366,7 +368,11 @@ async def test_file_with_changed_payment_ids_pays_nothing_after_restore(
         intake_result = await intake.ingest_file([second.encode()])
         statuses = await hub.process_messages()
     assert await fetch_payee_balance(net) == balance + 2_00
-    assert intake_result.bad.reason == "DU01" if is_checked_on_intake else "RJCT AM05" in statuses
+    assert (
+        intake_result.rejection.reason == "DU01"
+        if is_checked_on_intake
+        else "RJCT AM05" in statuses
+    )
 
 
 COVER = "pacs.009.001.08"
@@ -478,6 +484,6 @@ async def test_reordered_identical_orders_are_not_paid_again_after_restore(
         reordered = file.replace(order + order, bob + alice)
         assert (
             await hub.gateway.inbox._intake.ingest_file([reordered.encode()])
-        ).bad.reason == "DU01"
+        ).rejection.reason == "DU01"
         await hub.process_messages()
     assert await fetch_payee_balance(net) - balance_before == 100

@@ -485,7 +485,7 @@ async def test_deal_with_missing_earlier_side_is_not_reported_failed(
     async with party_a.open_wallet() as wallet_a, party_b.open_wallet() as wallet_b:
         terms = {"settle_by_ms": deal.settle_by_ms, "request": deal.name_hash}
         common_args = {"account": party_a.account, "id": bytes(32), "now_ms": wallet_a.now_ms()}
-        side = instruction_builder.instruction(
+        side = instruction_builder.build_instruction(
             wallet_a.terms, to_wire_legs(deal, wallet_a.terms), **common_args, **terms
         )
         await wallet_a.send_once(side, wait="ordered")

@@ -219,7 +219,10 @@ async def test_every_wallet_read_works(net):
 async def test_gateway_gets_another_banks_keys_without_reading_its_account(net):
     async with net.wallet("bank-a") as wallet:
         bank = wallet.banks.find("bank-b")
-        assert await LedgerRootKeys(wallet).of(bank.id) == ((net.signer("bank-b").key,), 1)
+        assert await LedgerRootKeys(wallet).fetch_root_keys(bank.id) == (
+            (net.signer("bank-b").key,),
+            1,
+        )
 
 
 async def test_live_read_queries_two_validators_and_saved_proof_queries_three(

@@ -114,8 +114,8 @@ class Exploration:
             if not isinstance(member.engine, Raft) or not member.up:
                 continue
             state = member.engine._state
-            for height in range(state.final_height + 1, state.commit + 1):
-                link = state.log.link_at(height)
+            for height in range(state.final_height + 1, state.commit_index + 1):
+                link = state.log.block_hash_at(height)
                 committed_link = self.committed.setdefault(height, link)
                 require(
                     committed_link == link,
@@ -126,8 +126,11 @@ class Exploration:
                 if isinstance(other.engine, Raft) and other.up:
                     peer_state = other.engine._state
                     if peer_state.term == state.term and progress.match > peer_state.final_height:
-                        link = state.log.link_at(progress.match)
-                        require(peer_state.log.link_at(progress.match) == link, "match is not true")
+                        link = state.log.block_hash_at(progress.match)
+                        require(
+                            peer_state.log.block_hash_at(progress.match) == link,
+                            "match is not true",
+                        )
 
     def _fire_timeouts(self) -> None:
         """Fire the timeout of one validator and a random share of the others. The rest see no time

@@ -91,8 +91,11 @@ def plant_ack_of_whole_log(patch: pytest.MonkeyPatch) -> None:
 
 def plant_commit_past_append(patch: pytest.MonkeyPatch) -> None:
     def trust_leader_commit(engine_state: RaftState) -> None:
-        engine_state.commit = Height(
-            max(engine_state.commit, min(engine_state.leader_commit, engine_state.log.last_height))
+        engine_state.commit_index = Height(
+            max(
+                engine_state.commit_index,
+                min(engine_state.leader_commit, engine_state.log.last_height),
+            )
         )
 
     patch.setattr(follower, "advance_commit", trust_leader_commit)
@@ -120,7 +123,7 @@ def plant_unpersisted_term_and_vote(patch: pytest.MonkeyPatch) -> None:
         return raft_state.RECORD.encode(replace(decoded, term=View(0), voted_for=None))
 
     patch.setattr(raft_state.RaftState, "_encode_record", record_without_term)
-    patch.setattr(double_sign_guard.DoubleSignGuard, "floor", property(lambda _: View(0)))
+    patch.setattr(double_sign_guard.DoubleSignGuard, "min_view", property(lambda _: View(0)))
     patch.setattr(double_sign_guard.DoubleSignGuard, "may_change_view", lambda *_: True)
     patch.setattr(double_sign_guard.DoubleSignGuard, "may_prepare", lambda *_: True)
     patch.setattr(double_sign_guard.DoubleSignGuard, "may_commit", lambda *_: True)
@@ -172,8 +175,8 @@ def plant_ignored_guard(patch: pytest.MonkeyPatch) -> None:
 def plant_prepare_for_wrong_parent(patch: pytest.MonkeyPatch) -> None:
     def next_block(engine_state: state.PbftState) -> Any:
         height = (
-            engine_state.last[0] + 1
-            if engine_state.last is not None
+            engine_state.last_prepared[0] + 1
+            if engine_state.last_prepared is not None
             else engine_state.final_height + 1
         )
         link = engine_state.proposals.get(Height(height))

@@ -19,7 +19,7 @@ import tallystick.web3
 from servers.kafka import Broker, start_broker
 from servers.server_folder import ServerDirectory
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.relay.cloud_events import common_headers, encode_event
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.testing import free_base_port
@@ -130,7 +130,9 @@ def fetch_kafka_events(scene: LifecycleHarness, site: Site) -> list[Document]:
     if "TALLYSTICK_SERVICES" not in os.environ:
         event_filter, headers = EventFilter(bank_id, for_bank=True), common_headers("lifecycle")
         books = scene.get_or_create(open_site_books, site)
-        batch = scene.run(books.ask(read_events_after, event_filter, Place(0, 0), 100_000))
+        batch = scene.run(
+            books.run_query(read_events_after, event_filter, LedgerPosition(0, 0), 100_000)
+        )
         return [json.loads(encode_event(event, headers).value) for event in batch.events]
     broker, topic = scene.get_or_create(_start_kafka), f"entries-{site.indexer.port}"
     lines = 'listen = ""', 'readers = "bank"', f'topic = "{topic}"'

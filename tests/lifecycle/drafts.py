@@ -69,7 +69,7 @@ def build_unsigned_transaction(scene: "LifecycleHarness", payment: Payment) -> T
     common = {"account": payment.sender.id, "id": payment.id, "now_ms": now_ms()}
     terms = wallet.wallet.terms
     if len(order.amounts) > 1 or order.kind in ("authorization", "deal", "queue"):
-        return instruction_builder.instruction(
+        return instruction_builder.build_instruction(
             terms, **_instruction_fields(scene, payment), **common
         )
     payee, amount, asset = single_leg_args(payment)

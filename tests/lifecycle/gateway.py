@@ -124,7 +124,7 @@ def _create_template_gateway(scene: LifecycleHarness) -> Path:
 async def _wait_for_height(books: Books, height: int) -> None:
     while True:
         with suppress(Refused):  # the books have no block yet
-            if await books.ask(lambda snapshot: snapshot.as_of.height) >= height:
+            if await books.run_query(lambda snapshot: snapshot.as_of.height) >= height:
                 return
         await asyncio.sleep(0.05)
 

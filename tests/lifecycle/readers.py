@@ -26,7 +26,7 @@ from tallystick.__main__ import app
 from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT
 from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.network.proofs.statement_verifier import verify_statement
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.index.account_proofs import enable_proofs, store_proof
 from tallystick.services.iso.account_reports import Reporter, ReportFile
@@ -509,7 +509,10 @@ def _build_reporter(scene: LifecycleHarness, account: Account) -> Reporter:
 def camt052(scene: LifecycleHarness, account: Account) -> Report:
     async def fetch_reports() -> list[ReportFile]:
         reporter, now = _build_reporter(scene, account), datetime.now(UTC)
-        days = (reporter.day(INTRADAY_REPORT, account.id, day, now) for day in scene.days)
+        days = (
+            reporter.generate_daily_reports(INTRADAY_REPORT, account.id, day, now)
+            for day in scene.days
+        )
         return [file for files in days async for file in files]
 
     pages = [page for page in map(parse_page, scene.run(fetch_reports())) if page.currency == ASSET]
@@ -521,12 +524,12 @@ def camt052(scene: LifecycleHarness, account: Account) -> Report:
 class _FakeOutbox:
     def __init__(self) -> None:
         self.files: list[ReportFile] = []
-        self.until = Place(0, 0)
+        self.until = LedgerPosition(0, 0)
 
-    async def position(self) -> Place:
+    async def position(self) -> LedgerPosition:
         return self.until
 
-    async def publish(self, files: Sequence[ReportFile], until: Place) -> None:
+    async def publish(self, files: Sequence[ReportFile], until: LedgerPosition) -> None:
         self.files += files
         self.until = until
 

@@ -96,7 +96,7 @@ def run_pruning_test() -> None:
 
 
 def patch_pruner_to_delete_table(patch: pytest.MonkeyPatch, table: bytes) -> None:
-    original = pruner.next_prunable_range
+    original = pruner.find_prunable_range
 
     def prune_whole_table(
         store: Store, genesis: Genesis, keep_ms: int = 0
@@ -107,7 +107,7 @@ def patch_pruner_to_delete_table(patch: pytest.MonkeyPatch, table: bytes) -> Non
         deletions = dict.fromkeys(key for key, _ in store.scan(table))
         return replace(block_range, steps=[*block_range.steps, deletions])
 
-    patch.setattr(pruner, "next_prunable_range", prune_whole_table)
+    patch.setattr(pruner, "find_prunable_range", prune_whole_table)
 
 
 @mutant(run_pruning_test)

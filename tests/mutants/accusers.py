@@ -217,11 +217,11 @@ def service_pays_nothing(patch: pytest.MonkeyPatch) -> None:
     """
 
     def count(original: Count, at: Any, served: Any) -> int | None:
-        before = {bank: tracked.unfair for bank, tracked in at._banks.items()}
+        before = {bank: tracked.unfair_count for bank, tracked in at._banks.items()}
         result = original(at, served)
         for bank, tracked in at._banks.items():
-            if tracked.unfair < before.get(bank, 0):
-                tracked.unfair = before[bank]
+            if tracked.unfair_count < before.get(bank, 0):
+                tracked.unfair_count = before[bank]
         return result
 
     _wrap_fairness_count(patch, count)
@@ -280,7 +280,7 @@ def expired_payments_count_as_service(patch: pytest.MonkeyPatch) -> None:
 
     def count(original: Count, at: Any, served: Any) -> int | None:
         for bank, (oldest, _) in at.pool.oldest_by_bank().items():
-            if bank in at._banks and at._banks[bank].oldest != oldest:
+            if bank in at._banks and at._banks[bank].oldest_id != oldest:
                 del at._banks[bank]
         return original(at, served)
 

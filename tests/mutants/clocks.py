@@ -34,8 +34,8 @@ def timeouts_use_wall_clock(patch: pytest.MonkeyPatch) -> None:
     """Base timeouts on the wall clock, so that a clock step fires all of them or delays them by the
     size of the step.
     """
-    steady_ms = WallClock.steady_ms
-    patch.setattr(WallClock, "steady_ms", lambda self: steady_ms(self) + self.ahead_ms)
+    steady_ms = WallClock.monotonic_ms
+    patch.setattr(WallClock, "monotonic_ms", lambda self: steady_ms(self) + self.ahead_ms)
 
 
 @mutant(make_test_killer(test_clock.test_transient_wrong_reading_is_ignored))

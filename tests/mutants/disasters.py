@@ -121,7 +121,7 @@ def generation_ends_with_the_epoch(patch: pytest.MonkeyPatch) -> None:
     def load_without_generation(guard: DoubleSignGuard, epoch: int, record: bytes | None) -> None:
         load_guard(guard, epoch, record)
         if record is not None and GUARD_RECORD.decode(record).epoch < epoch:
-            guard._floor = 0
+            guard._min_view = 0
 
     patch.setattr(DoubleSignGuard, "__init__", load_without_generation)
 

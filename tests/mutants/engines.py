@@ -63,7 +63,9 @@ def commits_old_terms_by_counting(patch: pytest.MonkeyPatch) -> None:
         if at.is_leader:
             matches = {peer: progress.match for peer, progress in at.progress.items()}
             matches[at.me] = at.own_match
-            at.commit = max(at.commit, Height(at.configuration.committed_index(matches)))
+            at.commit_index = max(
+                at.commit_index, Height(at.configuration.committed_index(matches))
+            )
 
     patch.setattr(replication, "advance_commit_index", commit)
 
@@ -131,9 +133,9 @@ def countersigned_at_append(patch: pytest.MonkeyPatch) -> None:
     original = countersignatures.sign_committed_entries
 
     def sign(at: RaftState, now_ms: int) -> None:
-        commit, at.commit = at.commit, at.log.last_height
+        commit, at.commit_index = at.commit_index, at.log.last_height
         original(at, now_ms)
-        at.commit = commit
+        at.commit_index = commit
 
     patch.setattr(countersignatures, "sign_committed_entries", sign)
 
@@ -456,7 +458,7 @@ def unforwarded_payments_count_against_leader(patch: pytest.MonkeyPatch) -> None
     patch.setattr(
         censorship_detection.CensorshipDetector,
         "record_resend",
-        lambda state, _: original(state, state.pool.arrived),
+        lambda state, _: original(state, state.pool.arrival_count),
     )
 
 

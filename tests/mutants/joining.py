@@ -89,7 +89,7 @@ def state_is_read_table_by_table(patch: pytest.MonkeyPatch) -> None:
             for table in STATE_TABLES:
                 yield from ledger.store.scan(table)
 
-        state: Any = self._states.get(peer)
+        state: Any = self._open_snapshots.get(peer)
         if state is not None:
             state.rows = scan_lazily()
         return first_chunk

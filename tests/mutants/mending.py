@@ -30,11 +30,11 @@ def snapshot_ahead_of_the_log(patch: pytest.MonkeyPatch) -> None:
 
     def begin(self: SnapshotServer, peer: NodeId, ledger: Ledger, now_ms: int) -> CatchUpMessage:
         first_message = original(self, peer, ledger, now_ms)
-        if peer in self._states:
-            rows = dict(self._states[peer].rows)
+        if peer in self._open_snapshots:
+            rows = dict(self._open_snapshots[peer].rows)
             for layer in ledger.layers.values():
                 rows.update(layer.rows)
-            self._states[peer].rows = iter(rows.items())
+            self._open_snapshots[peer].rows = iter(rows.items())
         return first_message
 
     patch.setattr(SnapshotServer, "_open_snapshot", begin)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from tallystick.consensus import engine_api
 from tallystick.consensus.accountability import double_sign_guard, rollback_detection
-from tallystick.consensus.engine_api import Restored, ValidateBlock
+from tallystick.consensus.engine_api import RestoredState, ValidateBlock
 from tallystick.consensus.pbft import engine as core
 from tallystick.consensus.pbft import normal_case, state, view_change
 from tallystick.consensus.pbft.messages import MESSAGE, Proposal, ViewChange, Vote
@@ -154,7 +154,7 @@ def own_vote_counts_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
         event = original(self, effect, now_ms)
         if isinstance(effect, engine_api.SendMessage) and effect.after_sync:
             self._step.durable.own.remove(effect.message)
-            return engine_api.MessageReceived(self.me, effect.message)
+            return engine_api.MessageReceived(self.node_id, effect.message)
         return event
 
     patch.setattr(replica.Replica, "_perform_effect", carry_out)
@@ -375,7 +375,7 @@ def members_further_ahead_do_not_count(patch: pytest.MonkeyPatch) -> None:
 
     def open_(pbft_state: state.PbftState, now_ms: int) -> None:
         same_view_changes = [
-            change for change in pbft_state.changes.values() if change.view == pbft_state.view
+            change for change in pbft_state.view_changes.values() if change.view == pbft_state.view
         ]
         if len(same_view_changes) >= pbft_state.quorum:
             original(pbft_state, now_ms)
@@ -395,9 +395,11 @@ def own_view_change_forgotten_after_a_restart(patch: pytest.MonkeyPatch) -> None
     """
     original = core.Pbft.__init__
 
-    def init(self: core.Pbft, setup: Any, crypto: Any, restored: Restored, now_ms: int) -> None:
+    def init(
+        self: core.Pbft, setup: Any, crypto: Any, restored: RestoredState, now_ms: int
+    ) -> None:
         original(self, setup, crypto, restored, now_ms)
-        self._state.changes.clear()
+        self._state.view_changes.clear()
         if not self._state.active:
             self._state.view_timer.on_view_left(now_ms)
 
@@ -411,7 +413,9 @@ def restarted_leader_goes_on(patch: pytest.MonkeyPatch) -> None:
     """
     original = core.Pbft.__init__
 
-    def init(self: core.Pbft, setup: Any, crypto: Any, restored: Restored, now_ms: int) -> None:
+    def init(
+        self: core.Pbft, setup: Any, crypto: Any, restored: RestoredState, now_ms: int
+    ) -> None:
         original(self, setup, crypto, restored, now_ms)
         self._must_leave_initial_view, self._state.may_lead = False, True
 
@@ -552,9 +556,9 @@ def fetched_rows_outlive_their_block(patch: pytest.MonkeyPatch) -> None:
     original = AccountCache.update
 
     def update(self: AccountCache, changed: Mapping[bytes, Account]) -> None:
-        fetched = self._fetched
+        fetched = self._prefetched_rows
         original(self, changed)
-        self._fetched = fetched
+        self._prefetched_rows = fetched
 
     patch.setattr(AccountCache, "update", update)
 
@@ -586,7 +590,7 @@ def spare_votes_in_its_old_epoch(patch: pytest.MonkeyPatch) -> None:
     """
 
     def build_engine(name: str, setup: engine_api.Setup, *args: Any) -> engine_api.Engine:
-        keys = {**setup.vote_keys, setup.me: bytes(32)}
+        keys = {**setup.vote_keys, setup.node_id: bytes(32)}
         return core.Pbft(dataclasses.replace(setup, vote_keys=keys), *args)
 
     patch.setattr(replica, "create_engine", build_engine)
@@ -602,9 +606,11 @@ def certificate_of_the_old_epoch_is_carried_over(patch: pytest.MonkeyPatch) -> N
     """
     original = core.Pbft.__init__
 
-    def init(self: core.Pbft, setup: Any, crypto: Any, restored: Restored, now_ms: int) -> None:
+    def init(
+        self: core.Pbft, setup: Any, crypto: Any, restored: RestoredState, now_ms: int
+    ) -> None:
         original(self, setup, crypto, restored, now_ms)
-        self._state.high = restored.final
+        self._state.high_certificate = restored.final
 
     patch.setattr(core.Pbft, "__init__", init)
 

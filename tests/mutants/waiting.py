@@ -28,7 +28,8 @@ def new_view_waits_for_equal_view_changes(patch: pytest.MonkeyPatch) -> None:
 
     def open_(pbft_state: state.PbftState, now_ms: int) -> None:
         links = [
-            change.certificate and change.certificate.link for change in pbft_state.changes.values()
+            change.certificate and change.certificate.link
+            for change in pbft_state.view_changes.values()
         ]
         if max(map(links.count, links), default=0) >= pbft_state.quorum:
             original(pbft_state, now_ms)
@@ -45,12 +46,12 @@ def lock_is_never_released(patch: pytest.MonkeyPatch) -> None:
     locked: dict[tuple[NodeId, Height], Link] = {}
 
     def on_prepared(pbft_state: state.PbftState, certificate: Certificate) -> None:
-        locked.setdefault((pbft_state.setup.me, certificate.height), certificate.link)
+        locked.setdefault((pbft_state.setup.node_id, certificate.height), certificate.link)
         original_on_prepared(pbft_state, certificate)
 
     def on_validated(pbft_state: state.PbftState, event: engine_api.BlockValidated) -> None:
         height = pbft_state.blocks[event.link].height
-        if locked.get((pbft_state.setup.me, height), event.link) != event.link:
+        if locked.get((pbft_state.setup.node_id, height), event.link) != event.link:
             event = replace(event, verdict=engine_api.ValidationResult.REFUSE)
         original_on_validated(pbft_state, event)
 

@@ -65,7 +65,9 @@ def assert_quorums_pick_safe_tip(cluster: PbftCluster) -> None:
     above every committed block.
     """
     states = [cluster.engine(node)._state for node in range(cluster.members)]
-    changes = [sign_view_change(state, View(state.view + 1), state.high) for state in states]
+    changes = [
+        sign_view_change(state, View(state.view + 1), state.high_certificate) for state in states
+    ]
     committed = max((member.disk.height for member in cluster.validators.values()), default=0)
     links = max((member.chain for member in cluster.validators.values()), key=len)
     for quorum in combinations(changes, pbft_quorum_size(cluster.members)):

@@ -117,7 +117,7 @@ def _check_raft_log(harness: ConsensusHarness, name: str, args: list[str]) -> No
     for member in _select_members(harness, args[0]):
         state = _get_raft_state(member)
         if name == "commit":
-            require(state.commit == int(args[1]), f"committed is {state.commit}")
+            require(state.commit_index == int(args[1]), f"committed is {state.commit_index}")
         elif name == "match":
             for other in _select_members(harness, args[1]):
                 match = state.progress[other.node].match

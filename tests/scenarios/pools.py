@@ -50,7 +50,7 @@ class Mempools:
             self._pools[node].add(PendingTransaction(body, bank, nodes[0], b""))
 
     def mark_forwarded(self, node: NodeId) -> None:
-        self._fairness[node].record_resend(self._pools[node].arrived)
+        self._fairness[node].record_resend(self._pools[node].arrival_count)
 
     def count_proposable(self, node: NodeId) -> int:
         """Return how many payments this validator would propose. A censor counts only those of its

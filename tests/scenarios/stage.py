@@ -33,7 +33,7 @@ from tallystick.consensus.engine_api import (
     PersistBlock,
     PersistGuard,
     PersistRecord,
-    Restored,
+    RestoredState,
     SendMessage,
     Setup,
     Tick,
@@ -128,7 +128,7 @@ class ConsensusHarness:
     def _start_member(self, node: NodeId, disk: Disk) -> Member:
         final = list(disk.final)
         blocks = [block for block in disk.kept.values() if block.height >= len(final)]
-        restored = Restored(
+        restored = RestoredState(
             disk.record,
             disk.guard,
             disk.certificate,

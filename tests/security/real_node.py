@@ -61,7 +61,7 @@ class RealNetwork:
     def start(self, compose: Callable[[NodeConfig], Composed], config: NodeConfig) -> Composed:
         async def start_parts() -> Composed:
             composed = compose(config)
-            for part in composed.parts:
+            for part in composed.components:
                 await part.start()
             return composed
 
@@ -71,7 +71,7 @@ class RealNetwork:
 
     def stop(self, composed: Composed) -> None:
         async def stop_parts() -> None:
-            for part in reversed(composed.parts):
+            for part in reversed(composed.components):
                 await part.stop()
 
         self._running.remove(composed)
@@ -80,7 +80,7 @@ class RealNetwork:
     def start_observer(self) -> RawHttpsClient:
         """Start the regulator's observer, which connects to the validator."""
         config = load_config(self.folder / "observers" / "regulator" / "node.toml")
-        peer = replace(config.peers[0], port=self.member.links.port)
+        peer = replace(config.peers[0], port=self.member.connections.port)
         return self.create_client(
             self.start(compose_observer, replace(config, api_port=0, peers=(peer,)))
         )

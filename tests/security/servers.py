@@ -141,8 +141,8 @@ def _start_books_servers(folder: Path, stack: ExitStack) -> dict[str, RunningSer
         host, port = runner.addresses[0]
         return RunningServer(app, lambda: HTTPConnection(host, port), harness.token, *parties)
 
-    rpc_handler = RpcHandler(harness.books, harness.parts.watch, "0")
-    read_latest_block = lambda: harness.books.ask(lambda snapshot: snapshot.as_of)  # noqa: E731
+    rpc_handler = RpcHandler(harness.books, harness.parts.block_watcher, "0")
+    read_latest_block = lambda: harness.books.run_query(lambda snapshot: snapshot.as_of)  # noqa: E731
     return {
         "books": serve_with_tls(_build_books_app(harness)),
         "web3": serve_with_tls(

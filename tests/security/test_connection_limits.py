@@ -19,8 +19,8 @@ _RAISE_LIMIT_SCRIPT = """
 import resource, sys
 hard = int(sys.argv[1])
 resource.setrlimit(resource.RLIMIT_NOFILE, (min(256, hard), hard))
-from tallystick.server.process.supervisor import raise_open_files
-raise_open_files()
+from tallystick.server.process.supervisor import raise_open_file_limit
+raise_open_file_limit()
 print(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 """
 

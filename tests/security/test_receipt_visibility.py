@@ -11,7 +11,7 @@ from tallystick.network.proofs.json_format import receipt_from_document
 from tallystick.network.proofs.verifier import verify_receipt
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
 from tallystick.services.books.api.viewer_scopes import build_viewer
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tests.books.ledgers import (
     ALDER,
@@ -33,7 +33,7 @@ class VisibilityScenario:
     stage: BooksHarness
     alice: AccountHolder
     bob: AccountHolder
-    positions: dict[str, Place]
+    positions: dict[str, LedgerPosition]
 
     def token(self, role: str) -> str:
         return {
@@ -62,7 +62,7 @@ def scenario(tmp_path_factory: pytest.TempPathFactory) -> Iterator[VisibilitySce
     )
     names = "level 1", "settled", "stopped", "held"
     positions = {
-        name: Place(outcome.height, outcome.index)
+        name: LedgerPosition(outcome.height, outcome.index)
         for name, outcome in zip(names, outcomes, strict=True)
     }
     with BooksHarness(tmp_path_factory.mktemp("receipts"), network) as harness:
@@ -103,7 +103,7 @@ def test_receipt_detail_depends_on_viewer(scenario: VisibilityScenario, who: str
 def test_stream_redacts_receipts_like_receipt_route(scenario: VisibilityScenario, who: str) -> None:
     subscription = StreamSubscription(scenario.get_viewer(who), None, receipts=True)
     text = scenario.stage.run(
-        scenario.stage.books.ask(encode_event_page, subscription, Place(0, 0))
+        scenario.stage.books.run_query(encode_event_page, subscription, LedgerPosition(0, 0))
     ).text
     events = [json.loads(line[6:]) for line in text.splitlines() if line.startswith(b"data: ")]
     results = {

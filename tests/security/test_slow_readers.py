@@ -12,7 +12,7 @@ from ssl import SSLSocket
 import pytest
 
 from tallystick.node.api.backup import BACKUP_LOCK
-from tallystick.node.api.dependencies import PARTS
+from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.server import bounds
 from tests.security.stage import FakeLedger, NodeApiHarness
 
@@ -93,7 +93,7 @@ def test_stalled_backup_times_out_and_frees_lock(
         resume.wait(120)
         yield from rows
 
-    harness.app[PARTS] = replace(harness.parts, ledger_rows=ledger_rows)
+    harness.app[DEPENDENCIES] = replace(harness.parts, ledger_rows=ledger_rows)
     path, token = "/v1/operations/backup", harness.issuer.token("operate")
     with harness, send_request(harness, "slow", path, "operate") as connection:
         assert connection.recv(12) == b"HTTP/1.1 200"

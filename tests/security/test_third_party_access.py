@@ -72,6 +72,6 @@ def test_resubmitting_another_banks_pending_payment_is_refused(lab: ReplicaNetwo
     submission = lab.submit(0, raw, participant=PAYER)
     assert submission not in lab.replies
     assert is_refused_as_foreign(lab, raw)
-    is_pending = lab.get_replica(0).pool.waits
+    is_pending = lab.get_replica(0).pool.has_key
     transaction = TRANSACTION.decode(raw)
     assert is_pending(transaction.account + transaction.id), "its payer is still told that it waits"

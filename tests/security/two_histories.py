@@ -200,7 +200,7 @@ async def serve_history(history: History) -> AsyncIterator[tuple[Composed, Runni
         for path in sorted(history.folder.glob("nodes/*/node.toml"))[:2]:
             config = replace(load_config(path), verifiers="inline", requests_per_s=REQUESTS_PER_S)
             nodes.append(compose_node(config, WallClock(lambda: now_ns, lambda: 0)))
-            for part in nodes[-1].parts:
+            for part in nodes[-1].components:
                 await part.start()
                 stack.push_async_callback(part.stop)
         if history.unordered:

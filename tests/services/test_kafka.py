@@ -23,7 +23,7 @@ from servers.kafka import Broker, start_broker
 from servers.server_folder import ServerDirectory
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.database.connections import open_database
-from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.table_generations import initialize_books
@@ -80,8 +80,8 @@ class GrowingBooks:
         async def read_all() -> dict[str, object]:
             database = open_database(self.url)
             books = Books(database, self.town.genesis)
-            page = await books.ask(
-                read_events_after, EventFilter(None, False), Place(0, 0), 1_000_000
+            page = await books.run_query(
+                read_events_after, EventFilter(None, False), LedgerPosition(0, 0), 1_000_000
             )
             await database.close()
             return {
@@ -145,7 +145,7 @@ def test_events_arrive_once_in_order_despite_crashes(
     expected = books.read_events()
     assert len(events) == len(expected) > 3_000
     assert {str(event.get_id()): event.get_data() for event in events} == expected
-    positions: dict[str, list[Place]] = {}
+    positions: dict[str, list[LedgerPosition]] = {}
     for event in events:
         entry = event.get_data()
         positions.setdefault(entry["account"], []).append(parse_position(entry["place"]))

@@ -79,7 +79,7 @@ class CachingReader:
         """Return this server's responses for both accounts."""
         _, alice, bob = build_sample_ledger()
         return [
-            await self.books.ask(query, ALL, holder.account, *args)
+            await self.books.run_query(query, ALL, holder.account, *args)
             for holder in (alice, bob)
             for query, args in ((history, (PaymentQuery(),)), (read_balances, ()))
         ]

@@ -131,10 +131,10 @@ class LoopClock:
 
     def __init__(self, loop: VirtualLoop) -> None:
         self.ahead_ms = 0
-        self.steady_ms = loop.now_ms
+        self.monotonic_ms = loop.now_ms
 
     def __call__(self) -> int:
-        return self.steady_ms() + self.ahead_ms
+        return self.monotonic_ms() + self.ahead_ms
 
 
 class DriverHarness:

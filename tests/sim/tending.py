@@ -25,8 +25,8 @@ from tallystick.node.maintenance.peer_client import CatchUpClient, PeerBlockFetc
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import (
     PruneResult,
-    next_prunable_range,
-    next_window_deletions,
+    find_prunable_range,
+    plan_window_deletions,
 )
 from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.maintenance.repair.procedure import (
@@ -194,18 +194,18 @@ class MaintenanceDriver:
         milliseconds.
         """
         store, genesis = host.disk.store, self.world.genesis
-        for pairs in next_window_deletions(store, genesis):
+        for pairs in plan_window_deletions(store, genesis):
             self.world.step(host, PruneRows(pairs, 0))
         if host.core is None:
             return 0  # the host lost power in the meantime
-        block_range = next_prunable_range(
+        block_range = find_prunable_range(
             store, genesis, can_reuse_ids=host.core.ledger.state.ids.may_be_reused
         )
         if block_range is None:
             return 0
         if block_range.rows:
             self._get_archive(host).write_segment(
-                block_range.first, block_range.last, block_range.rows
+                block_range.first_height, block_range.last_height, block_range.rows
             )
         self._count_event("pruned")
         # Run only some of the steps before looking for the next range, as after a power failure.

@@ -38,7 +38,7 @@ class CensoringPool:
 
 def make_censoring_replica(*args: Any) -> Replica:
     core = Replica(*args)
-    if core.me == 0:
+    if core.node_id == 0:
         core.block_builder = replace(core.block_builder, pool=CensoringPool(core.pool))  # type: ignore[arg-type]
     return core
 

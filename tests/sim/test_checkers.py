@@ -144,14 +144,14 @@ def vote_reply_frame(granted: bool = True) -> bytes:
 def guard_after_vote(candidate: int) -> bytes:
     guard = DoubleSignGuard(EPOCH, None)
     assert guard.may_change_view(TERM, vote_digest(NodeId(candidate)))
-    return guard.record()
+    return guard.encode_next_record()
 
 
 def guard_after_append() -> bytes:
     guard = DoubleSignGuard(EPOCH, None)
     assert guard.may_prepare(TERM, HEIGHT, LINK, PARENT, PARENT)
     assert guard.may_commit(TERM, HEIGHT, LINK)
-    return guard.record()
+    return guard.encode_next_record()
 
 
 def checker_with_leader() -> RaftMessageChecker:

@@ -137,7 +137,7 @@ def test_spare_replaces_validator_under_faults(seed: int) -> None:
     votes, voting = simulation.world.votes, simulation._voting_replicas()
     assert isinstance(votes, VotesByEpoch)
     assert {core.ledger.members.epoch for core in voting} == {1}, "this seed changes its members"
-    assert {core.me for core in voting} <= set(simulation.world.epochs.get_validator_ids(1))
+    assert {core.node_id for core in voting} <= set(simulation.world.epochs.get_validator_ids(1))
     assert simulation.plan.members in {signer for signer, *_ in votes.of(1).said}, (
         "the spare has voted"
     )

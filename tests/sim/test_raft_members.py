@@ -85,7 +85,7 @@ def test_raft_replaces_validator_under_faults(seed: int) -> None:
     simulation = run_simulation(seed)
     voting = simulation._voting_replicas()
     assert {core.ledger.members.epoch for core in voting} == {1}, "this seed changes its members"
-    assert simulation.replaced not in {core.me for core in voting}
+    assert simulation.replaced not in {core.node_id for core in voting}
     assert simulation.plan.members in simulation.ballots.of(1).highest_terms, (
         "the spare has promised something"
     )

@@ -218,7 +218,7 @@ def test_checker_detects_votes_outside_validators_epoch(
     (removed,) = set(world.epochs.get_validator_ids(0)) - set(world.epochs.get_validator_ids(1))
     (added,) = set(world.epochs.get_validator_ids(1)) - set(world.epochs.get_validator_ids(0))
     remaining = min(set(world.epochs.get_validator_ids(1)) & set(votes.latest))
-    durable = DoubleSignGuard(Epoch(1), None).record()
+    durable = DoubleSignGuard(Epoch(1), None).encode_next_record()
     is_raft = swapped_run.plan.engine == "raft"
     for signer, epoch, message in (
         (removed, 1, "speaks in epoch 1 of"),

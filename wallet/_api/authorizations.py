@@ -34,11 +34,11 @@ from tallystick.wallet.core.outcomes import (
     Proven,
     Reference,
     Settled,
-    before,
     get_instruction,
+    mark_as_earlier,
 )
 from tallystick.wallet.core.payment_request import PaymentRequest
-from tallystick.wallet.errors import NotFound, NotSent, WalletError, own_errors
+from tallystick.wallet.errors import NotFound, NotSent, WalletError, raises_sdk_errors
 from tallystick.wallet.history.pending_instructions import PendingInstructions
 from tallystick.wallet.verification.response_checks import outcome_from_receipt
 
@@ -92,7 +92,7 @@ class AuthorizationsMixin(WalletBase):
         payee = parse_account_id(creditor)
         now_ms = self._reference_time_ms()
         until_ms = build.to_deadline_ms(until, now_ms)
-        draft = build.instruction(
+        draft = build.build_instruction(
             self.terms,
             [Leg(self.account, payee, asset, self.terms.minor(amount, asset))],
             account=self.account,
@@ -246,7 +246,7 @@ class AuthorizationsMixin(WalletBase):
                 break
             earlier_outcome = outcome
         if earlier_outcome is not None:
-            return before(earlier_outcome)
+            return mark_as_earlier(earlier_outcome)
         # The id also finds a concurrent void, which has removed the authorization from the list.
         pending_key = await self._find_key_for_request(request, void_id, timeout_s)
         return await self._resolve_pending(pending_key, ResolveAction.VOID, void_id, timeout_s)
@@ -343,7 +343,7 @@ class AuthorizationsMixin(WalletBase):
         return extract_pending_key(latest_outcome) if is_for_request else None
 
 
-@own_errors
+@raises_sdk_errors
 def _parse_authorization_text(text: str) -> PendingKey | PaymentRequest:
     """Parse the text of an authorization or of a payment request."""
     if AUTHORIZATION_TEXT.scheme in text.upper():

@@ -41,8 +41,8 @@ from tallystick.wallet.core.outcomes import (
     ReceiptOutcome,
     Rejected,
     Settled,
-    before,
     get_instruction,
+    mark_as_earlier,
 )
 from tallystick.wallet.errors import Archived, NotFound, NotSent, OutcomeUnknown, Unreachable
 from tallystick.wallet.payment_requests.request_payer import (
@@ -105,7 +105,7 @@ class DealsMixin(WalletBase):
         for attempt in range(len(attempts), ATTEMPTS_MAX + 1):
             earlier_outcome = self._find_earlier_commitment(deal_terms, attempts, again, now_ms)
             if earlier_outcome is not None:
-                return before(earlier_outcome)
+                return mark_as_earlier(earlier_outcome)
             if attempt == ATTEMPTS_MAX:
                 break
             if is_past_deadline:
@@ -158,7 +158,7 @@ class DealsMixin(WalletBase):
             derived_id = cancellation_id(deal_terms, self.terms)
             earlier_outcome = await self.used_ids.outcome_ever(self.account, derived_id, timeout_s)
             if isinstance(earlier_outcome, Proven):
-                return before(earlier_outcome)
+                return mark_as_earlier(earlier_outcome)
             matching_attempts = self._filter_same_terms(deal_terms, attempts)
             cancelled_attempts = [side for side in matching_attempts if _is_cancelled(side)]
             last_attempt = _last_attempt(cancelled_attempts or matching_attempts or attempts)
@@ -334,7 +334,7 @@ class DealsMixin(WalletBase):
         self, deal: Deal, attempt: int, now_ms: int, timeout_s: float | None
     ) -> Outcome:
         """Send one attempt to commit to a deal, and return its outcome once it is ordered."""
-        draft = build.instruction(
+        draft = build.build_instruction(
             self.terms,
             to_wire_legs(deal, self.terms),
             account=self.account,

@@ -124,7 +124,7 @@ class GovernanceMixin(WalletBase):
         with suppress(Unreachable, Denied):  # report an error in the file first
             await self.learn_banks()
         with convert_refusals():
-            accounts = ChangePlanner(self.banks, self.terms, entries).accounts()
+            accounts = ChangePlanner(self.banks, self.terms, entries).list_accounts()
         await self._require_governance_level()
         await self.learn_assets()
         if await self._needs_policy_change(entries):
@@ -133,7 +133,7 @@ class GovernanceMixin(WalletBase):
             )
         state = await self._fetch_governance_state(accounts)
         with convert_refusals():
-            parts = ChangePlanner(self.banks, self.terms, entries).parts(state)
+            parts = ChangePlanner(self.banks, self.terms, entries).build_parts(state)
             if self.network.confidential:
                 check_tiers_stay_private(parts, state)
             sender = find_required_signer(parts, genesis, state, self.own_account)
@@ -398,8 +398,8 @@ class GovernanceMixin(WalletBase):
         bank = (await self.balance()).participant if for_bank else None
         state = await self._fetch_policy_state(accounts, bank, keys)
         with convert_refusals():
-            parts = planner.parts(state)
-            limit_sets = planner.limit_sets(state)
+            parts = planner.build_parts(state)
+            limit_sets = planner.build_limit_sets(state)
             if for_bank:
                 parts = replace(parts, roles=planner.build_bank_roles(state))
                 sender = self.account
@@ -471,7 +471,9 @@ class GovernanceMixin(WalletBase):
                 # The account belongs to another bank. The ledger checks whether it exists.
                 continue
             holders[account] = (
-                None if account_proof.value is None else account_record.read(account_proof.value)
+                None
+                if account_proof.value is None
+                else account_record.decode_account_record(account_proof.value)
             )
             if tier is not None:
                 tiers[account] = tier

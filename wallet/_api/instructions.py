@@ -140,7 +140,7 @@ class InstructionsMixin(WalletBase):
         shares = build.split_to_shares(self.terms, split, asset)
         now_ms = self._reference_time_ms()
         until_ms = None if review_until is None else build.to_deadline_ms(review_until, now_ms)
-        draft = build.instruction(
+        draft = build.build_instruction(
             self.terms,
             [Leg(self.account, share.account, asset, share.amount_minor) for share in shares],
             account=self.account,

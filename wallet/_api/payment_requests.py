@@ -30,11 +30,11 @@ from tallystick.wallet.core.payee_credential import (
     TIME_S_MAX,
     PayeeCredential,
     RootKeys,
-    check_badge_signatures,
+    check_credential_signatures,
     check_name,
     credential_digest,
     get_issuing_bank,
-    merge_badge_signatures,
+    merge_credential_signatures,
 )
 from tallystick.wallet.core.payment_request import (
     CAPTURE_S_MAX,
@@ -244,8 +244,8 @@ class PaymentRequestsMixin(WalletBase):
             )
         _, bank = self._parse_and_check_request(payment_request)
         origin = "genesis" if bank.is_founder else "original"
-        check_badge_signatures(
-            payment_request.badge, bank.name, RootKeys.of(bank), self.digester, origin
+        check_credential_signatures(
+            payment_request.badge, bank.name, RootKeys.from_participant(bank), self.digester, origin
         )
         if (
             isinstance(payment_request, PaymentRequest2)
@@ -601,7 +601,7 @@ class PaymentRequestsMixin(WalletBase):
             )
             if existing_credential is None:
                 return credential
-            return merge_badge_signatures(existing_credential, credential)
+            return merge_credential_signatures(existing_credential, credential)
 
     sign_badge = sign_payee_credential
 

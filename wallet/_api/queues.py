@@ -114,7 +114,7 @@ class QueuesMixin(WalletBase):
             options |= InstructionOption.FOR_CUSTOMER
         if allow_hold or may_wait:
             options |= InstructionOption.MAY_HOLD
-        draft = instruction_builder.instruction(
+        draft = instruction_builder.build_instruction(
             self.terms,
             [leg],
             account=self.account,

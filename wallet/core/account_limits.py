@@ -217,7 +217,7 @@ def compute_limits(
     if record.value is None:
         raise Refused(RejectReason.UNKNOWN_ACCOUNT)
     header = record.block.header
-    account_state = account_record.read(record.value)
+    account_state = account_record.decode_account_record(record.value)
     active_limits = limits_in_force(decode_limits(rules.value), header.height + 1)
     tier_limits = {
         (limit.asset, limit.rule): limit

@@ -46,7 +46,7 @@ def account_key(account: bytes) -> bytes:
     return b"account/" + account
 
 
-def read(value: bytes) -> AccountRecord:
+def decode_account_record(value: bytes) -> AccountRecord:
     """Decode an account record. Raises `Refused` if it is too large or malformed."""
     if len(value) > RECORD_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(value), bytes_max=RECORD_BYTES_MAX)

@@ -21,7 +21,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Transaction, Witness
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.wallet.core.tx_builder import validate_account_keys
-from tallystick.wallet.errors import own_errors
+from tallystick.wallet.errors import raises_sdk_errors
 from tallystick.wallet.tabular.text_encoding import to_utf8
 
 FILE_BYTES_MAX = 4 * bounds.TRANSACTION_BYTES_MAX
@@ -101,7 +101,7 @@ _encoder = msgspec.json.Encoder()
 _decoder = msgspec.json.Decoder(_ApprovalFile)
 
 
-@own_errors
+@raises_sdk_errors
 def create_approval(
     transaction: Transaction, digester: Digester, keys: tuple[bytes, ...], threshold: int
 ) -> Approval:
@@ -129,7 +129,7 @@ def sign(approval: Approval, signer: Signer) -> Approval:
     return add_signature(approval, signer.key, signer.sign(approval.digest, approval.transaction))
 
 
-@own_errors
+@raises_sdk_errors
 def add_signature(approval: Approval, key: bytes, signature: bytes) -> Approval:
     """Return the approval with an externally produced signature added, normalized to low s.
 
@@ -149,7 +149,7 @@ def add_signature(approval: Approval, key: bytes, signature: bytes) -> Approval:
     return replace(approval, signatures=tuple(sorted(signatures_by_key.items())))
 
 
-@own_errors
+@raises_sdk_errors
 def merge(one: Approval, other: Approval) -> Approval:
     """Return an approval with the signatures of both `one` and `other`.
 
@@ -167,7 +167,7 @@ def merge(one: Approval, other: Approval) -> Approval:
     return merged
 
 
-@own_errors
+@raises_sdk_errors
 def build_signed_transaction(approval: Approval) -> Transaction:
     """Return the signed transaction, with the first `threshold` signatures in key order.
 
@@ -189,7 +189,7 @@ def sign_transaction(transaction: Transaction, digest: TxDigest, signer: Signer)
     )
 
 
-@own_errors
+@raises_sdk_errors
 def sign_and_verify(signer: Signer, digest: TxDigest, subject: Transaction) -> bytes:
     """Return a signer's low-s signature on a document that no node checks before others rely on it,
     such as a payee credential. Raises `NotSent` if the signature is invalid.
@@ -227,7 +227,7 @@ def to_bytes(approval: Approval) -> bytes:
     )
 
 
-@own_errors
+@raises_sdk_errors
 def from_bytes(content: bytes, digester: Digester) -> Approval:
     """Decode an approval file and verify every signature in it.
 

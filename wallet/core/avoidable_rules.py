@@ -22,7 +22,7 @@ def find_avoidable_rules(limits: Sequence[Limit], height: int) -> list[Limit]:
     rules = {
         (limit.asset, limit.tier): limit
         for limit in candidates
-        if limit.rule == FRAUD_SCORE and ScoreRule.of(limit.limit_minor) is not None
+        if limit.rule == FRAUD_SCORE and ScoreRule.from_limit(limit.limit_minor) is not None
     }
     return [rules[key] for key in sorted(rules)]
 
@@ -35,7 +35,7 @@ def build_replacement_file(rules: Sequence[Limit]) -> str:
         "# A payment that needs review and cannot wait is then rejected with DECLINED.",
     ]
     for limit in rules:
-        rule = ScoreRule.of(limit.limit_minor)
+        rule = ScoreRule.from_limit(limit.limit_minor)
         if rule is not None:
             high_score_action = "wait" if rule.high_waits else "note"
             no_score_action = "wait" if rule.none_waits else "pass"

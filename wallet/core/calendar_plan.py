@@ -20,7 +20,7 @@ from tallystick.network.wire.transactions.queues import (
     find_calendar_error,
 )
 from tallystick.wallet.core.holiday_file import parse_holidays
-from tallystick.wallet.errors import own_errors
+from tallystick.wallet.errors import raises_sdk_errors
 from tallystick.wallet.tabular.clock_times import parse_time_of_day
 from tallystick.wallet.tabular.typed_times import parse_date
 
@@ -55,7 +55,7 @@ class OpeningHours:
     weekend: Sequence[str] = ("saturday", "sunday")
 
 
-@own_errors
+@raises_sdk_errors
 def business_days(
     hours: OpeningHours,
     first: date | str,

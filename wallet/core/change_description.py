@@ -160,7 +160,7 @@ def format_score_rule(limit: int) -> str:
 
     Examples: `from 80 %: wait; no score within 50 ms: pass`, or `off`.
     """
-    rule = ScoreRule.of(limit)
+    rule = ScoreRule.from_limit(limit)
     if rule is None:
         return "off" if limit == SCORES_OFF else f"unknown ({limit})"
     high_score_action = "wait" if rule.high_waits else "note"
@@ -284,7 +284,7 @@ def _describe_limit_set(
 
 def _describe_score_rule(limit: NewLimit, is_policy: bool) -> str:
     scope = f"{limit.asset} from accounts of tier {limit.tier}"
-    rule = ScoreRule.of(limit.limit_minor)
+    rule = ScoreRule.from_limit(limit.limit_minor)
     if limit.limit_minor == SCORES_OFF and is_policy:
         return f"The older fraud score rule (R28) is turned off for payments of {scope}"
     if limit.limit_minor == SCORES_OFF:
@@ -309,7 +309,7 @@ def _build_review_range_note(
     """Return a sentence that tells signers the largest payment that a fraud score can put on hold.
     For larger payments, the score is only recorded.
     """
-    rule = ScoreRule.of(limit.limit_minor) if limit.rule == FRAUD_SCORE else None
+    rule = ScoreRule.from_limit(limit.limit_minor) if limit.rule == FRAUD_SCORE else None
     if state is None or rule is None or not (rule.high_waits or rule.none_waits):
         return ""
     active_limits = limits_in_force(state.limits, max(limit.from_height, state.height + 1))

@@ -115,7 +115,7 @@ class Entry:
     from a file.
     """
 
-    def fault(self, name: str, message: str) -> NoReturn:
+    def raise_field_error(self, name: str, message: str) -> NoReturn:
         """Raise `Refused` with the line number of the field `name`."""
         raise_line_error(self.lines.get(name) or self.lines.get("", 0), message)
 
@@ -194,15 +194,19 @@ def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
     for name, value in row.items():
         if name not in FIELDS[table]:
             message = f"{name!r} is not a field of [[{table}]]{_suggest_name(name, FIELDS[table])}"
-            entry.fault(name, f"{message}. Valid fields are {_format_list('{}', FIELDS[table])}")
+            entry.raise_field_error(
+                name, f"{message}. Valid fields are {_format_list('{}', FIELDS[table])}"
+            )
         is_unexpected_boolean = isinstance(value, bool) and name not in _BOOLEAN_FIELDS
         if is_unexpected_boolean or not isinstance(value, str | int | Decimal):
-            entry.fault(name, f"{name} must be a string or a number, not {_to_text(value)}")
+            entry.raise_field_error(
+                name, f"{name} must be a string or a number, not {_to_text(value)}"
+            )
         if not entry.values[name]:
-            entry.fault(name, f"{name} is empty")
+            entry.raise_field_error(name, f"{name} is empty")
     for name in REQUIRED_FIELDS[table]:
         if name not in row:
-            entry.fault("", f"[[{table}]] needs {name}")
+            entry.raise_field_error("", f"[[{table}]] needs {name}")
     return entry
 
 

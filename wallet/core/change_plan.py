@@ -61,11 +61,13 @@ def encode_score_rule(entry: Entry, current_limit: int | None) -> int:
     other_fields = sorted(SCORE_FIELDS & values.keys() - {"fraud_score"})
     if values.get("fraud_score", "").lower() == "off":
         if other_fields:
-            entry.fault(other_fields[0], f"{other_fields[0]} cannot be set when fraud_score is off")
+            entry.raise_field_error(
+                other_fields[0], f"{other_fields[0]} cannot be set when fraud_score is off"
+            )
         return SCORES_OFF
-    current_rule = None if current_limit is None else ScoreRule.of(current_limit)
+    current_rule = None if current_limit is None else ScoreRule.from_limit(current_limit)
     if current_rule is None and "fraud_score" not in values:
-        entry.fault(
+        entry.raise_field_error(
             other_fields[0],
             f"fraud scoring is not enabled yet, so {other_fields[0]} requires fraud_score",
         )
@@ -96,9 +98,9 @@ def parse_basis_points(entry: Entry, name: str) -> int:
     if points > SCORE_MAX:
         off_hint = ", or off" if name == "fraud_score" else ""
         expected = f"a percentage from 0 to 100 %, such as 80 %{off_hint}"
-        entry.fault(name, f"{name} must be {expected}, not {text!r}")
+        entry.raise_field_error(name, f"{name} must be {expected}, not {text!r}")
     if 0 < points <= 100 and not text.endswith("%"):
-        entry.fault(name, f"{text} may mean {points} % or {text} %: write it with %")
+        entry.raise_field_error(name, f"{text} may mean {points} % or {text} %: write it with %")
     return points
 
 
@@ -110,7 +112,7 @@ def _is_wait_action(entry: Entry, name: str, alternative: str) -> bool:
     """
     text = entry.values[name]
     if text.lower() not in ("wait", alternative):
-        entry.fault(name, f"{name} must be wait or {alternative}, not {text!r}")
+        entry.raise_field_error(name, f"{name} must be wait or {alternative}, not {text!r}")
     return text.lower() == "wait"
 
 
@@ -120,7 +122,7 @@ def _parse_score_timeout_ms(entry: Entry) -> int:
     is_number = number.isascii() and number.isdecimal() and len(number) < 4
     if not is_number or int(number) > SCORE_WITHIN_MS_MAX:
         expected = f"0 to {SCORE_WITHIN_MS_MAX} whole milliseconds, such as 20 ms"
-        entry.fault("score_within", f"score_within must be {expected}, not {text!r}")
+        entry.raise_field_error("score_within", f"score_within must be {expected}, not {text!r}")
     return int(number)
 
 
@@ -156,7 +158,7 @@ class ChangePlanner:
         )
         self._added_assets = {entry.values["code"] for entry in entries if entry.table == "asset"}
 
-    def accounts(self) -> set[AccountId]:
+    def list_accounts(self) -> set[AccountId]:
         """Return the accounts to which the change file assigns a tier or role. The caller must
         fetch their current state records.
         """
@@ -169,7 +171,7 @@ class ChangePlanner:
         )
         return {*tiers, *holders} - {AccountId(NO_ACCOUNT)}
 
-    def parts(self, state: GovernanceState) -> ChangeParts:
+    def build_parts(self, state: GovernanceState) -> ChangeParts:
         """Return the limits, tiers, assets and roles that the change file sets. Raises `Refused`
         with the line number and cause if an entry is invalid for this network.
         """
@@ -224,7 +226,7 @@ class ChangePlanner:
         tier = parse_whole_number(entry, "tier", maximum=3)
         limit_fields = {*RULE_BY_FIELD, *SCORE_FIELDS}
         if limit_fields.isdisjoint(entry.values):
-            entry.fault("", f"[[limit]] needs {' or '.join(RULE_BY_FIELD)}")
+            entry.raise_field_error("", f"[[limit]] needs {' or '.join(RULE_BY_FIELD)}")
         from_height = 0
         if "from_block" in entry.values:
             from_height = parse_whole_number(entry, "from_block", maximum=2**63 - 1)
@@ -249,7 +251,9 @@ class ChangePlanner:
         asset = entry.values["asset"].upper()
         if asset not in self._added_assets and asset not in self._terms.exponents:
             known_assets = ", ".join(sorted({*self._terms.exponents, *self._added_assets}))
-            entry.fault("asset", f"{asset} is not on this network (it has {known_assets})")
+            entry.raise_field_error(
+                "asset", f"{asset} is not on this network (it has {known_assets})"
+            )
         return asset
 
     def _check_limits_consistent(self, limits: Sequence[tuple[Entry, NewLimit]]) -> None:
@@ -275,7 +279,7 @@ class ChangePlanner:
             daily_text = format_grouped_amount(
                 daily_limit.limit_minor, daily_limit.asset, self._terms
             )
-            entry.fault(
+            entry.raise_field_error(
                 "one_payment",
                 f"the per-payment limit of {payment_text} exceeds the 24-hour limit of "
                 f"{daily_text}: correct one of them",
@@ -292,17 +296,19 @@ class ChangePlanner:
         code = entry.values["code"]
         has_valid_length = 3 <= len(code) <= bounds.ASSET_CODE_LENGTH_MAX
         if not (is_valid_code(code) and code[0].isalpha() and has_valid_length):
-            entry.fault(
+            entry.raise_field_error(
                 "code",
                 f"{code!r} is not a valid asset code: use 3 to 12 capital letters and digits, "
                 "such as GBP",
             )
         if code in self._terms.exponents:
-            entry.fault("code", f"{code} already exists on this network")
+            entry.raise_field_error("code", f"{code} already exists on this network")
         name = entry.values["issuer"]
         issuer = self._find_bank(name)
         if issuer is None:
-            entry.fault("issuer", f"{name!r} is not a participant: {self._describe_participants()}")
+            entry.raise_field_error(
+                "issuer", f"{name!r} is not a participant: {self._describe_participants()}"
+            )
         supply_cap_minor = self._parse_amount_field(entry, "supply_cap", code, minimum_minor=1)
         return NewAsset(code, issuer, supply_cap_minor)
 
@@ -310,10 +316,14 @@ class ChangePlanner:
         role = entry.values["role"].lower()
         valid_roles = (*ROLES, *LEVEL_4_ROLES)
         if role not in valid_roles:
-            entry.fault("role", f"unknown role {role!r}: valid roles are {', '.join(valid_roles)}")
+            entry.raise_field_error(
+                "role", f"unknown role {role!r}: valid roles are {', '.join(valid_roles)}"
+            )
         holder = self._parse_holder(entry)
         if holder == NO_ACCOUNT and role in (GOVERNOR, COMPLIANCE):
-            entry.fault("holder", f"the {role} role cannot be vacant: name its new holder")
+            entry.raise_field_error(
+                "holder", f"the {role} role cannot be vacant: name its new holder"
+            )
         self._check_account_exists(entry, "holder", holder, state)
         after_ms = 0
         if role == SUCCESSOR:
@@ -323,10 +333,10 @@ class ChangePlanner:
                 else SUCCESSOR_AFTER_DAYS
             )
             if not days:
-                entry.fault("after_days", "after_days must be at least 1")
+                entry.raise_field_error("after_days", "after_days must be at least 1")
             after_ms = days * DAY_MS
         elif "after_days" in entry.values:
-            entry.fault("after_days", "after_days applies only to the successor role")
+            entry.raise_field_error("after_days", "after_days applies only to the successor role")
         return NewRole(role, holder, after_ms, setting_digest(state.roles.get(role)))
 
     def _parse_holder(self, entry: Entry) -> AccountId:
@@ -338,7 +348,7 @@ class ChangePlanner:
         self, entry: Entry, name: str, account: AccountId, state: GovernanceState
     ) -> None:
         if state.accounts.get(account, account) is None:
-            entry.fault(name, f"there is no account {account.hex()}")
+            entry.raise_field_error(name, f"there is no account {account.hex()}")
 
     def _parse_amount_field(self, entry: Entry, name: str, asset: str, minimum_minor: int) -> int:
         text = entry.values[name]
@@ -348,7 +358,7 @@ class ChangePlanner:
                 normalize_amount(text, asset, decimals, self._decimal_sign), decimals, minimum_minor
             )
         except Refused as error:
-            entry.fault(name, error.detail)
+            entry.raise_field_error(name, error.detail)
 
     def _parse_account_field(self, entry: Entry, name: str) -> AccountId:
         """Parse a field as an account id in hex, or as a participant's name that stands for its
@@ -361,7 +371,7 @@ class ChangePlanner:
         try:
             return parse_account(text)
         except Refused:
-            entry.fault(
+            entry.raise_field_error(
                 name,
                 f"{text!r} is neither an account (40 hex digits) nor a participant: "
                 f"{self._describe_participants()}",
@@ -462,7 +472,7 @@ def parse_whole_number(entry: Entry, name: str, maximum: int) -> int:
     text = entry.values[name]
     if not (text.isascii() and text.isdecimal() and len(text) < 20 and int(text) <= maximum):
         expected = f"a whole number from 0 to {maximum}" if maximum < 2**32 else "a whole number"
-        entry.fault(name, f"{name} must be {expected}, not {text!r}")
+        entry.raise_field_error(name, f"{name} must be {expected}, not {text!r}")
     return int(text)
 
 
@@ -472,4 +482,4 @@ def check_no_duplicates(items: Sequence[tuple[Entry, str]]) -> None:
     for entry, name in items:
         first = seen.setdefault(name, entry)
         if first is not entry:
-            entry.fault("", f"{name} already appears in line {first.lines.get('', 0)}")
+            entry.raise_field_error("", f"{name} already appears in line {first.lines.get('', 0)}")

@@ -38,7 +38,7 @@ from tallystick.network.wire.transactions.controls import (
     find_controls_error,
 )
 from tallystick.wallet.core.tx_builder import ChangeParts, Terms, build_envelope, check_account
-from tallystick.wallet.errors import own_errors
+from tallystick.wallet.errors import raises_sdk_errors
 
 T = TypeVar("T", ChangePolicy, LinkCustomer, Restrict, Seize)
 
@@ -55,7 +55,7 @@ _SIGNATURE_BYTES: Final = 104
 """An upper bound on the encoded size of one signature with its key."""
 
 
-@own_errors
+@raises_sdk_errors
 def build_change_policy(
     terms: Terms,
     parts: ChangeParts,
@@ -93,7 +93,7 @@ def build_change_policy(
     return draft
 
 
-@own_errors
+@raises_sdk_errors
 def build_link_customer(
     terms: Terms,
     *,
@@ -116,7 +116,7 @@ def build_link_customer(
     return _validate_draft(LinkCustomer(*envelope, pseudonym, sorted_holders))
 
 
-@own_errors
+@raises_sdk_errors
 def build_restrict(
     terms: Terms,
     *,
@@ -154,7 +154,7 @@ def build_restrict(
     return _validate_draft(draft)
 
 
-@own_errors
+@raises_sdk_errors
 def build_seize(
     terms: Terms,
     *,
@@ -194,7 +194,7 @@ def build_seize(
     return _validate_draft(draft)
 
 
-@own_errors
+@raises_sdk_errors
 def customer_pseudonym(key: bytes, customer_number: str) -> bytes:
     """Derive a customer's 32-byte pseudonym from the bank's secret key and customer number.
 

@@ -34,7 +34,7 @@ from tallystick.network.wire.transactions import AssetCode, Bytes20, Instruction
 from tallystick.wallet.core.instruction_builder import check_leg_count, to_deadline_ms
 from tallystick.wallet.core.text_token import ShortText
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import own_errors
+from tallystick.wallet.errors import raises_sdk_errors
 
 _ATTEMPT_TAG: Final = Tag(b"tallystick/deal-attempt")
 _CANCELLATION_TAG: Final = Tag(b"tallystick/deal-cancellation")
@@ -89,7 +89,7 @@ class Deal:
 
     __repr__ = format_repr
 
-    @own_errors
+    @raises_sdk_errors
     def __init__(self, name: str, legs: Iterable[LegTerms], settle_by: datetime) -> None:
         """Validate the terms of a deal. Nothing is sent.
 
@@ -123,7 +123,7 @@ class Deal:
         return _TEXT.write(_EncodedDeal(1, self.name, legs, self.settle_by_ms))
 
     @staticmethod
-    @own_errors
+    @raises_sdk_errors
     def read(text: str) -> "Deal":
         """Parse the terms of a deal.
 

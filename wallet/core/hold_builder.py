@@ -37,7 +37,7 @@ from tallystick.wallet.core.tx_builder import (
     check_account,
     validate_encoding,
 )
-from tallystick.wallet.errors import own_errors
+from tallystick.wallet.errors import raises_sdk_errors
 
 CLOCK_SKEW_MS: Final = 60_000
 """Margin subtracted from the maximum validity period, because the nodes' clocks may be behind the
@@ -51,7 +51,7 @@ _VALUE_MAX: Final = {
 _ZERO_AMOUNT: Final = re.compile(r"0+(\.0+)?")
 
 
-@own_errors
+@raises_sdk_errors
 def build_payment(
     terms: Terms,
     *,
@@ -88,7 +88,7 @@ def build_payment(
     )
 
 
-@own_errors
+@raises_sdk_errors
 def build_decide(
     terms: Terms,
     *,
@@ -126,7 +126,7 @@ def build_decide(
     )
 
 
-@own_errors
+@raises_sdk_errors
 def build_appoint(
     terms: Terms,
     *,
@@ -165,7 +165,7 @@ def build_appoint(
     return validate_encoding(draft)
 
 
-@own_errors
+@raises_sdk_errors
 def build_attest(
     terms: Terms,
     *,

@@ -33,7 +33,7 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.instructions import ResolveAction, find_instruction_error
 from tallystick.wallet.core.payment_request import Share
 from tallystick.wallet.core.tx_builder import Terms, build_envelope, validate_encoding
-from tallystick.wallet.errors import NotSent, own_errors
+from tallystick.wallet.errors import NotSent, raises_sdk_errors
 
 LEVEL: Final = 5
 """The protocol level that introduces these transactions."""
@@ -62,8 +62,8 @@ class PendingKey(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     """The payer's total in `asset`, which is the asset of the payer's first leg."""
 
 
-@own_errors
-def instruction(
+@raises_sdk_errors
+def build_instruction(
     terms: Terms,
     legs: Sequence[Leg],
     *,
@@ -105,7 +105,7 @@ def instruction(
     return validate_encoding(draft)
 
 
-@own_errors
+@raises_sdk_errors
 def build_resolve(
     terms: Terms,
     pending: PendingKey,
@@ -139,7 +139,7 @@ def build_resolve(
     return validate_encoding(draft)
 
 
-@own_errors
+@raises_sdk_errors
 def build_redeem(
     terms: Terms,
     *,
@@ -176,7 +176,7 @@ def derive_void_id(commitment: bytes, number: int) -> PaymentId:
     return PaymentId(_VOID_TAG.hash(msgspec.msgpack.encode((commitment, number))))
 
 
-@own_errors
+@raises_sdk_errors
 def split_to_shares(terms: Terms, split: object, asset: str) -> tuple[Share, ...]:
     """Convert a split to shares in ascending order of account, whatever order it was given in."""
     if not isinstance(split, Mapping):
@@ -195,7 +195,7 @@ def check_leg_count(count: int) -> None:
         raise Refused(RejectReason.BAD_FIELD, detail)
 
 
-@own_errors
+@raises_sdk_errors
 def to_deadline_ms(until: object, now_ms: int) -> int:
     """Convert a time, or a duration from now, to Unix milliseconds. A naive time is local."""
     if isinstance(until, timedelta):

@@ -501,7 +501,7 @@ def get_instruction(outcome: Told) -> Instruction | None:
     return signed if isinstance(signed, Instruction) else None
 
 
-def before(outcome: T) -> T:
+def mark_as_earlier(outcome: T) -> T:
     """Return a copy of an outcome flagged as the result of an earlier attempt, so that the caller
     knows that the current call paid nothing.
 

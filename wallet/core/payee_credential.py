@@ -25,7 +25,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.network.wire.transactions import Bytes20, SignatureBytes
 from tallystick.wallet.core.text_token import ShortText
-from tallystick.wallet.errors import own_errors
+from tallystick.wallet.errors import raises_sdk_errors
 
 NAME_LENGTH_MAX: Final = 64
 """Maximum length of a name in characters, the same as in the genesis document."""
@@ -59,7 +59,7 @@ class PayeeCredential(Struct, array_like=True, frozen=True, forbid_unknown_field
         return _TEXT.write(self)
 
     @staticmethod
-    @own_errors
+    @raises_sdk_errors
     def read(text: str) -> "PayeeCredential":
         """Parse a payee credential. The signatures are not verified.
 
@@ -90,7 +90,7 @@ class RootKeys(NamedTuple):
     """Those of the account that has the bank's role `credential-signer`, if any."""
 
     @staticmethod
-    def of(bank: ParticipantEntry) -> "RootKeys":
+    def from_participant(bank: ParticipantEntry) -> "RootKeys":
         """Return the bank's keys as listed in the genesis document or its admission."""
         return RootKeys(frozenset(bank.keys), bank.threshold)
 
@@ -102,7 +102,7 @@ def credential_digest(
     return digester.payee_credential_digest(account, bank, name, until_s * 1_000)
 
 
-@own_errors
+@raises_sdk_errors
 def get_issuing_bank(banks: Banks, number: int) -> Bank:
     """Return the bank with id `number`. Raises `NotSent` if the directory has none."""
     if bank := banks.get(number):
@@ -113,7 +113,7 @@ def get_issuing_bank(banks: Banks, number: int) -> Bank:
     )
 
 
-@own_errors
+@raises_sdk_errors
 def check_name(name: object) -> str:
     """Validate and return an account holder's name. Raises `NotSent` for a wrong length, invisible
     characters or surrounding spaces.
@@ -131,8 +131,8 @@ def check_name(name: object) -> str:
     return name
 
 
-@own_errors
-def check_badge(badge: PayeeCredential, now_ms: int) -> None:
+@raises_sdk_errors
+def check_payee_credential(badge: PayeeCredential, now_ms: int) -> None:
     """Check a payee credential's name and expiry.
 
     Raises `NotSent` if either is invalid. The signatures are not verified.
@@ -158,8 +158,8 @@ def has_enough_signatures(badge: PayeeCredential, root: RootKeys, digester: Dige
     return len(signers) >= root.threshold
 
 
-@own_errors
-def check_badge_signatures(
+@raises_sdk_errors
+def check_credential_signatures(
     badge: PayeeCredential,
     bank_name: str,
     root_keys: RootKeys,
@@ -183,7 +183,7 @@ def check_badge_signatures(
         raise Refused(RejectReason.BAD_SIGNATURE, detail)
 
 
-def merge_badge_signatures(first: PayeeCredential, second: PayeeCredential) -> PayeeCredential:
+def merge_credential_signatures(first: PayeeCredential, second: PayeeCredential) -> PayeeCredential:
     """Merge the signatures of two copies of a payee credential. Raises `Refused` if their other
     fields differ.
     """

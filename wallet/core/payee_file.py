@@ -63,7 +63,7 @@ class PayeeFile:
 
     lines: tuple[PayeeLine, ...] = ()
     errors: tuple[LineError, ...] = ()
-    places: Mapping[str, int] = field(default_factory=dict)
+    column_positions: Mapping[str, int] = field(default_factory=dict)
     """The 0-based column position of each field."""
     ignored_columns: tuple[str, ...] = ()
     """Names of the ignored columns."""
@@ -73,7 +73,7 @@ class PayeeFile:
 
     def make_error(self, line: int, name: str, message: str) -> LineError:
         """Create an error located at the given line, in the column of the field `name`."""
-        column = self.places.get(name, -1) + 1
+        column = self.column_positions.get(name, -1) + 1
         return LineError(line, name if column else "", column, message, self.in_sheet)
 
 
@@ -160,7 +160,9 @@ def _read_rows(table: Table, header: Row) -> PayeeFile:
     ignored_columns = tuple(
         name for column, name in enumerate(names) if name and column not in columns.values()
     )
-    file = PayeeFile(places=columns, ignored_columns=ignored_columns, in_sheet=table.is_grid)
+    file = PayeeFile(
+        column_positions=columns, ignored_columns=ignored_columns, in_sheet=table.is_grid
+    )
     lines: list[PayeeLine] = []
     errors: list[LineError] = []
     ignored_details: dict[tuple[str, str], list[int]] = defaultdict(list)

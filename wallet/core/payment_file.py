@@ -95,7 +95,7 @@ class Line:
     """
 
 
-PayeeOf: TypeAlias = Callable[[str], AccountId]
+PayeeResolver: TypeAlias = Callable[[str], AccountId]
 """Resolves a payee's name, IBAN or account number to a ledger account. Raises `Refused` if there is
 no unique match.
 """
@@ -132,7 +132,7 @@ def parse_payment_file(
     ignored: Collection[str] = (),
     sheet: str = "",
     local: Localizer | None = None,
-    payee_of: PayeeOf | None = None,
+    payee_of: PayeeResolver | None = None,
 ) -> PaymentFile:
     """Parse a payment file in text or workbook format. Invalid content is reported in the result
     and never raises.
@@ -188,8 +188,8 @@ class _ParseContext:
 
     terms: Terms
     account: AccountId | None
-    local: Localizer | None
-    resolve_payee: PayeeOf
+    localizer: Localizer | None
+    resolve_payee: PayeeResolver
 
 
 def _parse_table(
@@ -269,7 +269,7 @@ class _RowParser:
     """One row being parsed, and the list that collects its errors."""
 
     row: Row
-    places: dict[str, int]
+    column_positions: dict[str, int]
     texts: dict[str, str]
     """Cell text by column name. Columns that the row lacks are omitted."""
     errors: list[LineError]
@@ -280,11 +280,13 @@ class _RowParser:
 
     def cell_kind(self, name: str) -> Kind | None:
         """Return the workbook's type for the cell in column `name`, or None for plain text."""
-        return self.row.kinds.get(self.places.get(name, -1)) if self.row.kinds else None
+        return self.row.kinds.get(self.column_positions.get(name, -1)) if self.row.kinds else None
 
     def cell_number(self, name: str) -> Number | None:
         """Return the numeric value of the workbook cell in column `name`, or None for text."""
-        return self.row.numbers.get(self.places.get(name, -1)) if self.row.numbers else None
+        return (
+            self.row.numbers.get(self.column_positions.get(name, -1)) if self.row.numbers else None
+        )
 
     def parse_cell(self, name: str, parser: Callable[[str], T]) -> T | None:
         """Parse the cell in column `name` with `parser`. On failure, record the error and return
@@ -308,7 +310,7 @@ class _RowParser:
             return None
 
     def record_error(self, name: str, message: str) -> None:
-        position = self.places.get(name, -1) + 1
+        position = self.column_positions.get(name, -1) + 1
         self.errors.append(LineError(self.row.number, name if position else "", position, message))
 
 
@@ -359,7 +361,7 @@ def _parse_line(
         ),
     )
     settle_by_ms = parser.parse_cell(
-        "settle_by", lambda text: parse_timestamp_ms(text, context.local) if text else 0
+        "settle_by", lambda text: parse_timestamp_ms(text, context.localizer) if text else 0
     )
     if payer is not None and payer == creditor:
         parser.record_error("creditor", "payer and payee are the same account")
@@ -456,7 +458,7 @@ def _register_id(
     if first_line == line.number:
         return True
     location = (
-        f"cell {column_letters(row.places['id'] + 1)}{first_line}"
+        f"cell {column_letters(row.column_positions['id'] + 1)}{first_line}"
         if in_sheet
         else f"line {first_line}"
     )

@@ -46,12 +46,12 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.payee_credential import (
     PayeeCredential,
     TimeS,
-    check_badge,
+    check_payee_credential,
     get_issuing_bank,
 )
 from tallystick.wallet.core.split_signature import split_digest
 from tallystick.wallet.core.text_token import ShortText
-from tallystick.wallet.errors import own_errors
+from tallystick.wallet.errors import raises_sdk_errors
 
 _COMMITMENT: Final = Tag(b"tallystick/payment-request")
 _ATTEMPT: Final = Tag(b"tallystick/payment-attempt")
@@ -171,7 +171,7 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
         return _TEXT.write(self)
 
     @staticmethod
-    @own_errors
+    @raises_sdk_errors
     def read(text: str) -> "PaymentRequest":
         """Parse a payment request. The payee credential is not verified.
 
@@ -444,7 +444,7 @@ def _to_minor(amount: Decimal) -> int:
     return int(amount.scaleb(-exponent)) if isinstance(exponent, int) else 0
 
 
-@own_errors
+@raises_sdk_errors
 def check_request(request: PaymentRequest, banks: Banks, chain: int, now_ms: int) -> Bank:
     """Validate a payment request and return the bank that issued its payee credential.
 
@@ -461,11 +461,11 @@ def check_request(request: PaymentRequest, banks: Banks, chain: int, now_ms: int
         raise Refused(RejectReason.BAD_FIELD, detail)
     # For an expired request, check the credential as of the expiry time, so that a later retry
     # still reports that the request is paid.
-    check_badge(request.badge, min(now_ms, request.until_ms))
+    check_payee_credential(request.badge, min(now_ms, request.until_ms))
     return get_issuing_bank(banks, request.badge.bank)
 
 
-@own_errors
+@raises_sdk_errors
 def check_reference(text: object) -> str:
     """Validate and return the reference for a new payment request.
 
@@ -485,7 +485,7 @@ def check_reference(text: object) -> str:
     return text
 
 
-@own_errors
+@raises_sdk_errors
 def amount_to_pay(
     request: PaymentRequest, amount: Decimal | str | None, exponents: Mapping[str, int]
 ) -> int:

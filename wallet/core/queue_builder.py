@@ -27,7 +27,7 @@ from tallystick.network.wire.transactions.queues import (
 )
 from tallystick.wallet.core.instruction_builder import PendingKey
 from tallystick.wallet.core.tx_builder import Terms, build_envelope, validate_encoding
-from tallystick.wallet.errors import own_errors
+from tallystick.wallet.errors import raises_sdk_errors
 
 QUEUED_FOR_MS: Final = 86_400_000
 """How long a payment without a latest time can stay queued after it becomes due."""
@@ -37,7 +37,7 @@ LEVEL: Final = 6
 PriorityName: TypeAlias = Priority | Literal["normal", "high", "urgent"]
 
 
-@own_errors
+@raises_sdk_errors
 def parse_priority(value: object) -> Priority:
     """Convert a priority or its name, or raise `NotSent`.
 
@@ -51,7 +51,7 @@ def parse_priority(value: object) -> Priority:
     raise Refused(RejectReason.BAD_FIELD, detail)
 
 
-@own_errors
+@raises_sdk_errors
 def build_queue_change(
     terms: Terms,
     pending: PendingKey,
@@ -70,7 +70,7 @@ def build_queue_change(
     return validate_encoding(draft)
 
 
-@own_errors
+@raises_sdk_errors
 def set_calendar(
     terms: Terms,
     asset: str,
@@ -118,7 +118,7 @@ def find_calendar_conflict(
     )
 
 
-@own_errors
+@raises_sdk_errors
 def build_day_extension(
     terms: Terms,
     asset: str,

@@ -65,7 +65,7 @@ def is_reformatted(before: str, after: str) -> bool:
     return _is_same_date(before, after)
 
 
-def lookup_forms(id_text: str) -> frozenset[str]:
+def build_lookup_keys(id_text: str) -> frozenset[str]:
     """Return normalized forms of a payment id, for use as lookup keys.
 
     An id shares at least one key with each version that a spreadsheet could turn it into, so

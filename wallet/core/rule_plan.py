@@ -95,7 +95,7 @@ class RulePlanner(ChangePlanner):
         first_entry, *other_entries = self._entries
         for entry in other_entries:
             if (entry.table in _BANK_TABLES) != (first_entry.table in _BANK_TABLES):
-                entry.fault(
+                entry.raise_field_error(
                     "",
                     f"[[{entry.table}]] cannot be combined with [[{first_entry.table}]], because a bank "
                     "and the network sign their own changes: split the file in two",
@@ -106,7 +106,7 @@ class RulePlanner(ChangePlanner):
         """Return the limit sets that the file changes. The caller must fetch their current rows."""
         return {key for entry in self._entries for key in self._iter_set_keys(entry)}
 
-    def limit_sets(self, state: GovernanceState) -> tuple[LimitSet, ...]:
+    def build_limit_sets(self, state: GovernanceState) -> tuple[LimitSet, ...]:
         """Return each changed set with all of its rows. Raises `Refused` with the line number if a
         row is invalid, contradicts another, or does not fit.
         """
@@ -115,7 +115,7 @@ class RulePlanner(ChangePlanner):
             for key in self._iter_set_keys(entry):
                 entries_by_key.setdefault(key, []).append(entry)
                 if len(entries_by_key) > bounds.LIMIT_SETS_CHANGED_MAX:
-                    entry.fault(
+                    entry.raise_field_error(
                         "",
                         f"a change can set the rules of at most {bounds.LIMIT_SETS_CHANGED_MAX} "
                         "tiers and accounts, counted per asset: split the file here",
@@ -147,7 +147,7 @@ class RulePlanner(ChangePlanner):
             return
         asset = self._parse_known_asset(entry)
         if ("tier" in values) == ("account" in values):
-            entry.fault("", f"[[{entry.table}]] needs either tier or account")
+            entry.raise_field_error("", f"[[{entry.table}]] needs either tier or account")
         if "account" in values:
             yield asset, 0, self._parse_account_field(entry, "account")
         elif values["tier"].lower() == "all" and entry.table != "limit":
@@ -174,7 +174,7 @@ class RulePlanner(ChangePlanner):
         self._check_consistent(additions, asset)
         for entry, row, _ in removals:
             if rows.pop(_row_identity(row), None) is None:
-                entry.fault(
+                entry.raise_field_error(
                     "remove",
                     "there is no rule with this measure, period, scope and action to remove; "
                     "`tallystick controls rules` lists the current rules",
@@ -182,7 +182,7 @@ class RulePlanner(ChangePlanner):
         for entry, row, _ in additions:
             rows[_row_identity(row)] = row
             if len(rows) > bounds.LIMIT_ROWS_MAX:
-                entry.fault(
+                entry.raise_field_error(
                     "",
                     f"a tier or account can have at most {bounds.LIMIT_ROWS_MAX} rules per asset, "
                     "including those already on the ledger: remove one",
@@ -198,9 +198,9 @@ class RulePlanner(ChangePlanner):
         removes = _parse_choice(entry, "remove", _SWITCH, default=False)
         if len(measure.periods) > 1 and "per" not in values:
             periods = ", ".join(period.name.lower() for period in measure.periods)
-            entry.fault("", f"a rule on the {measure.noun} needs per ({periods})")
+            entry.raise_field_error("", f"a rule on the {measure.noun} needs per ({periods})")
         if measure.attested and not removes and "if_missing" not in values:
-            entry.fault(
+            entry.raise_field_error(
                 "",
                 f"a rule on a {measure.noun} needs if_missing ({', '.join(_ACTIONS)}), which "
                 "applies if the service does not answer",
@@ -218,17 +218,19 @@ class RulePlanner(ChangePlanner):
             visible=_parse_choice(entry, "visible", _SWITCH, default=False),
         )
         if (error := find_row_error(row)) is not None:
-            entry.fault("", error)
+            entry.raise_field_error("", error)
         return _RowEdit(entry, row, removes)
 
     def _parse_threshold(self, entry: Entry, measure: Measure, asset: str) -> int:
         """Parse a rule's threshold in the measure's unit. Return 0 if the measure has none."""
         if not measure.threshold_max:
             if "threshold" in entry.values:
-                entry.fault("threshold", f"a rule on a {measure.noun} has no threshold: remove it")
+                entry.raise_field_error(
+                    "threshold", f"a rule on a {measure.noun} has no threshold: remove it"
+                )
             return 0
         if "threshold" not in entry.values:
-            entry.fault("", f"a rule on the {measure.noun} needs threshold")
+            entry.raise_field_error("", f"a rule on the {measure.noun} needs threshold")
         if measure.unit is Unit.MINOR:
             return self._parse_amount_field(entry, "threshold", asset, minimum_minor=0)
         if measure.unit is Unit.BASIS_POINTS:
@@ -236,7 +238,9 @@ class RulePlanner(ChangePlanner):
         text = entry.values["threshold"]
         match = _COUNT.fullmatch(" ".join(text.lower().split()))
         if match is None:
-            entry.fault("threshold", f"the {measure.noun} must be a whole number, not {text!r}")
+            entry.raise_field_error(
+                "threshold", f"the {measure.noun} must be a whole number, not {text!r}"
+            )
         return int(re.sub("[^0-9]", "", match[1]))
 
     def _check_consistent(self, edits: Sequence[_RowEdit], asset: str) -> None:
@@ -245,7 +249,9 @@ class RulePlanner(ChangePlanner):
         for entry, row, _ in edits:
             first_entry = first_entries.setdefault(_row_identity(row), entry)
             if first_entry is not entry:
-                entry.fault("", f"this rule already appears in line {first_entry.lines.get('', 0)}")
+                entry.raise_field_error(
+                    "", f"this rule already appears in line {first_entry.lines.get('', 0)}"
+                )
         for edit, other_edit in permutations(edits, 2):
             if _is_shadowed(edit.row, other_edit.row):
                 shadowed_text = format_limit_row(edit.row, asset, self._terms)
@@ -290,7 +296,9 @@ def _build_score_edits(
         "from_block" in entry.values
         and parse_whole_number(entry, "from_block", 2**63) > state.height + 1
     ):
-        entry.fault("from_block", "fraud score settings apply immediately: remove from_block")
+        entry.raise_field_error(
+            "from_block", "fraud score settings apply immediately: remove from_block"
+        )
     score_rows = [score_row for score_row in rows if score_row.measure == FRAUD_SCORE.number]
     current_row = max(
         (candidate for candidate in score_rows if candidate.action != _REJECT),
@@ -309,7 +317,7 @@ def _build_score_edits(
         )
         current_limit = current_rule.limit
         yield _RowEdit(entry, current_row, removes=True)
-    rule = ScoreRule.of(encode_score_rule(entry, current_limit))
+    rule = ScoreRule.from_limit(encode_score_rule(entry, current_limit))
     if rule is None:
         for score_row in score_rows:
             if score_row is not current_row:
@@ -346,7 +354,9 @@ def _parse_choice(entry: Entry, name: str, choices: Mapping[str, T], default: T 
         synonyms = [synonym for synonym, target in _SYNONYMS.items() if target in choices]
         suggestions = get_close_matches(choice, [*choices, *synonyms], n=1)
         hint = f" (did you mean {suggestions[0]}?)" if suggestions else ""
-        entry.fault(name, f"{name} must be one of {', '.join(choices)}, not {text!r}{hint}")
+        entry.raise_field_error(
+            name, f"{name} must be one of {', '.join(choices)}, not {text!r}{hint}"
+        )
     return choices[choice]
 
 
@@ -357,5 +367,7 @@ def _parse_wait_ms(entry: Entry) -> int:
         wait_ms_max + 1 if match is None else int(match[1]) * (1_000 if match[2] == "s" else 1)
     )
     if wait_ms > wait_ms_max:
-        entry.fault("wait", f"wait must be 0 ms to {wait_ms_max} ms, such as 200 ms, not {text!r}")
+        entry.raise_field_error(
+            "wait", f"wait must be 0 ms to {wait_ms_max} ms, such as 200 ms, not {text!r}"
+        )
     return wait_ms

@@ -11,7 +11,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import MovesMoney, Transaction
 from tallystick.network.wire.transactions.codec import body_id, decode, encode
 from tallystick.wallet.core.outcomes import Reference
-from tallystick.wallet.errors import own_errors
+from tallystick.wallet.errors import raises_sdk_errors
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ class Signed:
     __repr__ = format_repr
 
 
-@own_errors
+@raises_sdk_errors
 def build_reference(transaction: Transaction, digester: Digester) -> Reference:
     """Return the identifiers of a signed or unsigned transaction. Raises `NotSent` if it is invalid
     or for another network.
@@ -45,7 +45,7 @@ def build_reference(transaction: Transaction, digester: Digester) -> Reference:
     return Reference(decoded.account, decoded.id, digester.digest(decoded), body_id(raw))
 
 
-@own_errors
+@raises_sdk_errors
 def encode_signed(transaction: Transaction, digester: Digester) -> Signed:
     """Encode a signed transaction. Raises `NotSent` if it is unsigned, invalid or for another
     network.
@@ -61,7 +61,7 @@ def encode_signed(transaction: Transaction, digester: Digester) -> Signed:
     return Signed(raw, reference, decoded.valid_until_ms, asset)
 
 
-@own_errors
+@raises_sdk_errors
 def decode_signed(raw: bytes, digester: Digester) -> Signed:
     """Build a `Signed` from an encoded transaction, with the same checks as `seal`."""
     return encode_signed(decode(raw), digester)

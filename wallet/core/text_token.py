@@ -38,7 +38,7 @@ characters per line.
 class ShortText(Generic[T]):
     """Codec between values of one type and their checksummed text form."""
 
-    __slots__ = ("_codec", "_pattern", "_tag", "scheme", "what")
+    __slots__ = ("_codec", "_pattern", "_tag", "description", "scheme")
 
     def __init__(self, codec: Codec[T], scheme: str, label: str) -> None:
         """Create a codec. `label` names the value in errors, such as "a payment request"."""
@@ -46,7 +46,7 @@ class ShortText(Generic[T]):
         self._pattern = re.compile(rf"{scheme}:([A-Z2-7]+)")
         self._tag = Tag(b"tallystick/short-text")
         self.scheme = scheme
-        self.what = label
+        self.description = label
 
     def write(self, value: T) -> str:
         """Encode `value` as uppercase text."""
@@ -62,12 +62,12 @@ class ShortText(Generic[T]):
         if len(text) > TEXT_LENGTH_MAX:
             raise Refused(
                 RejectReason.OVERSIZED,
-                f"{self.what} must not be longer than {TEXT_LENGTH_MAX} characters",
+                f"{self.description} must not be longer than {TEXT_LENGTH_MAX} characters",
             )
         pieces = _BREAK_CHARACTERS.split(unquote(text).upper())
         match = self._pattern.search("".join(pieces))
         if match is None:
-            detail = f"this is not {self.what}: it must begin with {self.scheme}:"
+            detail = f"this is not {self.description}: it must begin with {self.scheme}:"
             raise Refused(RejectReason.BAD_FIELD, detail)
         # Any trailing words, such as an email sign-off, were joined to the text above. Try each
         # break as the end; the checksum identifies the right one.
@@ -77,7 +77,9 @@ class ShortText(Generic[T]):
             value = self._decode_body(match[1][: break_offset - begin])
             if value is not None:
                 return value
-        detail = f"a part of {self.what} is missing or mistyped: copy all of it, or scan it again"
+        detail = (
+            f"a part of {self.description} is missing or mistyped: copy all of it, or scan it again"
+        )
         raise Refused(RejectReason.BAD_FIELD, detail)
 
     def _decode_body(self, body: str) -> T | None:

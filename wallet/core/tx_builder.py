@@ -55,7 +55,7 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.wallet.core.upgrade_readiness import Readiness
-from tallystick.wallet.errors import own_errors
+from tallystick.wallet.errors import raises_sdk_errors
 
 T = TypeVar(
     "T",
@@ -85,10 +85,10 @@ VALID_FOR_MS: Final = 600_000
 payment soon provably expires.
 """
 
-id_from_uetr = own_errors(payment_details.id_from_uetr)
-id_from_reference = own_errors(payment_details.id_from_reference)
-parse_id = own_errors(payment_details.parse_id)
-parse_account = own_errors(payment_details.parse_account)
+id_from_uetr = raises_sdk_errors(payment_details.id_from_uetr)
+id_from_reference = raises_sdk_errors(payment_details.id_from_reference)
+parse_id = raises_sdk_errors(payment_details.parse_id)
+parse_account = raises_sdk_errors(payment_details.parse_account)
 uetr_of = payment_details.uetr_from_id
 
 
@@ -133,7 +133,7 @@ class Terms:
             MappingProxyType(exponents),
         )
 
-    @own_errors
+    @raises_sdk_errors
     def known_asset(self, asset: str) -> str:
         """Return `asset` if the network has it.
 
@@ -157,7 +157,7 @@ class Terms:
         """Return the number of decimal places of `asset`, including assets added since genesis."""
         return self.exponents.get(asset, money.asset_decimals(asset))
 
-    @own_errors
+    @raises_sdk_errors
     def minor(self, amount: Decimal | str, asset: str) -> int:
         """Convert a decimal amount to minor units.
 
@@ -185,7 +185,7 @@ class Terms:
         return account_id(self.chain, participant, 0)
 
 
-@own_errors
+@raises_sdk_errors
 def transfer(
     terms: Terms,
     *,
@@ -222,7 +222,7 @@ def transfer(
     return validate_encoding(draft)
 
 
-@own_errors
+@raises_sdk_errors
 def build_issue(
     terms: Terms,
     *,
@@ -249,7 +249,7 @@ def build_issue(
     return validate_encoding(draft)
 
 
-@own_errors
+@raises_sdk_errors
 def build_open_account(
     terms: Terms,
     *,
@@ -286,7 +286,7 @@ def build_open_account(
     return validate_encoding(draft)
 
 
-@own_errors
+@raises_sdk_errors
 def build_replace_keys(
     terms: Terms,
     *,
@@ -309,7 +309,7 @@ def build_replace_keys(
     return validate_encoding(ReplaceKeys(*envelope, holder, sorted_keys, threshold))
 
 
-@own_errors
+@raises_sdk_errors
 def build_activate_spare(
     terms: Terms,
     *,
@@ -335,7 +335,7 @@ def build_activate_spare(
     return _check_fields(validate_encoding(draft))
 
 
-@own_errors
+@raises_sdk_errors
 def build_change_members(
     terms: Terms,
     *,
@@ -362,7 +362,7 @@ def build_change_members(
     return _check_fields(validate_encoding(draft))
 
 
-@own_errors
+@raises_sdk_errors
 def build_change(
     terms: Terms,
     parts: ChangeParts,
@@ -382,7 +382,7 @@ def build_change(
     return _check_fields(validate_encoding(draft))
 
 
-@own_errors
+@raises_sdk_errors
 def build_raise_level(
     terms: Terms,
     *,
@@ -484,7 +484,7 @@ def validate_encoding(draft: T) -> T:
     return cast("T", decode(encode(draft)))
 
 
-@own_errors
+@raises_sdk_errors
 def validate_account_keys(keys: Sequence[bytes], threshold: int) -> tuple[bytes, ...]:
     """Validate an account's keys and threshold, and return the keys in ledger order. Raises
     `NotSent` if they are invalid.

@@ -19,7 +19,7 @@ from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Ready
 from tallystick.network.wire.vote_signing import ready_message
-from tallystick.wallet.errors import own_errors
+from tallystick.wallet.errors import raises_sdk_errors
 
 SEEDS_LEVEL: Final = 7
 """The first protocol level at which an account's seed can be replaced."""
@@ -263,7 +263,7 @@ def encode_readiness_file(answers: Iterable[ReadyAnswer]) -> bytes:
     return msgspec.json.format(msgspec.json.encode(file), indent=1) + b"\n"
 
 
-@own_errors
+@raises_sdk_errors
 def decode_readiness_file(content: bytes) -> tuple[ReadyAnswer, ...]:
     """Decode a readiness file without verifying its signatures; `verify_readiness` does that.
     Raises `NotSent` if the file is malformed.

@@ -35,7 +35,7 @@ from tallystick.wallet.core.outcomes import (
     ReceiptOutcome,
     Rejected,
     Settled,
-    before,
+    mark_as_earlier,
 )
 from tallystick.wallet.core.payment_request import (
     CLOCK_SKEW_MS,
@@ -349,7 +349,7 @@ def _build_instruction(
     elif review_until is not None:
         settle_by_ms = min(settle_by_ms, instruction_builder.to_deadline_ms(review_until, now_ms))
     max_validity_ms = min(tx_builder.VALID_FOR_MS, wallet.terms.max_validity_ms)
-    return instruction_builder.instruction(
+    return instruction_builder.build_instruction(
         wallet.terms,
         build_request_legs(request, wallet.account, amount_minor),
         account=wallet.account,
@@ -391,7 +391,7 @@ async def fetch_outcome_by_id(
         if outcome.ever:
             return None
         raise Unreachable(HISTORY_UNAVAILABLE, hint=HISTORY_UNAVAILABLE_HINT)
-    return before(outcome)
+    return mark_as_earlier(outcome)
 
 
 def is_id_still_reserved(wallet: PayingWallet, since_ms: int, now_ms: int) -> bool:

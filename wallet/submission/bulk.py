@@ -84,7 +84,7 @@ class BulkSubmission:
         """
         self._endpoints = endpoints
         self._checker = checker
-        self._signed = signed
+        self._transactions = signed
         self._timeout_s = timeout_s
         self._progress = progress
         self._now_ms = now_ms
@@ -118,7 +118,7 @@ class BulkSubmission:
             for position in self._leftover_positions:
                 group.create_task(self._submit_individually(position, semaphore))
         return [
-            OutcomeUnknown("The final outcome is unknown", self._signed[position].reference)
+            OutcomeUnknown("The final outcome is unknown", self._transactions[position].reference)
             if result is None
             else result
             for position, result in enumerate(self._results)
@@ -219,7 +219,7 @@ class BulkSubmission:
 
     async def _post_chunk(self, chunk: _Chunk, endpoint: Endpoint) -> HttpAnswer:
         timeout_s = self._attempt_timeout_s()
-        raw_transactions = [self._signed[position].raw for position in chunk.positions]
+        raw_transactions = [self._transactions[position].raw for position in chunk.positions]
         wait_ms = min(ATTEMPT_MS_MAX, int(timeout_s * 1_000))
         return await self._endpoints.exchange(
             endpoint,
@@ -302,7 +302,9 @@ class BulkSubmission:
         if bundle_item is None:
             raise Untrusted(f"{endpoint.name} reported a final outcome without a receipt")
         bundle, item = bundle_item
-        outcome = self._checker.bundle_item(endpoint.name, bundle, item, self._signed[position])
+        outcome = self._checker.bundle_item(
+            endpoint.name, bundle, item, self._transactions[position]
+        )
         if is_final(outcome):
             self._finish_transaction(position, mark_if_earlier(outcome, self._height_before))
         elif isinstance(outcome, Interim) and self._wait == "ordered":
@@ -324,7 +326,7 @@ class BulkSubmission:
             submission = RetryingSubmission(
                 self._endpoints,
                 self._checker,
-                self._signed[position],
+                self._transactions[position],
                 self._wait,
                 give_up_s=remaining_s,
                 now_ms=self._now_ms,
@@ -372,7 +374,9 @@ class BulkSubmission:
 
     def _is_past_deadline(self, chunk: _Chunk) -> bool:
         now_ms = self._now_ms()
-        return any(self._signed[position].valid_until_ms < now_ms for position in chunk.positions)
+        return any(
+            self._transactions[position].valid_until_ms < now_ms for position in chunk.positions
+        )
 
     def _backoff_s(self, round_: int) -> float:
         timeouts = self._endpoints.patience

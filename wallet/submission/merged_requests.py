@@ -45,7 +45,7 @@ class Attempt:
     endpoint: Endpoint
     signed: Signed
     wait: str
-    limit_s: Callable[[], float]
+    get_timeout_s: Callable[[], float]
     """Returns how long the node may take if the request starts now."""
 
 
@@ -61,7 +61,7 @@ class MergedResult:
     """The verified outcome, if the transaction reached the requested state."""
     resend: bool = False
     """Whether to repeat the attempt at the same node, with this transaction alone."""
-    silence: str = ""
+    failure_reason: str = ""
     """Why the node gave no response, or an empty string if it responded."""
 
 
@@ -90,7 +90,7 @@ class SubmissionMerger:
             or len(attempt.signed.raw) > MERGED_TRANSACTION_BYTES_MAX
         ):
             return MergedResult(resend=True)
-        timeout_s = attempt.limit_s()
+        timeout_s = attempt.get_timeout_s()
         if timeout_s < min(timeouts.first_s, timeouts.attempt_s) / 2:
             return MergedResult(resend=True)  # Its timeout would cut the others' wait short.
         items_max = min(
@@ -101,7 +101,9 @@ class SubmissionMerger:
         try:
             return await self._batcher.submit(batch_key, attempt, items_max, timeout_s)
         except QueueTimeout:
-            return MergedResult(silence=f"{endpoint.name}: no connection became free in time")
+            return MergedResult(
+                failure_reason=f"{endpoint.name}: no connection became free in time"
+            )
         finally:
             endpoint.calls -= 1
 
@@ -120,7 +122,9 @@ class SubmissionMerger:
                 http_response, timed_out = await self._post_transactions(attempts)
         except Silent as error:
             self._endpoints.silent(endpoint, error)
-            failure = MergedResult(request_ids.current_request_id(), error.sent, silence=str(error))
+            failure = MergedResult(
+                request_ids.current_request_id(), error.sent, failure_reason=str(error)
+            )
             items = batch.seal() if batch.sealed is None else batch.sealed
             return [failure] * len(items)
         if http_response.transactions_max is not None:
@@ -134,7 +138,7 @@ class SubmissionMerger:
 
     async def _post_transactions(self, attempts: Sequence[Attempt]) -> tuple[HttpAnswer, bool]:
         """Send the request. Return the response, and whether the node used up its time."""
-        limit_s = min(ATTEMPT_MS_MAX / 1_000, *(attempt.limit_s() for attempt in attempts))
+        limit_s = min(ATTEMPT_MS_MAX / 1_000, *(attempt.get_timeout_s() for attempt in attempts))
         raw_transactions = [attempt.signed.raw for attempt in attempts]
         wait_code = _WAIT_CODES[attempts[0].wait]
         started_s = time.monotonic()

@@ -28,8 +28,8 @@ from tallystick.wallet.core.outcomes import (
     ReceiptOutcome,
     Received,
     Reference,
-    before,
     is_final,
+    mark_as_earlier,
 )
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import (
@@ -266,8 +266,8 @@ class RetryingSubmission:
         if result.resend:
             return await self._try_node_unmerged(endpoint)
         self._attempts += 1
-        if result.silence:
-            self._last_failure = result.silence
+        if result.failure_reason:
+            self._last_failure = result.failure_reason
         else:
             self._reached_any_node = True
         return self._filter_interim(result.outcome)
@@ -439,7 +439,7 @@ def mark_if_earlier(outcome: T, height_before: int) -> T:
     current call started.
     """
     height = outcome.height if isinstance(outcome, Proven) else None
-    return outcome if height is None or height > height_before else before(outcome)
+    return outcome if height is None or height > height_before else mark_as_earlier(outcome)
 
 
 async def prove_expired(

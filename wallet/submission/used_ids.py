@@ -123,13 +123,13 @@ class UsedIds:
         self._height_fetched_s = -math.inf
         self._batcher = Batcher(self._look_up_batch)
         self._unmerged_until_s = -math.inf
-        self._lookups = 0
+        self._active_lookups = 0
         """The number of lookups in progress."""
 
     def reset_after_fork(self) -> None:
         """Drop the parent process's unsent lookups after a fork."""
         self._batcher.reset_after_fork()
-        self._lookups = 0
+        self._active_lookups = 0
 
     def expire_cached_height(self) -> None:
         """Make the next lookup in the books service cover the nodes' latest block.
@@ -160,7 +160,7 @@ class UsedIds:
         deadline_s = time.monotonic() + limit_s
         pause_s = timeouts.pause_s
         while True:
-            self._lookups += 1
+            self._active_lookups += 1
             try:
                 return await self._look_up_once(account, id_)
             except Unreachable as error:
@@ -168,7 +168,7 @@ class UsedIds:
                     message = f"{LOOKUP_FAILED} ({error.message})"
                     raise Unreachable(message, hint=LOOKUP_FAILED_HINT) from None
             finally:
-                self._lookups -= 1
+                self._active_lookups -= 1
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, timeouts.pause_s_max)
 
@@ -184,7 +184,7 @@ class UsedIds:
         if await self._is_unused_in_merged_lookup(account, id_):
             return NoOutcome(Word.MEMBERS)
         lookup = _ValidatorLookup(self._endpoints, self._checker, account, id_)
-        outcome = await lookup.ask()
+        outcome = await lookup.run()
         if outcome is not None:
             return outcome
         if lookup.has_unused_quorum:
@@ -207,7 +207,7 @@ class UsedIds:
         """Return True if a lookup shared with concurrent calls shows that the id is unused, and
         False if the id must be looked up individually.
         """
-        if self._lookups <= UNMERGED_CALLS_MAX or time.monotonic() < self._unmerged_until_s:
+        if self._active_lookups <= UNMERGED_CALLS_MAX or time.monotonic() < self._unmerged_until_s:
             return False
         key = (account, request_ids.current_request_id())
         queue_s = self._endpoints.patience.answer_s
@@ -226,7 +226,7 @@ class UsedIds:
         ids = [id_ for _, id_ in items]
         account, _ = items[0]
         lookup = _MergedLookup(self._endpoints, self._checker, account, ids)
-        await lookup.ask()
+        await lookup.run()
         if lookup.has_unused_quorum:
             return [payment_id.hex() not in lookup.used_ids for payment_id in ids]
         self._unmerged_until_s = time.monotonic() + SKIP_MERGING_S
@@ -337,7 +337,7 @@ class _ValidatorLookup:
         """Whether f+1 validators have responded."""
         return self._quorum.is_reached(self._responded_keys)
 
-    async def ask(self) -> ReceiptOutcome | None:
+    async def run(self) -> ReceiptOutcome | None:
         """Return the first proven outcome, or None once f+1 validators report none or all nodes
         have been queried.
         """

@@ -42,7 +42,7 @@ class TextTable:
 
     lines: list[str]
     separator: str
-    first: int = 0
+    first_line_index: int = 0
     """Index of the table's first line."""
     name: str = ""
     is_grid: bool = False
@@ -63,7 +63,7 @@ class TextTable:
         case, cells at the `one_line` positions must not contain a separator. Otherwise one missing
         quote would hide every payment up to the next quote.
         """
-        index = self.first
+        index = self.first_line_index
         while index < len(self.lines):
             line = self.lines[index]
             index += 1
@@ -130,7 +130,9 @@ def read_text_tables(content: bytes, encoding: str = "") -> list[TextTable]:
     first_line = lines[0].strip().strip('"')
     if first_line[:4].lower() == "sep=":  # Excel's separator directive, which it hides
         separator = lines[0].lstrip(' "')[4:5] or ","
-        return [TextTable(lines, separator, first=1, is_encoding_assumed=is_encoding_assumed)]
+        return [
+            TextTable(lines, separator, first_line_index=1, is_encoding_assumed=is_encoding_assumed)
+        ]
     return [
         TextTable(lines, candidate, is_encoding_assumed=is_encoding_assumed)
         for candidate in SEPARATORS

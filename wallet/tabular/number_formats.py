@@ -89,9 +89,9 @@ class _Section:
     and text.
     """
 
-    before: str = ""
-    after: str = ""
-    places: str = ""
+    prefix: str = ""
+    suffix: str = ""
+    placeholders: str = ""
     """The digit placeholders, including commas and the decimal point."""
     condition: tuple[str, Decimal] | None = None
     is_general: bool = False
@@ -109,13 +109,13 @@ def format_number(value: Decimal, code: str) -> DisplayedNumber:
         text, number = _format_general(value)
     elif not section.is_plain:
         return DisplayedNumber(f"{value:f} in the format {code}", None)
-    elif not section.places.strip(",."):
-        return DisplayedNumber(section.before + section.after, None)
+    elif not section.placeholders.strip(",."):
+        return DisplayedNumber(section.prefix + section.suffix, None)
     else:
         number = _apply_placeholders(value, section)
         text = f"{number:f}"
-    unit = " ".join(filter(None, (section.before.strip(), section.after.strip())))
-    return DisplayedNumber(f"{section.before}{text}{section.after}".strip(), number, unit)
+    unit = " ".join(filter(None, (section.prefix.strip(), section.suffix.strip())))
+    return DisplayedNumber(f"{section.prefix}{text}{section.suffix}".strip(), number, unit)
 
 
 def is_date_format(code: str) -> bool:
@@ -138,9 +138,9 @@ def _format_general(value: Decimal) -> tuple[str, Decimal]:
 
 
 def _apply_placeholders(value: Decimal, section: _Section) -> Decimal:
-    whole, _, fraction = section.places.partition(".")
+    whole, _, fraction = section.placeholders.partition(".")
     thousands = sum(len(part) - len(part.rstrip(",")) for part in (whole, fraction))
-    percents = f"{section.before}{section.after}".count("%")
+    percents = f"{section.prefix}{section.suffix}".count("%")
     scaled = value.scaleb(2 * percents - 3 * thousands, _WIDE_CONTEXT)
     return _round_to_places(scaled, sum(char in "#0?" for char in fraction))
 

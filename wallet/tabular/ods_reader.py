@@ -16,7 +16,11 @@ from zipfile import ZipFile
 from tallystick.wallet.tabular.number_formats import DisplayedNumber
 from tallystick.wallet.tabular.rows import Kind, Number, Row
 from tallystick.wallet.tabular.xlsx_reader import COLUMNS_MAX
-from tallystick.wallet.tabular.zip_parts import CORRUPT_FILE_ERRORS, invalid_workbook_error, read
+from tallystick.wallet.tabular.zip_parts import (
+    CORRUPT_FILE_ERRORS,
+    invalid_workbook_error,
+    parse_xml_part,
+)
 
 MIME_TYPE: Final = b"application/vnd.oasis.opendocument.spreadsheet"
 """Prefix of the `mimetype` part in spreadsheets and spreadsheet templates."""
@@ -224,7 +228,7 @@ class OdsSheet:
         """
         handler = _SheetHandler(self.place, dict(self.styles))
         try:
-            for _ in read(self.archive, "content.xml", handler):
+            for _ in parse_xml_part(self.archive, "content.xml", handler):
                 yield from handler.rows
                 handler.rows.clear()
         except CORRUPT_FILE_ERRORS:
@@ -247,7 +251,7 @@ def read_ods_sheets(archive: ZipFile) -> list[OdsSheet]:
     try:
         for part in ("styles.xml", "content.xml"):
             if part in archive.namelist() or part == "content.xml":
-                for _ in read(archive, part, handler):
+                for _ in parse_xml_part(archive, part, handler):
                     pass  # the handler collects the styles and the sheet names
     except CORRUPT_FILE_ERRORS:
         raise invalid_workbook_error() from None

@@ -107,7 +107,7 @@ def invalid_workbook_error() -> Refused:
     )
 
 
-def read(archive: ZipFile, part: str, handler: XmlHandler) -> Iterator[None]:
+def parse_xml_part(archive: ZipFile, part: str, handler: XmlHandler) -> Iterator[None]:
     """Parse one XML file in a zipped workbook and pass its events to a handler. Yield after each
     chunk, so that the caller can process the results incrementally.
     """
@@ -181,6 +181,6 @@ def iter_elements(archive: ZipFile, part: str) -> Iterator[tuple[str, Mapping[st
     the closing tags.
     """
     handler = _ElementCollector()
-    for _ in read(archive, part, handler):
+    for _ in parse_xml_part(archive, part, handler):
         yield from handler.completed
         handler.completed.clear()

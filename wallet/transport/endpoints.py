@@ -457,7 +457,7 @@ class Endpoints:
             return token, response
 
         token, response = await send_with_token()
-        if response.status == 401 and self.credentials.refused(token):
+        if response.status == 401 and self.credentials.discard_token(token):
             try:
                 _, response = await send_with_token()
             except Silent as error:

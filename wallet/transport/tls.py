@@ -45,7 +45,7 @@ class Credentials:
         """
         return await self.token.current() if isinstance(self.token, AppToken) else self.token or ""
 
-    def refused(self, token: str) -> bool:
+    def discard_token(self, token: str) -> bool:
         """Record that a node rejected this token, and return whether a new one can be fetched."""
         if isinstance(self.token, AppToken):
             self.token.refused(token)

@@ -23,7 +23,7 @@ from tallystick.wallet.core.payee_credential import (
     NAME_LENGTH_MAX,
     PayeeCredential,
     RootKeys,
-    check_badge_signatures,
+    check_credential_signatures,
     get_issuing_bank,
     has_enough_signatures,
 )
@@ -87,7 +87,9 @@ class Badges:
             if self._is_signed_by_cached_keys(badge):
                 return
             keys = await self._refresh_keys(badge.bank, deadline_s)
-        check_badge_signatures(badge, self._checker.banks.name_of(badge.bank), keys, self._digester)
+        check_credential_signatures(
+            badge, self._checker.banks.name_of(badge.bank), keys, self._digester
+        )
 
     async def require_bank(self, bank: int, timeout_s: float | None = None) -> None:
         """Add a bank to the wallet's directory if f+1 validators report it and it is not yet known.
@@ -155,7 +157,7 @@ class Badges:
         timeouts = self._endpoints.patience
         query = _RootKeyQuery(self._endpoints, self._checker, bank)
         pause_s = timeouts.pause_s
-        while (keys := await query.ask()) is None:
+        while (keys := await query.run()) is None:
             if self._endpoints.closed or time.monotonic() + pause_s >= deadline_s:
                 raise _unreachable_error(self._checker.banks.name_of(bank), query.failure_reason)
             await asyncio.sleep(pause_s)
@@ -186,7 +188,7 @@ class _RootKeyQuery:
         self._denials: dict[bytes, Denied] = {}
         self.failure_reason = "their responses differ"
 
-    async def ask(self) -> RootKeys | None:
+    async def run(self) -> RootKeys | None:
         """Return the keys that f+1 validators report, or None if they do not agree yet. Raise
         `Denied` if f+1 reject the token, and `NotSent` if the network has no such bank.
         """
@@ -214,11 +216,13 @@ class _RootKeyQuery:
             return None
         # Older releases cannot report keys. Fall back to the genesis keys, unless any node reports
         # different ones.
-        genesis_report = RootKeys.of(bank), ""
+        genesis_report = RootKeys.from_participant(bank), ""
         agreeing_nodes = self._outdated_nodes | self._nodes_by_keys.get(genesis_report, set())
         is_unchanged = self._nodes_by_keys.keys() <= {genesis_report}
         return (
-            RootKeys.of(bank) if is_unchanged and self._quorum.is_reached(agreeing_nodes) else None
+            RootKeys.from_participant(bank)
+            if is_unchanged and self._quorum.is_reached(agreeing_nodes)
+            else None
         )
 
     def _add_to_directory(self, name: str) -> None:

@@ -136,7 +136,7 @@ class Checker:
 
     def is_member(self, pin: bytes) -> bool:
         """Return whether a pinned TLS key belongs to a validator of the latest verified epoch."""
-        newest = self._verifier.newest
+        newest = self._verifier.newest_members
         if newest.epoch == 0:
             return pin in self._member_pins
         return any(pin == member.tls_key_hash for member in newest.members)
@@ -144,7 +144,7 @@ class Checker:
     @property
     def members(self) -> MemberSet:
         """The validator set of the latest epoch seen in a receipt or certified header."""
-        return MemberSet.of(self._verifier.newest, self.genesis.engine)
+        return MemberSet.of(self._verifier.newest_members, self.genesis.engine)
 
     def refusal(self, node: str, code: str, detail: str) -> NotAccepted | Denied:
         """Convert a node's refusal to accept a transaction to an SDK error. Raise `Untrusted` if
@@ -318,7 +318,9 @@ class Checker:
         key = account_key(account)
         if isinstance(answer, SignedAccountResponse):
             signed_record = self.record(node, bytes(answer.record), key)
-            decode_record = partial(account_record.read, signed_record.value or b"")
+            decode_record = partial(
+                account_record.decode_account_record, signed_record.value or b""
+            )
             contents = _parse_or_raise(node, "account record", decode_record)
             return CheckedAccount(contents, signed_record.block.header, (signed_record,))
         proof = answer.proof
@@ -334,7 +336,9 @@ class Checker:
                 f"{len(blind)} bytes instead of 32"
             )
         self._require_verified(node, self._verifier.record(key, value, blind, state, block))
-        record = _parse_or_raise(node, "account record", lambda: account_record.read(value))
+        record = _parse_or_raise(
+            node, "account record", lambda: account_record.decode_account_record(value)
+        )
         return CheckedAccount(record, block.header)
 
     def record(self, node: str, data: bytes, key: bytes) -> ProvenRecord:
@@ -384,7 +388,9 @@ class Checker:
         """
         proof = _parse_or_raise(node, "proof of controls", lambda: controls_from_bytes(data))
         record = _parse_or_raise(
-            node, "account record", lambda: account_record.read(proof.account.value or b"")
+            node,
+            "account record",
+            lambda: account_record.decode_account_record(proof.account.value or b""),
         )
         self._verify_record(node, proof.account)
         check = (

@@ -107,7 +107,9 @@ class AddressVerifier:
             await asyncio.gather(
                 *(self._query_node(endpoint, path, opened_query, responses) for endpoint in batch)
             )
-            if quorum.is_reached(responses.yes) or quorum.is_reached(responses.unable):
+            if quorum.is_reached(responses.confirming_nodes) or quorum.is_reached(
+                responses.abstaining_nodes
+            ):
                 return True
         return False
 
@@ -138,12 +140,12 @@ class AddressVerifier:
             async with self._wallet.endpoints.open_fresh_connection(endpoint) as connection:
                 response = await self._wallet.endpoints.call(connection, "GET", path + opened_query)
             if read_json(response, AddressResponse).fits:
-                responses.yes.add(response.key)
+                responses.confirming_nodes.add(response.key)
         except Silent as no_response:
             self._wallet.endpoints.silent(endpoint, no_response)
         except (NotFound, Denied):
             if not opened_query:  # With `opened`, the error means that the node lacks that block.
-                responses.unable.add(response.key)
+                responses.abstaining_nodes.add(response.key)
         except WalletError:
             return  # Ignore this node's response.
 
@@ -152,8 +154,8 @@ class AddressVerifier:
 class _AddressResponses:
     """The nodes' responses about an address, grouped by TLS key."""
 
-    yes: set[bytes] = field(default_factory=set)
-    unable: set[bytes] = field(default_factory=set)
+    confirming_nodes: set[bytes] = field(default_factory=set)
+    abstaining_nodes: set[bytes] = field(default_factory=set)
     """Nodes that run an older release or deny this token. If f+1 validators are in this set, the
     books service is trusted.
     """

@@ -47,7 +47,7 @@ def find_payer_without_key(options: WalletOptions, wallet: "Wallet") -> "Account
         key_source = options.folder / "wallets" / f"{options.name}.keystore.json"
     try:
         if isinstance(key_source, ExternalKey):
-            address = options.signer().address
+            address = options.load_signer().address
         else:
             address = keystore.get_stored_address(keystore.load(key_source)) if key_source else ""
     except BadKeystore:

@@ -27,9 +27,9 @@ from tallystick.network.wire.transactions import Payment, Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.reformatted_ids import (
+    build_lookup_keys,
     is_reformatted,
     iter_former_spellings,
-    lookup_forms,
 )
 from tallystick.wallet.core.signed_transaction import Signed, decode_signed
 from tallystick.wallet.core.tx_builder import parse_id
@@ -140,7 +140,7 @@ class _EarlierPaymentIndex:
     def add(self, payment: _EarlierPayment) -> None:
         if not payment.name:
             self._nameless[payment.key] = payment
-        for mark in lookup_forms(payment.name) if payment.name else ():
+        for mark in build_lookup_keys(payment.name) if payment.name else ():
             self._by_mark[payment.intent, mark].append(payment)
 
     def find(self, line: Line) -> tuple[_EarlierPayment, str] | None:
@@ -157,7 +157,7 @@ class _EarlierPaymentIndex:
 
     def _iter_similar(self, line: Line) -> Iterator[tuple[_EarlierPayment, str]]:
         intents = _possible_intents(line)
-        for intent, mark in product(intents, sorted(lookup_forms(line.id_text))):
+        for intent, mark in product(intents, sorted(build_lookup_keys(line.id_text))):
             for payment in self._by_mark.get((intent, mark), ()):
                 if is_reformatted(payment.name, line.id_text):
                     yield payment, payment.name

@@ -29,7 +29,7 @@ from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.card_numbers import card_number_error_message, find_texts_with_card_numbers
 from tallystick.wallet.core.outcomes import Settled
-from tallystick.wallet.core.payment_file import Line, PayeeOf, PaymentFile, parse_payment_file
+from tallystick.wallet.core.payment_file import Line, PayeeResolver, PaymentFile, parse_payment_file
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_for_attempt
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import has_same_intent, parse_account
@@ -143,7 +143,7 @@ class PaymentFileLoader:
             payee_names.add(text)
             return parse_account(text)  # raises an error that explains the problem
 
-        resolve_payee: PayeeOf = collect_payee_name
+        resolve_payee: PayeeResolver = collect_payee_name
         parse_args = account, self.job.ignored_columns, self.job.sheet, to_local_time
         payments = parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
         if payee_names and self.wallet.books.known:

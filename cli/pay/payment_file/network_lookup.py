@@ -26,7 +26,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.held_error import Held
-from tallystick.wallet.core.outcomes import Interim, ReceiptOutcome, Settled, before
+from tallystick.wallet.core.outcomes import Interim, ReceiptOutcome, Settled, mark_as_earlier
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.reformatted_ids import iter_former_spellings
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_as_sent, line_for_attempt
@@ -280,7 +280,7 @@ def to_line_result(earlier: ReceiptOutcome) -> PaymentResult:
     """
     if isinstance(earlier, Interim):
         return Held(earlier, "Sent before under this id")
-    return before(earlier)
+    return mark_as_earlier(earlier)
 
 
 def describe_id_conflict(wallet: "Wallet", line: Line, earlier: ReceiptOutcome) -> str:

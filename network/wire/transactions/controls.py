@@ -194,7 +194,7 @@ class Assessment(NamedTuple):
         )
 
     @classmethod
-    def of(cls, value: int) -> "Assessment":
+    def from_value(cls, value: int) -> "Assessment":
         """Decode an `Attest.value`. Every value is valid."""
         score, hit, hold = (value >> shift & 0xFFFF for shift in (0, 16, 32))
         return cls(

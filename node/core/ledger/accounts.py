@@ -47,7 +47,14 @@ def compute_account_leaves(rows: Iterable[tuple[bytes, AccountRow]]) -> dict[byt
 class AccountCache:
     """Cached read access to the certified accounts of one ledger."""
 
-    __slots__ = ("_changed", "_fetched", "_hot_accounts", "_read", "_read_row", "_rows")
+    __slots__ = (
+        "_changed_once",
+        "_hot_accounts",
+        "_prefetched_rows",
+        "_read_row",
+        "_read_rows",
+        "_recently_read",
+    )
 
     def __init__(
         self,
@@ -59,43 +66,43 @@ class AccountCache:
         `read_row` reads one certified row, durable or not, and `rows` reads several in bulk.
         """
         self._read_row = read_row
-        self._rows = rows
-        self._fetched: dict[bytes, bytes] = {}
+        self._read_rows = rows
+        self._prefetched_rows: dict[bytes, bytes] = {}
         """Rows loaded by `prefetch`."""
         # An account is in at most one of these two caches. Otherwise a stale version would reappear
         # when the newer one is evicted.
         self._hot_accounts: dict[bytes, Account] = {}
-        self._read: dict[bytes, Account] = {}
-        self._changed: dict[bytes, None] = {}
+        self._recently_read: dict[bytes, Account] = {}
+        self._changed_once: dict[bytes, None] = {}
         """Ids of accounts that a recent block changed. Their contents are not cached: few are read
         again before eviction, and caching them made a payment 2% more expensive.
         """
 
     def get(self, account: bytes) -> Account | None:
         """Return the account, or None if it does not exist. Callers must not modify it."""
-        cached = self._hot_accounts.get(account) or self._read.get(account)
+        cached = self._hot_accounts.get(account) or self._recently_read.get(account)
         if cached is None:
             row = self.get_row(account)
             if row is None:
                 return None
-            cached = self._read[account] = Account.decode_own(row.value, row.seed)
-            if len(self._read) > RECENT_ACCOUNTS_MAX:
-                _evict_oldest(self._read, RECENT_ACCOUNTS_MAX)
+            cached = self._recently_read[account] = Account.decode_trusted(row.value, row.seed)
+            if len(self._recently_read) > RECENT_ACCOUNTS_MAX:
+                _evict_oldest(self._recently_read, RECENT_ACCOUNTS_MAX)
         return cached
 
     def prefetch(self, accounts: set[bytes]) -> None:
         """Prefetch the rows of accounts that are about to be used, because a bulk read is
         faster.
         """
-        missing = accounts.difference(self._hot_accounts, self._read)
-        self._fetched = self._rows({schema.ACCOUNT + account for account in missing})
+        missing = accounts.difference(self._hot_accounts, self._recently_read)
+        self._prefetched_rows = self._read_rows({schema.ACCOUNT + account for account in missing})
 
     def get_row(self, account: bytes) -> AccountRow | None:
         """Return the account's database row, or None. `account` may be arbitrary bytes."""
         if len(account) != 20:
             return None
         key = schema.ACCOUNT + account
-        stored = self._fetched.pop(key, None) or self._read_row(key)
+        stored = self._prefetched_rows.pop(key, None) or self._read_row(key)
         return None if stored is None else decode_row(stored)
 
     def update(self, changed_accounts: Mapping[bytes, Account]) -> None:
@@ -105,9 +112,9 @@ class AccountCache:
         used accounts.
         """
         hot_accounts = self._hot_accounts
-        changed_once = self._changed
-        recently_read = self._read
-        self._fetched = {}
+        changed_once = self._changed_once
+        recently_read = self._recently_read
+        self._prefetched_rows = {}
         for account_id, account in changed_accounts.items():
             recently_read.pop(account_id, None)
             if account_id in hot_accounts:

@@ -165,7 +165,7 @@ class CertifiedState:
         writes = self._rows.unsaved
         height = layer.header.height
         time_ms = layer.header.time_ms
-        used_ids = changes.taken
+        used_ids = changes.used_ids
         self.map.commit(layer.state)
         writes.update(layer.rows)
         used_ids_table = schema.TAKEN
@@ -183,7 +183,7 @@ class CertifiedState:
         self.records.update(changes.records)
         if ChangePolicy in {type(body.transaction) for body in layer.bodies}:
             self.records.detect_attested_limits(changes.records.items())
-        for index, ended_payment in enumerate(changes.ended, start=len(layer.bodies)):
+        for index, ended_payment in enumerate(changes.resolved_payments, start=len(layer.bodies)):
             writes[schema.ENDED + ended_payment.digest] = pack_position(height, index, time_ms)
         for netting_pass in changes.passes:
             self.netting_totals[netting_pass.asset, "passes"] += 1
@@ -233,7 +233,7 @@ def build_rows_and_leaves(
     for key, value in changes.records.items():
         rows[schema.RECORD + key] = value
         leaves[sha256(key).digest()] = None if value is None else leaf_hash(key, value, ZERO)
-    for start_ms, entries in changes.consumed.items():
+    for start_ms, entries in changes.replay_entries.items():
         record = changes.records[window_key(start_ms)]
         open_window = OPEN_WINDOW.decode(require_present(record, "the expiry window has no record"))
         rows[schema.consumed_row_key(start_ms, open_window.blocks - 1)] = entries

@@ -342,8 +342,8 @@ class Ledger:
         layer.record = build_block_record(
             layer.header, layer.result, certificate, bodies, changes.outcomes, changes.findings
         )
-        if changes.ended and self.state.record(CONTROLS_FROM_KEY) is not None:
-            ended_payments = [payment.raw for payment in changes.ended]
+        if changes.resolved_payments and self.state.record(CONTROLS_FROM_KEY) is not None:
+            ended_payments = [payment.raw for payment in changes.resolved_payments]
             layer.record = attach_ended_payments(layer.record, ended_payments)
         if changes.incoming:
             layer.record = attach_incoming_findings(layer.record, changes.incoming)

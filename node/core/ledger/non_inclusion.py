@@ -38,7 +38,7 @@ from tallystick.node.core.ledger.window_closure import WindowEntries
 LEAVES_PER_CHUNK = 4_096
 """Number of leaves hashed per call, which takes about 1 ms."""
 
-Finish = Callable[[], AbsenceProof]
+AbsenceProofBuilder = Callable[[], AbsenceProof]
 """A function that performs the slow part of building a proof and returns the proof. It does not
 access the ledger, so it may run on another thread, one call at a time.
 """
@@ -64,7 +64,7 @@ class AbsenceProver:
 
     def prove(
         self, account: bytes, id_: bytes, digest: bytes, valid_until_ms: int, block: BlockProof
-    ) -> Finish:
+    ) -> AbsenceProofBuilder:
         """Return a function that builds a proof that a payment was never included in any block, up
         to the last final one.
 

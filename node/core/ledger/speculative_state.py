@@ -117,7 +117,7 @@ class LayeredState:
         digests = self._base.find_used_ids(keys, since_ms)
         for changes, time_ms in zip(self._changes, self._times_ms, strict=True):
             if time_ms >= since_ms:
-                taken = changes.taken
+                taken = changes.used_ids
                 digests.update({key: taken[key] for key in taken.keys() & keys})
         return digests
 
@@ -129,7 +129,9 @@ class LayeredState:
 
     def read_window_entries(self, start_ms: int, begin: int, end: int) -> Sequence[bytes]:
         pending_rows = [
-            changes.consumed[start_ms] for changes in self._changes if start_ms in changes.consumed
+            changes.replay_entries[start_ms]
+            for changes in self._changes
+            if start_ms in changes.replay_entries
         ]
         open_window = require_present(
             decode_record(OPEN_WINDOW, self.record(window_key(start_ms))),

@@ -42,8 +42,8 @@ class BatchAcknowledgements:
         required_count = members.faults + 1
         if batch.durable and self.signer.node not in holders:
             holders[self.signer.node] = self.signer.sign(message)
-        while len(holders) < required_count and batch.claims:
-            member, signature = batch.claims.popitem()
+        while len(holders) < required_count and batch.unverified_acks:
+            member, signature = batch.unverified_acks.popitem()
             if self.verify(members.vote_keys[member], message, signature):
                 holders[member] = signature
         return len(holders) >= required_count

@@ -32,7 +32,7 @@ class SentBatch:
     """True if the validators were asked to sign that they store it."""
     durable: bool = False
     """True once the batch is durable on this node."""
-    claims: dict[NodeId, bytes] = field(default_factory=dict)
+    unverified_acks: dict[NodeId, bytes] = field(default_factory=dict)
     """Other validators' signatures of `build_batch_ack_message`, not verified yet. They are
     verified only when a client waits for them.
     """
@@ -52,7 +52,7 @@ class Forwarding:
     """When the next batch's first transaction arrived."""
     needs_acks: bool = False
     """True if a client is waiting for a transaction in `outgoing` to be accepted."""
-    alone: list[BodyId] = field(default_factory=list)
+    unbatched_ids: list[BodyId] = field(default_factory=list)
     """Transactions in `outgoing` that need a separate batch, because not every validator may
     receive them.
     """
@@ -78,8 +78,8 @@ class Forwarding:
         """Dequeue the next batch to forward. Return it with a flag that says whether its recipients
         should send a signed acknowledgement.
         """
-        if self.alone:
-            body_id = self.alone.pop()
+        if self.unbatched_ids:
+            body_id = self.unbatched_ids.pop()
             return {body_id: self.outgoing.pop(body_id)}, self.needs_acks
         remaining = iter(self.outgoing.items())
         needs_ack = self.needs_acks

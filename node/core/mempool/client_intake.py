@@ -116,7 +116,7 @@ class ClientIntake:
             self._adjust_checking_count(participant, len(new_indexes))
             bodies = [raw_bodies[index] for index in new_indexes]
             new_ids = [ids[index] for index in new_indexes]
-            step.check(self.checks.begin(origin), tuple(bodies), tuple(new_ids))
+            step.request_body_check(self.checks.begin(origin), tuple(bodies), tuple(new_ids))
 
     def on_checked(
         self, origin: FromClient, results: tuple[BodyVerdict, ...], now_ms: int, step: Step
@@ -130,7 +130,7 @@ class ClientIntake:
         keys = {result.key for result in results if isinstance(result, CheckedBody)}
         used_ids.watch(keys)
         self._add_verified(origin, results, now_ms)
-        used_ids.unwatch([key for key in keys if not batches.pool.waits(key)])
+        used_ids.unwatch([key for key in keys if not batches.pool.has_key(key)])
         # If no other verification is in progress, nothing will join this batch soon.
         batches.flush(now_ms, step, force=not self._checking_count)
 
@@ -156,11 +156,11 @@ class ClientIntake:
         submissions = batches.submissions
         new_transactions: dict[BodyId, PendingTransaction] = {}
         count_by_bank: dict[int, int] = {}
-        senders = {
+        senders: set[bytes] = {
             body.transaction.account for body in check_results if isinstance(body, CheckedBody)
         }
         batches.ledger.state.accounts.prefetch(senders)
-        for (token, index), check_result in zip(origin.places, check_results, strict=True):
+        for (token, index), check_result in zip(origin.positions, check_results, strict=True):
             body_id = check_result.body_id
             result = self._evaluate_transaction(check_result, origin.participant, now_ms)
             if (
@@ -181,10 +181,10 @@ class ClientIntake:
         batches.add(new_transactions.values())
         raw_bodies = {body_id: pending.body.raw for body_id, pending in new_transactions.items()}
         needs_ack = submissions.accept_waiters > 0 and any(
-            submissions.is_awaiting_acceptance(token) for token, _ in origin.places
+            submissions.is_awaiting_acceptance(token) for token, _ in origin.positions
         )
         batches.forwarding.add(raw_bodies, now_ms, needs_ack)
-        batches.forwarding.alone += pool.apart.keys() & raw_bodies.keys()
+        batches.forwarding.unbatched_ids += pool.deferred.keys() & raw_bodies.keys()
 
     def _evaluate_transaction(
         self, body: BodyVerdict, participant: ParticipantId | None, now_ms: int

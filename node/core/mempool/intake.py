@@ -55,7 +55,7 @@ class DiskIntake:
         for key, value in list(self.batches.ledger.store.scan(schema.BATCH)):
             origin = FromDisk(key[len(schema.BATCH) :])
             raw_bodies = tuple(_BODIES.decode(value))
-            step.check(self.checks.begin(origin), raw_bodies, body_ids(raw_bodies))
+            step.request_body_check(self.checks.begin(origin), raw_bodies, body_ids(raw_bodies))
 
     def on_checked(self, origin: FromDisk, results: tuple[BodyVerdict, ...], step: Step) -> None:
         """Add a restored batch's orderable transactions to the mempool, and delete its row if there
@@ -134,7 +134,7 @@ class Intake:
         batches.remove(body_ids, step)
         reassign_banks(pool, ledger, layer)
         positions: Iterable[tuple[int, BodyId]] = enumerate(body_ids)
-        duplicates = pool.find_duplicates(layer.changes.taken)
+        duplicates = pool.find_duplicates(layer.changes.used_ids)
         if duplicates:
             # Other encodings with the same digest are duplicates, so their clients get the same
             # receipt.
@@ -145,10 +145,12 @@ class Intake:
                 for index, body in enumerate(layer.bodies)
                 for body_id in (body.body_id, *duplicates.get(body.digest, ()))
             ]
-        if layer.changes.ended:  # a payment that also ended in this block gets its final outcome
+        if (
+            layer.changes.resolved_payments
+        ):  # a payment that also ended in this block gets its final outcome
             final_index_by_digest = {
                 outcome.digest: index
-                for index, outcome in enumerate(layer.changes.ended, len(body_ids))
+                for index, outcome in enumerate(layer.changes.resolved_payments, len(body_ids))
             }
             positions = [
                 (final_index_by_digest.get(layer.bodies[index].digest, index), body_id)

@@ -116,7 +116,7 @@ class PeerIntake:
             case Held(digest, signature):
                 batch = self.batches.forwarding.sent_batches.get(digest)
                 if batch is not None and sender not in batch.holders:
-                    batch.claims[sender] = signature
+                    batch.unverified_acks[sender] = signature
                     if self.batches.submissions.accept_waiters:
                         self.batches.notify_if_accepted(digest, batch)
 
@@ -127,9 +127,9 @@ class PeerIntake:
         ones to the mempool. If the sender asked for it, send a signed acknowledgement once we have
         the whole batch.
         """
-        self._checking.difference_update(origin.checked)
-        if origin.forwarded:
-            self._forwarded_by[origin.sender] -= len(origin.checked)
+        self._checking.difference_update(origin.checked_ids)
+        if origin.forwarded_ids:
+            self._forwarded_by[origin.sender] -= len(origin.checked_ids)
         valid_bodies = [result for result in results if isinstance(result, CheckedBody)]
         until_ms = self._deadline_ms_max(now_ms)
         timely_bodies = [
@@ -137,12 +137,12 @@ class PeerIntake:
         ]
         admissible_bodies = timely_bodies
         transaction_types = {type(body.transaction) for body in timely_bodies}
-        if not transaction_types <= self.batches.pool.kinds:
+        if not transaction_types <= self.batches.pool.supported_types:
             admissible_bodies = [body for body in timely_bodies if self._can_admit(body, origin)]
         new_bodies = self.batches.filter_orderable(admissible_bodies)
         if new_bodies:
             digest = batch_digest([body.body_id for body in new_bodies])
-            rows = step.pairs if origin.sign else step.later
+            rows = step.pairs if origin.needs_ack else step.later
             rows[schema.BATCH + digest] = encode_bodies([body.raw for body in new_bodies])
             self.batches.add_stored(new_bodies, origin.sender, digest)
         if len(valid_bodies) != len(results):
@@ -153,11 +153,11 @@ class PeerIntake:
         elif len(timely_bodies) != len(valid_bodies):
             too_far_count = len(valid_bodies) - len(timely_bodies)
             step.trace("too-far-bodies", sender=origin.sender, bad=too_far_count)
-        elif origin.sign:
-            known_ids = self.batches.pool.filter_known(origin.forwarded)
+        elif origin.needs_ack:
+            known_ids = self.batches.pool.filter_known(origin.forwarded_ids)
             held_ids = known_ids.union([body.body_id for body in admissible_bodies])
-            if held_ids.issuperset(origin.forwarded):
-                self._send_acknowledgement(origin.sender, origin.forwarded, step)
+            if held_ids.issuperset(origin.forwarded_ids):
+                self._send_acknowledgement(origin.sender, origin.forwarded_ids, step)
 
     def _can_admit(self, body: CheckedBody, origin: FromMember) -> bool:
         """Return whether a transaction of this type may enter the mempool.
@@ -166,7 +166,7 @@ class PeerIntake:
         would succeed, or if we requested it because a block contains it. The sender may be at a
         higher level than we are.
         """
-        if type(body.transaction) in self.batches.pool.kinds or not origin.forwarded:
+        if type(body.transaction) in self.batches.pool.supported_types or not origin.forwarded_ids:
             return True
         ledger = self.batches.ledger
         is_upgrade = type(body.transaction) is RaiseLevel
@@ -181,7 +181,7 @@ class PeerIntake:
 
         Return the arrival number up to which all pending transactions have now been sent to it.
         """
-        raw_bodies, last_number = self.batches.pool.oldest(arrived_before, count)
+        raw_bodies, last_number = self.batches.pool.list_oldest(arrived_before, count)
         chunk_size = 4 * FLUSH_BODIES
         for start in range(0, len(raw_bodies), chunk_size):
             forward = Forward(tuple(raw_bodies[start : start + chunk_size]), sign=False)
@@ -222,7 +222,9 @@ class PeerIntake:
             self._checking.update(new_bodies)
             if forwarded_ids:
                 self._forwarded_by[sender] = self._forwarded_by.get(sender, 0) + len(new_bodies)
-            step.check(self.checks.begin(origin), tuple(new_bodies.values()), origin.checked)
+            step.request_body_check(
+                self.checks.begin(origin), tuple(new_bodies.values()), origin.checked_ids
+            )
         elif sign and pool.filter_known(forwarded_ids).issuperset(forwarded_ids):
             self._send_acknowledgement(sender, forwarded_ids, step)
 

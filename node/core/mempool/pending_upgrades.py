@@ -83,8 +83,8 @@ class PendingUpgrades:
         These are the fields of the `WorkWaiting` event.
         """
         pool = self.pool
-        if not pool.apart:
-            return pool.proposable_count, pool.orderable_count, pool.arrived
+        if not pool.deferred:
+            return pool.proposable_count, pool.orderable_count, pool.arrival_count
         self._leader = leader = engine.status().leader
         upgrade = self._find_unproposed_upgrade(leader)
         proposable_count = pool.proposable_count
@@ -93,13 +93,13 @@ class PendingUpgrades:
             orderable_count += 1
             if leader == pool.node_id and upgrade.body_id not in pool.proposed:
                 proposable_count += 1
-        return proposable_count, orderable_count, pool.arrived
+        return proposable_count, orderable_count, pool.arrival_count
 
     def claim_upgrade(self, parent: Link, time_ms: int) -> CheckedBody | None:
         """Return the protocol upgrade to propose in our next block as leader, or None. Each upgrade
         is returned only once.
         """
-        upgrade = self._find_unproposed_upgrade(self.pool.node_id) if self.pool.apart else None
+        upgrade = self._find_unproposed_upgrade(self.pool.node_id) if self.pool.deferred else None
         if upgrade is None or upgrade.body_id in self.pool.proposed:
             return None
         self._tried_leaders.setdefault(upgrade.body_id, set()).add(self.pool.node_id)
@@ -127,7 +127,7 @@ class PendingUpgrades:
         Called about once per second, after pending transactions were resent to the leader.
         `connected_peers` contains the connected validators.
         """
-        if not self.pool.apart:
+        if not self.pool.deferred:
             self._tried_leaders.clear()
             self._validity_cache.clear()
             return None

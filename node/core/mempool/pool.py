@@ -87,15 +87,15 @@ class Mempool:
     node_id: NodeId
     look_up_bank: Callable[[CheckedBody], int] = lambda _: UNKNOWN_BANK
     """Returns the bank of a transaction according to the certified state."""
-    kinds: AbstractSet[type] = allowed_transaction_types(LEVELS[1])
+    supported_types: AbstractSet[type] = allowed_transaction_types(LEVELS[1])
     """The transaction types that blocks may contain at the certified protocol level."""
-    apart: dict[BodyId, PendingTransaction] = field(default_factory=dict)
+    deferred: dict[BodyId, PendingTransaction] = field(default_factory=dict)
     """Transactions that are kept out of the queues: protocol upgrades (see `raises`), and types
     that the current level does not support yet.
     """
     proposed: set[BodyId] = field(default_factory=set)
-    """The transactions in `apart` that are in a proposal on the current chain."""
-    arrived: int = 0
+    """The transactions in `deferred` that are in a proposal on the current chain."""
+    arrival_count: int = 0
     """Total number of transactions received. The leader uses it to measure load."""
     _transactions: dict[BodyId, PendingTransaction] = field(default_factory=dict)
     _proposable: dict[BodyId, PendingTransaction] = field(default_factory=dict)
@@ -141,7 +141,7 @@ class Mempool:
         )
         return self.filter_pending(body_ids).union(*removed_ids)
 
-    def waits(self, key: bytes) -> bool:
+    def has_key(self, key: bytes) -> bool:
         """Return whether the mempool contains a transaction with this idempotency key (the account
         followed by the transaction's id).
         """
@@ -159,14 +159,14 @@ class Mempool:
         """Number of transactions that can be ordered now, whether or not they have been
         proposed.
         """
-        return len(self._transactions) - len(self._too_early) - len(self.apart)
+        return len(self._transactions) - len(self._too_early) - len(self.deferred)
 
     @property
     def pending_upgrades(self) -> list[PendingTransaction]:
         """The pending protocol upgrades, in order of arrival."""
         return [
             pending
-            for pending in self.apart.values()
+            for pending in self.deferred.values()
             if type(pending.body.transaction) is RaiseLevel
         ]
 
@@ -211,9 +211,9 @@ class Mempool:
         if not new_by_id:
             return ()
         new_transactions = new_by_id.values()
-        for number, pending in enumerate(new_transactions, self.arrived + 1):
+        for number, pending in enumerate(new_transactions, self.arrival_count + 1):
             pending.number = number
-        self.arrived += len(new_transactions)
+        self.arrival_count += len(new_transactions)
         self._transactions.update(new_by_id)
         self._proposable.update(new_by_id)
         self._keys.update([pending.body.key for pending in new_transactions])
@@ -224,7 +224,7 @@ class Mempool:
                 if pending.body.transaction.valid_until_ms > latest_deadline_ms:
                     self._too_early[body_id] = self._proposable.pop(body_id)
         new_types = {type(pending.body.transaction) for pending in new_transactions}
-        if not new_types <= self.kinds:
+        if not new_types <= self.supported_types:
             self._defer_unsupported(new_by_id)
         entry_node = arrivals[0].entry
         previous_count = self._count_by_entry_node.get(entry_node, 0)
@@ -236,8 +236,8 @@ class Mempool:
 
     def _defer_unsupported(self, new_by_id: Mapping[BodyId, PendingTransaction]) -> None:
         for body_id, pending in new_by_id.items():
-            if type(pending.body.transaction) not in self.kinds:
-                self.apart[body_id] = pending
+            if type(pending.body.transaction) not in self.supported_types:
+                self.deferred[body_id] = pending
                 self._proposable.pop(body_id, None)
                 self._too_early.pop(body_id, None)
 
@@ -245,13 +245,13 @@ class Mempool:
         """After a protocol upgrade, make pending transactions of the newly supported types eligible
         for blocks. They are treated as having just arrived.
         """
-        self.kinds = kinds
+        self.supported_types = kinds
         for body_id in [
             deferred_id
-            for deferred_id, pending in self.apart.items()
+            for deferred_id, pending in self.deferred.items()
             if type(pending.body.transaction) in kinds
         ]:
-            del self.apart[body_id]
+            del self.deferred[body_id]
             self._requeue_as_new(body_id)
 
     def bank(self, pending: PendingTransaction) -> int:
@@ -374,9 +374,9 @@ class Mempool:
         if the mempool is empty.
         """
         first = next(iter(self._transactions.values()), None)
-        return self.arrived + 1 if first is None else first.number
+        return self.arrival_count + 1 if first is None else first.number
 
-    def oldest(self, arrived_before: int, count: int) -> tuple[list[bytes], int]:
+    def list_oldest(self, arrived_before: int, count: int) -> tuple[list[bytes], int]:
         """Return up to `count` of the oldest raw transactions whose arrival number is at most
         `arrived_before`.
 
@@ -406,8 +406,8 @@ class Mempool:
         for queue in (self._proposable, self._too_early):
             for body_id in queue.keys() & body_ids:
                 del queue[body_id]
-        if self.apart:
-            self.proposed |= self.apart.keys() & body_ids
+        if self.deferred:
+            self.proposed |= self.deferred.keys() & body_ids
 
     def promote_eligible(self, until_ms: int) -> None:
         """Make transactions eligible for blocks once their deadlines are no longer too far in the
@@ -423,11 +423,11 @@ class Mempool:
             self._requeue_as_new(body_id)
 
     def _requeue_as_new(self, body_id: BodyId) -> None:
-        self.arrived += 1
+        self.arrival_count += 1
         pending = self._transactions[body_id] = self._proposable[body_id] = self._transactions.pop(
             body_id
         )
-        pending.number = self.arrived
+        pending.number = self.arrival_count
 
     @property
     def _excluded_ids(self) -> Container[BodyId]:
@@ -435,7 +435,7 @@ class Mempool:
         deadlines are too far in the future, or because they perform or depend on a protocol
         upgrade.
         """
-        return self._too_early.keys() | self.apart.keys() if self.apart else self._too_early
+        return self._too_early.keys() | self.deferred.keys() if self.deferred else self._too_early
 
     def requeue_proposed(self) -> None:
         """Make all orderable transactions available for proposal again, after proposals were
@@ -478,10 +478,10 @@ class Mempool:
         if not removed:
             return removed
         self.mark_proposed(body_ids)
-        if self.apart:
+        if self.deferred:
             self.proposed.difference_update(body_ids)
-            for body_id in self.apart.keys() & body_ids:
-                del self.apart[body_id]
+            for body_id in self.deferred.keys() & body_ids:
+                del self.deferred[body_id]
         if keys_are_unique:
             self._keys.difference_update([pending.body.key for pending in removed])
         else:

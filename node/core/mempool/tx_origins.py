@@ -12,7 +12,7 @@ from tallystick.network.wire.ids import BodyId, NodeId, ParticipantId
 class FromClient:
     """Transactions from client submissions that arrived together for the same bank."""
 
-    places: tuple[tuple[int, int], ...]
+    positions: tuple[tuple[int, int], ...]
     """For each transaction, the token of its submission and its position in that submission."""
     participant: ParticipantId | None
 
@@ -22,13 +22,13 @@ class FromMember:
     """Transactions from a batch that a validator forwarded, or from its response to our request."""
 
     sender: NodeId
-    forwarded: tuple[BodyId, ...]
+    forwarded_ids: tuple[BodyId, ...]
     """The whole batch that the sender asked us to store. Empty for a response to our own
     request.
     """
-    checked: tuple[BodyId, ...]
+    checked_ids: tuple[BodyId, ...]
     """The transactions that are being verified."""
-    sign: bool
+    needs_ack: bool
     """True if the sender asked us to sign that we store the batch."""
 
 

@@ -23,11 +23,11 @@ from tallystick.node.core.mempool.pool import Mempool
 
 @dataclass(frozen=True, slots=True)
 class BlockBuilder:
-    me: NodeId
+    node_id: NodeId
     ledger: Ledger
     pool: Mempool
     clock: WallClockTracker
-    raises: PendingUpgrades
+    upgrades: PendingUpgrades
 
     def build_block(
         self, request: engine_api.MakeBlock, now_ms: int, step: Step
@@ -43,7 +43,7 @@ class BlockBuilder:
         _, parent_time_ms = ledger.height_and_time(parent)
         time_ms = choose_block_timestamp(self.clock.to_wall_ms(now_ms), parent_time_ms)
         selected: list[CheckedBody] = []
-        upgrade = None if request.empty else self.raises.claim_upgrade(parent, time_ms)
+        upgrade = None if request.empty else self.upgrades.claim_upgrade(parent, time_ms)
         if upgrade is not None:
             selected = [upgrade]
         elif not request.empty:
@@ -52,7 +52,7 @@ class BlockBuilder:
             )
         bodies = self._filter_orderable(selected, ledger.layered_state(parent), time_ms)
         try:
-            layer = ledger.execute(parent, time_ms, self.me, bodies)
+            layer = ledger.execute(parent, time_ms, self.node_id, bodies)
         except InvariantError as error:
             step.trace("poison-block", height=request.height, error=str(error))
             return None

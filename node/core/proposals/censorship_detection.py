@@ -30,12 +30,12 @@ milliseconds under load.
 
 @dataclass(slots=True)
 class _BankState:
-    oldest: BodyId
-    since: int
+    oldest_id: BodyId
+    since_arrival: int
     """The mempool's arrival count when the transaction became overdue. Transactions with higher
     numbers arrived much later.
     """
-    unfair: int = 0
+    unfair_count: int = 0
 
 
 @dataclass(slots=True)
@@ -122,14 +122,14 @@ class CensorshipDetector:
                 self._banks.pop(bank, None)
                 continue
             bank_state = self._banks.get(bank)
-            if bank_state is None or (bank_state.oldest != body_id and bank in latest_arrivals):
-                self._banks[bank] = _BankState(body_id, self.pool.arrived)
+            if bank_state is None or (bank_state.oldest_id != body_id and bank in latest_arrivals):
+                self._banks[bank] = _BankState(body_id, self.pool.arrival_count)
                 continue
             # The previous oldest transaction may have expired, which does not count as serving the
             # bank.
-            bank_state.oldest = body_id
-            if bank not in latest_arrivals or latest_arrivals[bank] > bank_state.since:
-                bank_state.unfair += 1
-            if bank_state.unfair >= UNFAIR_BLOCKS_MAX:
+            bank_state.oldest_id = body_id
+            if bank not in latest_arrivals or latest_arrivals[bank] > bank_state.since_arrival:
+                bank_state.unfair_count += 1
+            if bank_state.unfair_count >= UNFAIR_BLOCKS_MAX:
                 return bank
         return None

@@ -47,7 +47,7 @@ bytes, but a response can be 4 MB.
 class CatchUpServer:
     """Responds to requests on the catch-up channel."""
 
-    allowance: PeerRateLimiter = field(default_factory=lambda: PeerRateLimiter(SERVED_BYTES_MIN))
+    rate_limiter: PeerRateLimiter = field(default_factory=lambda: PeerRateLimiter(SERVED_BYTES_MIN))
     snapshots: SnapshotServer = field(default_factory=SnapshotServer)
 
     def handle_request(
@@ -71,7 +71,7 @@ class CatchUpServer:
             else:
                 _send_response(CATCH_UP_MESSAGE.encode(snapshot_response), peer, step)
             return
-        if not self.allowance.is_within_limit(peer, now_ms):
+        if not self.rate_limiter.is_within_limit(peer, now_ms):
             step.trace("peer-asks-too-much", peer=peer)
             return
         if isinstance(request, BlocksRequest):
@@ -83,7 +83,7 @@ class CatchUpServer:
             response = CATCH_UP_MESSAGE.encode(BlockDataResponse(BLOCK_DATA.encode(data)))
         else:
             return
-        self.allowance.charge(peer, len(response), now_ms)
+        self.rate_limiter.charge(peer, len(response), now_ms)
         _send_response(response, peer, step)
 
 

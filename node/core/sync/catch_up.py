@@ -42,7 +42,7 @@ already in transit.
 class FetchedRange:
     """A range of certified blocks whose transactions are being verified."""
 
-    first: int
+    first_height: int
     blocks: tuple[FinalBlock, ...]
     certificate: Certificate
 
@@ -55,7 +55,7 @@ class CatchUp:
     verify: VerifyVote = verify_vote
     target: Certificate | None = None
     """The highest known certificate for a block that we are missing."""
-    checking: FetchedRange | None = None
+    pending_range: FetchedRange | None = None
     _requested_ms: int | None = None
     _request_from_ms: int = 0
     _peer_index: int = field(default=0)
@@ -115,7 +115,7 @@ class CatchUp:
         """Return the peer to ask and the block request to send now, or None if no request is
         due.
         """
-        if self.checking is not None or not peers or now_ms < self._earliest_request_ms:
+        if self.pending_range is not None or not peers or now_ms < self._earliest_request_ms:
             return None
         if self._requested_ms is not None and now_ms < self._requested_ms + CATCH_UP_TIMEOUT_MS:
             return None
@@ -150,7 +150,7 @@ class CatchUp:
         """The earliest time at which `next_request` can return a request, or None while blocks are
         being verified.
         """
-        if self.checking is not None:
+        if self.pending_range is not None:
             return None
         if self._requested_ms is None:
             return self._earliest_request_ms
@@ -170,7 +170,7 @@ class CatchUp:
         response is unusable, so that the next validator is asked.
         """
         self._requested_ms = None
-        if self.checking is not None:
+        if self.pending_range is not None:
             return None
         if isinstance(response, BelowSnapshot):
             self.pruned_responses += 1
@@ -180,7 +180,7 @@ class CatchUp:
         if block_range is None:
             self._peer_index += 1
             return None
-        self.checking = block_range
+        self.pending_range = block_range
         return tuple([raw for block in block_range.blocks for raw in block.bodies])
 
     def _extract_valid_range(self, response: Blocks) -> FetchedRange | None:
@@ -231,7 +231,7 @@ class CatchUp:
         Raises `InvariantError` if the result differs from the certified one. Either this node or
         more than f validators then computed a wrong result, and the node must halt.
         """
-        block_range, self.checking = self.checking, None
+        block_range, self.pending_range = self.pending_range, None
         applied_blocks: list[Layer] = []
         if block_range is None:
             return applied_blocks

@@ -67,11 +67,11 @@ class _Round:
 
     statement: Statement
     shares: dict[NodeId, Share] = field(default_factory=dict)
-    heard: set[NodeId] = field(default_factory=set)
+    senders: set[NodeId] = field(default_factory=set)
     """Validators whose share has arrived. Only the first share counts, so each validator can make
     us verify at most one invalid share.
     """
-    done: bool = False
+    is_complete: bool = False
 
 
 class CheckpointCollector:
@@ -102,7 +102,9 @@ class CheckpointCollector:
             height = own_share.statement.height
             round_ = _Round(own_share.statement, {voter.node: own_share}, {voter.node})
             self._rounds[height] = round_
-            round_.done = ledger.store.get(schema.height_key(schema.CHECKPOINT, height)) is not None
+            round_.is_complete = (
+                ledger.store.get(schema.height_key(schema.CHECKPOINT, height)) is not None
+            )
 
     # -- Events ------------------------------------------------------------------------------------
 
@@ -181,7 +183,7 @@ class CheckpointCollector:
                     height=statement.height,
                 )
                 round_.shares[self._voter.node] = own_share
-                round_.heard.add(self._voter.node)
+                round_.senders.add(self._voter.node)
             return
         message = statement.message(ledger.chain, ledger.genesis.lane)
         note_text = statement.head(ledger.genesis).text().encode()
@@ -193,13 +195,13 @@ class CheckpointCollector:
         # A certified block stays final even if our disk loses it, so our own share may count before
         # it is durable.
         round_.shares[self._voter.node] = share
-        round_.heard.add(self._voter.node)
+        round_.senders.add(self._voter.node)
         self._try_complete_round(round_, step)
 
     def _add_share(self, round_: _Round, peer: NodeId, share: Share, step: Step) -> None:
-        if peer in round_.heard or round_.done:
+        if peer in round_.senders or round_.is_complete:
             return
-        round_.heard.add(peer)
+        round_.senders.add(peer)
         if share.statement != round_.statement:
             step.trace("checkpoint-differs", peer=peer, height=round_.statement.height)
             return
@@ -219,7 +221,7 @@ class CheckpointCollector:
         """
         ledger = self._ledger
         members = ledger.members
-        if round_.done or len(round_.shares) < members.quorum:
+        if round_.is_complete or len(round_.shares) < members.quorum:
             return
         signature = bls.aggregate([share.signature for share in round_.shares.values()])
         if signature is None:
@@ -237,7 +239,7 @@ class CheckpointCollector:
             CertVote(member, round_.shares[member].note_signature)
             for member in sorted(round_.shares)
         )
-        round_.done = True
+        round_.is_complete = True
         height = round_.statement.height
         row = STORED_CHECKPOINT.encode(StoredCheckpoint(checkpoint, note_signatures))
         step.pairs[schema.height_key(schema.CHECKPOINT, height)] = row

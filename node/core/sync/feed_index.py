@@ -114,7 +114,7 @@ class FeedIndex:
         build_index = partial(
             self._index_block,
             record,
-            (*record.bodies, *(payment.raw for payment in changes.ended)),
+            (*record.bodies, *(payment.raw for payment in changes.resolved_payments)),
             [body.transaction for body in layer.bodies],
             changes.reasons,
             get_bank,

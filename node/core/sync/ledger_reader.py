@@ -58,7 +58,7 @@ from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord, get_ended_payments, get_findings
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.non_inclusion import AbsenceProver, Finish
+from tallystick.node.core.ledger.non_inclusion import AbsenceProofBuilder, AbsenceProver
 from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.sync.block_outlines import get_body_ids
 from tallystick.node.core.sync.block_ranges import encode_incoming_batches, run_from
@@ -236,7 +236,7 @@ class LedgerReader:
 
     def prepare_absence_proof(
         self, account: bytes, payment_id: bytes, digest: bytes, valid_until_ms: int, /
-    ) -> Finish:
+    ) -> AbsenceProofBuilder:
         """Return a function that builds the proof that `digest` was never ordered. The function is
         slow, so call it on another thread.
         """

@@ -81,7 +81,7 @@ class _OpenSnapshot:
     height: Height
     rows: Iterator[tuple[bytes, bytes]]
     next_number: int
-    newest: StateChunk
+    last_chunk: StateChunk
     """The last chunk sent, kept in case the peer requests it again."""
     used_ms: int
 
@@ -100,7 +100,7 @@ class SnapshotServer:
     """
     _early_counts: dict[NodeId, int] = field(default_factory=dict)
     """Number of premature requests from each peer since it was last served."""
-    _states: dict[NodeId, _OpenSnapshot] = field(default_factory=dict)
+    _open_snapshots: dict[NodeId, _OpenSnapshot] = field(default_factory=dict)
 
     def handle_request(
         self,
@@ -135,15 +135,17 @@ class SnapshotServer:
         except OperationalError:
             # Rows encrypted under a key that has since been rotated can no longer be decrypted. Any
             # other damage would show up in our own reads.
-            self._states.pop(peer, None)
+            self._open_snapshots.pop(peer, None)
             return StateGone(request.height)
 
     def close_idle_snapshots(self, now_ms: int) -> None:
         """Close the snapshots that are held open for peers that have stopped requesting chunks."""
         for peer in [
-            peer_id for peer_id, state in self._states.items() if now_ms > state.used_ms + IDLE_MS
+            peer_id
+            for peer_id, state in self._open_snapshots.items()
+            if now_ms > state.used_ms + IDLE_MS
         ]:
-            del self._states[peer]
+            del self._open_snapshots[peer]
 
     def _charge_budget(self, bytes_read: int, peer: NodeId, now_ms: int) -> None:
         cost_ms = max(1, bytes_read // READ_BYTES_PER_MS)
@@ -160,13 +162,13 @@ class SnapshotServer:
         is_first_request = request.height == 0 and request.number == 0
         if is_first_request:
             return self._open_snapshot(peer, ledger, now_ms)
-        snapshot = self._states.get(peer)
+        snapshot = self._open_snapshots.get(peer)
         if snapshot is None or snapshot.height != request.height:
             return StateGone(request.height)
         snapshot.used_ms = now_ms
-        if request.number == snapshot.newest.number:
+        if request.number == snapshot.last_chunk.number:
             self._charge_budget(bounds.STATE_CHUNK_BYTES, peer, now_ms)
-            return snapshot.newest
+            return snapshot.last_chunk
         if request.number != snapshot.next_number:
             return StateGone(request.height)
         return self._read_next_chunk(snapshot, peer, now_ms)
@@ -180,9 +182,9 @@ class SnapshotServer:
         certificate = ledger.blocks.certificate
         if certificate is None or certificate.height != ledger.height or ledger.rows.unsaved:
             return RetryLater(wait_ms=100)
-        self._states.pop(peer, None)
+        self._open_snapshots.pop(peer, None)
         self.close_idle_snapshots(now_ms)
-        if len(self._states) >= STATES_MAX:
+        if len(self._open_snapshots) >= STATES_MAX:
             return RetryLater(wait_ms=1_000)
         # Use a list so that all scans start now, at the same height.
         rows = chain.from_iterable([ledger.store.scan(table) for table in STATE_TABLES])
@@ -190,7 +192,7 @@ class SnapshotServer:
         windows_boundary = ledger.store.get(schema.WINDOWS_FROM)
         windows = () if windows_boundary is None else ((schema.WINDOWS_FROM, windows_boundary),)
         first_chunk = StateChunk(ledger.height, 0, certificate, windows, last=False)
-        self._states[peer] = _OpenSnapshot(ledger.height, rows, 1, first_chunk, now_ms)
+        self._open_snapshots[peer] = _OpenSnapshot(ledger.height, rows, 1, first_chunk, now_ms)
         return first_chunk
 
     def _read_next_chunk(self, snapshot: _OpenSnapshot, peer: NodeId, now_ms: int) -> StateChunk:
@@ -203,9 +205,9 @@ class SnapshotServer:
                 break
         is_last = size < bounds.STATE_CHUNK_BYTES and len(rows) < bounds.STATE_ROWS_MAX
         number, snapshot.next_number = snapshot.next_number, snapshot.next_number + 1
-        snapshot.newest = StateChunk(snapshot.height, number, None, tuple(rows), is_last)
+        snapshot.last_chunk = StateChunk(snapshot.height, number, None, tuple(rows), is_last)
         self._charge_budget(ROW_BYTES * len(rows) + size // BYTE_COST_DIVISOR, peer, now_ms)
-        return snapshot.newest
+        return snapshot.last_chunk
 
 
 def _build_horizon_response(ledger: Ledger) -> HorizonResponse:

@@ -207,7 +207,7 @@ def verify_restored_ledger(
     """
     report = verify(store, genesis, max(depth, Depth.MERKLE), progress, check_vote=check_vote)
     if report.findings:
-        extra_count = len(report.findings) - 1 + report.left_out
+        extra_count = len(report.findings) - 1 + report.omitted_count
         suffix = f", and {extra_count} more" if extra_count else ""
         raise OperationalError(
             f"the backup's ledger failed verification: {report.findings[0].describe()}{suffix}"

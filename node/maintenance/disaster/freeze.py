@@ -82,7 +82,7 @@ def raise_generation(
     The database is written first, because a guard file that is ahead of it stops the node.
     """
     double_sign_guard.enter_generation(generation)
-    record = double_sign_guard.record()
+    record = double_sign_guard.encode_next_record()
     store.write([{**(rows or {}), schema.GUARD: record}])
     guard.write(record)
     guard.sync()

@@ -301,7 +301,7 @@ def _verify_certificates(
                 validator_sets.append(step.members)
             for certificate in (report.final, report.high):
                 if certificate is not None:
-                    epochs.check(certificate)
+                    epochs.verify_certificate(certificate)
             if report.final is not None and not report.final.commits:
                 raise Refused(RejectReason.BAD_CERTIFICATE, "its last block is not final")
             if report.epochs and (

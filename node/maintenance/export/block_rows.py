@@ -130,10 +130,10 @@ class _BlockRowBuilder:
             state = self._ledger.state
             parent_ms = self._ledger.time_ms
             queues = QueueBook(state.record, parent_ms)
-            day = queues.calendar(asset).day_at(parent_ms)
+            day = queues.get_calendar(asset).day_at(parent_ms)
             level = decode_level(state.record(LEVEL_KEY))
             if level.binding_business_day and queues.is_closing(asset):
-                day = queues.calendar(asset).last_closed_day(parent_ms)
+                day = queues.get_calendar(asset).last_closed_day(parent_ms)
             utc_day = self._time_ms // DAY_MS
             self._dates[asset] = (
                 utc_day if day is None else (date_from_number(day.date) - EPOCH).days
@@ -155,7 +155,7 @@ class _BlockRowBuilder:
         height = self._height
         describe_party = self._describe_party
         transactions: list[Transaction] = [body.transaction for body in layer.bodies]
-        transactions += [ended.transaction for ended in layer.changes.ended]
+        transactions += [ended.transaction for ended in layer.changes.resolved_payments]
         payments: list[Row] = []
         entries: list[Row] = []
         netting_step = None

@@ -56,7 +56,7 @@ class Closing(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
         if not certificate.commits or certificate.link != block_hash or certificate.epoch != epoch:
             return "its certificate is not for its last block"
         try:
-            epochs.check(certificate)
+            epochs.verify_certificate(certificate)
         except Refused as error:
             return error.detail
         return None

@@ -67,7 +67,7 @@ def iter_state_rows(ledger: Ledger, banks: Mapping[int, str]) -> Iterator[tuple[
     yield tables.LIMITS, [*state.iter_fixed_limit_rows(), *state.iter_tier_limit_rows(None)]
     for bank in map(ParticipantId, banks):
         yield tables.LIMITS, list(state.iter_tier_limit_rows(bank))
-        yield from state.accounts(bank)
+        yield from state.iter_account_rows(bank)
 
 
 class _StateReader:
@@ -114,7 +114,7 @@ class _StateReader:
             action = "reject"
             if_missing = None
             if limit.rule == R28:
-                if (score := ScoreRule.of(limit.limit_minor)) is None:
+                if (score := ScoreRule.from_limit(limit.limit_minor)) is None:
                     continue
                 threshold = score.high_points
                 action = "hold" if score.high_waits else "report"
@@ -146,7 +146,7 @@ class _StateReader:
                 if limit_set is not None:
                     yield from _iter_limit_rows((bank_name, None, code, tier), source, limit_set)
 
-    def accounts(self, bank: ParticipantId) -> Iterator[tuple[Table, list[Row]]]:
+    def iter_account_rows(self, bank: ParticipantId) -> Iterator[tuple[Table, list[Row]]]:
         """Yield the account, balance, limit and restriction rows of a bank's accounts."""
         count = PARTICIPANT.decode_trusted(self._require_record(participant_key(bank))).next_serial
         bank_name = self._banks[bank]

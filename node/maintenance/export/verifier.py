@@ -210,7 +210,7 @@ class _DayVerifier:
         if not (certificate.commits and is_for_block):
             raise blocks.changed_row_error(0, "it is not the block that its certificate is for")
         try:
-            self._working_ledger.epochs.check(certificate)
+            self._working_ledger.epochs.verify_certificate(certificate)
         except Refused as error:
             raise blocks.changed_row_error(
                 0, f"its certificate is invalid: {error.detail}"

@@ -118,7 +118,7 @@ async def join_in_folder(
         )
     staging.mark_ready()
     staging.swap_ledger()
-    return JoinResult(report.height, report.state_root, fetcher.dropped)
+    return JoinResult(report.height, report.state_root, fetcher.dropped_peers)
 
 
 async def _download_snapshot(

@@ -94,7 +94,7 @@ class SnapshotFetcher:
     """What remains of this node's ledger. The new ledger starts at the same height and uses it for
     blocks that the validators have pruned.
     """
-    dropped: dict[NodeId, str] = field(default_factory=dict)
+    dropped_peers: dict[NodeId, str] = field(default_factory=dict)
     """Validators that sent invalid data, with the reason. They are not contacted again."""
     _unresponsive: set[NodeId] = field(default_factory=set)
     """Validators whose last request timed out. They are retried only when no others remain."""
@@ -218,7 +218,7 @@ class SnapshotFetcher:
         """
         candidates: list[tuple[int, NodeId, HorizonResponse]] = []
         for peer in await self.sources.list_validators():
-            if peer not in self.dropped and peer not in self._unresponsive:
+            if peer not in self.dropped_peers and peer not in self._unresponsive:
                 response = await self._request_with_retry(peer, HorizonRequest())
                 if isinstance(response, HorizonResponse):
                     first_height = 1 if response.horizon is None else response.horizon.first
@@ -249,7 +249,7 @@ class SnapshotFetcher:
         suggested this starting point.
         """
         if self._boundary_source is not None:
-            self.dropped[self._boundary_source] = str(error)
+            self.dropped_peers[self._boundary_source] = str(error)
             _log.warning("source dropped", source=self._boundary_source, why=str(error))
         elif self.local_blocks is not None:
             _log.warning("begins where members do", why=str(error))
@@ -335,7 +335,7 @@ class SnapshotFetcher:
                 return True
         else:
             pruned_peers.add(peer)
-            usable_peers = set(await self.sources.list_validators()) - set(self.dropped)
+            usable_peers = set(await self.sources.list_validators()) - set(self.dropped_peers)
             if usable_peers <= pruned_peers:
                 if self.local_blocks is not None:
                     raise BoundaryTooRecent(f"no validator has block {builder.height + 1}")
@@ -352,7 +352,7 @@ class SnapshotFetcher:
         """
         while True:
             validators = await self.sources.list_validators()
-            usable_peers = [peer for peer in validators if peer not in self.dropped]
+            usable_peers = [peer for peer in validators if peer not in self.dropped_peers]
             if not usable_peers:
                 self._record_failure()
                 continue
@@ -372,7 +372,7 @@ class SnapshotFetcher:
         if download is None:
             return None
         source = NodeId(download[0])
-        if source in await self.sources.list_validators() and source not in self.dropped:
+        if source in await self.sources.list_validators() and source not in self.dropped_peers:
             _log.info("goes on", source=source, height=download[1], chunk=download[2])
             return source
         builder.discard_state()
@@ -407,7 +407,7 @@ class SnapshotFetcher:
             return False
         try:
             if certificate.height > builder.height:
-                builder.check(certificate)
+                builder.verify_certificate(certificate)
                 await self._download_outlines(builder, certificate)
             builder.begin_state_download(certificate, peer, response.rows)
         except Refused as error:
@@ -479,13 +479,13 @@ class SnapshotFetcher:
             "been saved. Check that the validators are reachable and list this node as a "
             "peer, then run the command again"
         )
-        if self.dropped:
+        if self.dropped_peers:
             details = "; ".join(
-                f"validator {peer}: {reason}" for peer, reason in sorted(self.dropped.items())
+                f"validator {peer}: {reason}" for peer, reason in sorted(self.dropped_peers.items())
             )
             message += f". Dropped for sending invalid data: {details}"
         raise OperationalError(message)
 
     def _drop_source(self, peer: NodeId, error: Refused) -> None:
-        self.dropped[peer] = str(error)
+        self.dropped_peers[peer] = str(error)
         _log.warning("source dropped", source=peer, code=error.reason.code, why=error.detail)

@@ -236,7 +236,7 @@ class SnapshotBuilder:
             raise _bad_proof_error(
                 f"the quorum certificate does not match block {blocks[-1].header.height}"
             )
-        self.check(certificate)
+        self.verify_certificate(certificate)
         if self._pending_boundary is not None:
             boundary, _ = self._pending_boundary
             error = boundary.find_child_error(blocks[0].header)
@@ -265,7 +265,7 @@ class SnapshotBuilder:
             block_hash = compute_link(header, block.result)
         return block_hash
 
-    def check(self, certificate: Certificate) -> None:
+    def verify_certificate(self, certificate: Certificate) -> None:
         """Raise `Refused` unless `certificate` has commit votes from a quorum of the current
         epoch's validators.
         """
@@ -275,7 +275,7 @@ class SnapshotBuilder:
                 f"the certificate of block {certificate.height} is not a commit certificate "
                 f"for epoch {self.epoch}",
             )
-        self._epochs.check(certificate)
+        self._epochs.verify_certificate(certificate)
 
     def _store_blocks(
         self,
@@ -429,7 +429,7 @@ class SnapshotBuilder:
         root = read_block(self._target, self.height).result.state_root
         findings = Findings()
         check_state(self._target, self.height, root, findings)
-        if not findings.found:  # the records are certified and define each window's entries
+        if not findings.items:  # the records are certified and define each window's entries
             mark = WINDOWS_MARK.decode(self._target.get(schema.RECORD + WINDOWS_KEY) or b"")
             if first_stored_window_row(self._target) > (mark.oldest_ms, 0):
                 findings.add(
@@ -437,9 +437,9 @@ class SnapshotBuilder:
                 )
             entry_count = sum(1 for _ in self._target.scan(schema.CONSUMED))
             check_windows(self._target, entry_count, findings)
-        if findings.found:
+        if findings.items:
             self.discard_state()
-            raise _bad_proof_error(findings.found[0].describe())
+            raise _bad_proof_error(findings.items[0].describe())
         encoded_height = self.height.to_bytes(8, "big")
         pairs: Pairs = {
             schema.FINAL: encoded_height + self.link,

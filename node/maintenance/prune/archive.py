@@ -44,8 +44,8 @@ class ArchiveFile:
     """An archive file and the range of heights in its name."""
 
     path: Path
-    first: int
-    last: int
+    first_height: int
+    last_height: int
 
 
 class Archive:
@@ -100,9 +100,11 @@ class Archive:
         files = [
             ArchiveFile(path, int(match[1]), int(match[2])) for path, match in matches if match
         ]
-        return sorted(files, key=lambda file: (file.first, file.last, file.path), reverse=True)
+        return sorted(
+            files, key=lambda file: (file.first_height, file.last_height, file.path), reverse=True
+        )
 
-    def rows(self, file: ArchiveFile) -> list[Row]:
+    def read_rows(self, file: ArchiveFile) -> list[Row]:
         """Return the rows of an archive file. Raises `OperationalError` if the file was modified or
         truncated, or its key is unavailable.
         """
@@ -121,8 +123,8 @@ class ArchivedBlocks:
         """Index the archive's files. Raises `OperationalError` if the folder cannot be read."""
         self._archive = archive
         self._files = archive.list_files()[::-1]
-        self._first_heights = [file.first for file in self._files]
-        self._max_heights = list(accumulate((file.last for file in self._files), max))
+        self._first_heights = [file.first_height for file in self._files]
+        self._max_heights = list(accumulate((file.last_height for file in self._files), max))
         """For each file, the highest block in that file or any earlier one."""
         self._cache: dict[Path, dict[bytes, bytes]] = {}
         """Cache of the most recently read files. Several files may contain the same blocks."""
@@ -139,19 +141,19 @@ class ArchivedBlocks:
             )
         )
 
-    def find_end_horizon(self, genesis_hash: bytes) -> PruningBoundary | None:
+    def find_end_boundary(self, genesis_hash: bytes) -> PruningBoundary | None:
         """Return the point at which a ledger would start if it continued right after the last
         archived block, or None if no archive file is readable.
 
         The result is a pruning boundary (`PruningBoundary`). It is not verified.
         """
-        for file in sorted(self._files, key=lambda file: file.last, reverse=True):
+        for file in sorted(self._files, key=lambda file: file.last_height, reverse=True):
             rows = self._load_rows(file)
             try:
                 boundary = HORIZON.decode(rows[schema.HORIZON]) if schema.HORIZON in rows else None
                 keys = [
                     schema.height_key(schema.BLOCK, height)
-                    for height in range(file.first, file.last + 1)
+                    for height in range(file.first_height, file.last_height + 1)
                 ]
                 expected_count = len(keys) if boundary is None else len(keys) + 1
                 if len(rows) != expected_count:
@@ -172,7 +174,7 @@ class ArchivedBlocks:
         index = bisect_right(self._first_heights, height) - 1
         while index >= 0 and self._max_heights[index] >= height:
             file, index = self._files[index], index - 1
-            if height <= file.last and (row := self._load_rows(file).get(key)):
+            if height <= file.last_height and (row := self._load_rows(file).get(key)):
                 try:
                     yield decode_block_record(row)
                 except Damaged as error:
@@ -182,7 +184,7 @@ class ArchivedBlocks:
         rows = self._cache.pop(file.path, None)
         if rows is None:
             try:
-                rows = dict(self._archive.rows(file))
+                rows = dict(self._archive.read_rows(file))
             except OperationalError as error:
                 self.read_errors[file.path] = str(error)
                 rows = {}

@@ -69,7 +69,7 @@ def check_archive(
     since genesis and no ledger is given.
     """
     files = archive.list_files()
-    max_height = max((file.last for file in files), default=0)
+    max_height = max((file.last_height for file in files), default=0)
     read_errors: dict[Path, str] = {}
     if ledger is None:
         read_errors |= find_unreadable_files(archive, max_height + 1, read_errors)
@@ -80,18 +80,20 @@ def check_archive(
     verified_paths = set[Path]()
     for file in files:
         first_height = first_stored_height(anchor_store)
-        extends_anchor = file.first < first_height <= file.last + 1
+        extends_anchor = file.first_height < first_height <= file.last_height + 1
         if file.path in read_errors or not extends_anchor:
             continue
         try:
-            rows = build_restore_rows(anchor_store, genesis, file, archive.rows(file), check_vote)
+            rows = build_restore_rows(
+                anchor_store, genesis, file, archive.read_rows(file), check_vote
+            )
         except OperationalError as error:
             read_errors[file.path] = str(error)
             continue
         anchor_store.write([rows])
         anchor_store = _copy_oldest_blocks(anchor_store)
         verified_paths.add(file.path)
-        progress("archive", anchor_height - file.first, anchor_height)
+        progress("archive", anchor_height - file.first_height, anchor_height)
     first_height = first_stored_height(anchor_store)
     read_errors |= find_unreadable_files(
         archive, max_height + 1, read_errors.keys() | verified_paths
@@ -138,7 +140,7 @@ def _build_placeholder_ledger(
         if file.path in read_errors:
             continue
         try:
-            _, records = parse_archive_rows(file, archive.rows(file))
+            _, records = parse_archive_rows(file, archive.read_rows(file))
         except (Damaged, Refused):
             continue
         for record in reversed(records):

@@ -41,7 +41,7 @@ from tallystick.node.core.sync.block_outlines import build_outline, has_all_bodi
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.archive import ArchivedBlocks
-from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block, read_horizon
+from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block, read_boundary
 from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 
 STEP_BLOCKS: Final = 64
@@ -75,7 +75,7 @@ class LocalBlocks:
         can be re-executed from genesis.
         """
         try:
-            boundary = None if self._source is None else read_horizon(self._source)
+            boundary = None if self._source is None else read_boundary(self._source)
         except Damaged:
             return False
         archived = self._archived
@@ -106,8 +106,10 @@ class LocalBlocks:
         """
         if self._source is not None:
             with suppress(Damaged):
-                return (read_horizon(self._source),)
-        boundary = None if self._archived is None else self._archived.find_end_horizon(genesis_link)
+                return (read_boundary(self._source),)
+        boundary = (
+            None if self._archived is None else self._archived.find_end_boundary(genesis_link)
+        )
         return None if boundary is None else (boundary,)
 
     def read_epoch_steps(self, epoch: int) -> list[EpochStep] | None:

@@ -24,7 +24,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
 from tallystick.node.core.ports import Pairs, Store
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.pruner import next_prunable_range, next_window_deletions
+from tallystick.node.maintenance.prune.pruner import find_prunable_range, plan_window_deletions
 
 PAUSE_FACTOR: Final = 4
 """Pause after each block range, as a multiple of its processing time. Pruning thus uses a fifth of
@@ -141,19 +141,21 @@ def make_archiver(
     """Return a function that archives the next range of old blocks and returns the ledger rows to
     delete. The background pruner calls it repeatedly.
 
-    `get_archive` returns the archive with the current encryption key. See `next_prunable_range` for
+    `get_archive` returns the archive with the current encryption key. See `find_prunable_range` for
     the other arguments.
     """
 
     def archive_next_range() -> PendingDeletions | None:
-        window_deletions = next_window_deletions(store, genesis)
+        window_deletions = plan_window_deletions(store, genesis)
         if window_deletions:
             return PendingDeletions(read_at_height=0, steps=window_deletions)
-        block_range = next_prunable_range(store, genesis, keep_ms, can_reuse_ids)
+        block_range = find_prunable_range(store, genesis, keep_ms, can_reuse_ids)
         if block_range is None:
             return None
-        get_archive().write_segment(block_range.first, block_range.last, block_range.rows)
-        _log.debug("archived", first=block_range.first, last=block_range.last)
+        get_archive().write_segment(
+            block_range.first_height, block_range.last_height, block_range.rows
+        )
+        _log.debug("archived", first=block_range.first_height, last=block_range.last_height)
         return PendingDeletions(
             block_range.read_at_height,
             block_range.steps,

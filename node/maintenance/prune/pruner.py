@@ -76,8 +76,8 @@ class PrunableRange:
     """Height of the last final block when the rows were read. The core rechecks rows that later
     blocks changed (`Ledger.prune_rows`).
     """
-    first: int
-    last: int
+    first_height: int
+    last_height: int
     rows: list[Row]
     """Rows for the archive: the preceding pruning boundary, if any, and the stored blocks. Outlines
     are included, so that blocks archived before a snapshot join can be restored below them.
@@ -103,7 +103,7 @@ class PruneResult:
     """After a restore, one message per gap and per damaged file."""
 
 
-def next_prunable_range(
+def find_prunable_range(
     store: Store,
     genesis: Genesis,
     keep_ms: int = 0,
@@ -153,8 +153,8 @@ def next_prunable_range(
     span_ms = times_ms[-1] - times_ms[0]
     return PrunableRange(
         read_at_height=final_height,
-        first=first_height,
-        last=next_height - 1,
+        first_height=first_height,
+        last_height=next_height - 1,
         rows=rows,
         steps=deletions.finish(),
         span_ms=span_ms,
@@ -162,7 +162,7 @@ def next_prunable_range(
     )
 
 
-def next_window_deletions(store: Store, genesis: Genesis) -> list[Pairs]:
+def plan_window_deletions(store: Store, genesis: Genesis) -> list[Pairs]:
     """Return the next batches of deletions for replay protection entries that are obsolete because
     their blocks have been pruned.
 
@@ -211,13 +211,13 @@ def prune(
     """
     old_first_height = first_stored_height(store)
     file_count = 0
-    while (block_range := next_prunable_range(store, genesis, keep_ms)) is not None:
-        archive.write_segment(block_range.first, block_range.last, block_range.rows)
+    while (block_range := find_prunable_range(store, genesis, keep_ms)) is not None:
+        archive.write_segment(block_range.first_height, block_range.last_height, block_range.rows)
         file_count += 1
         for batch in block_range.steps:
             store.write([batch])
-        progress("archive", block_range.last, 0)
-    while batches := next_window_deletions(store, genesis):
+        progress("archive", block_range.last_height, 0)
+    while batches := plan_window_deletions(store, genesis):
         for batch in batches:
             store.write([batch])
     first_height = first_stored_height(store)
@@ -244,7 +244,7 @@ class _DeletionSteps:
         self._boundary = boundary
         self._steps: list[Pairs] = []
         self._pairs: Pairs = {}
-        self._block_hashes = [] if boundary is not None else [_require_link(store, 0)]
+        self._block_hashes = [] if boundary is not None else [_require_block_hash(store, 0)]
         self._last_record: BlockRecord | None = None
 
     def add_block(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> None:
@@ -253,7 +253,7 @@ class _DeletionSteps:
         `outcomes` are the block's decoded transaction outcomes.
         """
         height = record.header.height
-        self._block_hashes.append(_require_link(self._store, height))
+        self._block_hashes.append(_require_block_hash(self._store, height))
         self._pairs.update(dict.fromkeys(self._iter_block_keys(record, outcomes)))
         self._carry_over_held_payments(record, outcomes)
         self._last_record = record
@@ -363,7 +363,7 @@ def _require_block(store: Store, height: int) -> BlockRecord:
         ) from None
 
 
-def _require_link(store: Store, height: int) -> bytes:
+def _require_block_hash(store: Store, height: int) -> bytes:
     return require_present(
         store.get(schema.height_key(schema.LINK, height)), "stored block has no block hash row"
     )

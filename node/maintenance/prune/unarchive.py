@@ -74,16 +74,16 @@ def restore_blocks(
     read_errors: dict[Path, str] = {}
     for file in archive.list_files():
         first_height = first_stored_height(store)
-        if file.first >= first_height or file.last < first_height - 1:
+        if file.first_height >= first_height or file.last_height < first_height - 1:
             continue  # already present, or there is a gap above it
         try:
-            rows = build_restore_rows(store, genesis, file, archive.rows(file), check_vote)
+            rows = build_restore_rows(store, genesis, file, archive.read_rows(file), check_vote)
         except OperationalError as error:
             read_errors[file.path] = str(error)
             continue  # another file may have its blocks, too
         store.write([rows])
         file_count += 1
-        progress("put back", old_first_height - file.first, old_first_height)
+        progress("put back", old_first_height - file.first_height, old_first_height)
     first_height = first_stored_height(store)
     archived_blocks = ArchivedBlocks(archive)
     incomplete_heights = fill_missing_transactions(store, archived_blocks.find_records, progress)
@@ -94,7 +94,7 @@ def restore_blocks(
     problems = [*read_errors.values(), *describe_gaps(archive, first_height, read_errors)]
     if first_height > 1:
         first_archived_height = min(
-            (file.first for file in archive.list_files() if file.path not in read_errors),
+            (file.first_height for file in archive.list_files() if file.path not in read_errors),
             default=first_height,
         )
         last_missing = min(first_height, first_archived_height) - 1
@@ -113,9 +113,9 @@ def find_unreadable_files(
     """
     errors: dict[Path, str] = {}
     for file in archive.list_files():
-        if file.first < first_height and file.path not in skipped_paths:
+        if file.first_height < first_height and file.path not in skipped_paths:
             try:
-                parse_archive_rows(file, archive.rows(file))
+                parse_archive_rows(file, archive.read_rows(file))
             except OperationalError as error:
                 errors[file.path] = str(error)
             except (Damaged, Refused) as exc:
@@ -133,14 +133,16 @@ def describe_gaps(
     Only heights between the lowest archive file and `first_height`, the ledger's first block, are
     considered.
     """
-    for file in sorted(archive.list_files(), key=lambda file: file.last, reverse=True):
-        if file.path in read_errors or file.first >= first_height:
+    for file in sorted(archive.list_files(), key=lambda file: file.last_height, reverse=True):
+        if file.path in read_errors or file.first_height >= first_height:
             continue
-        if file.last < first_height - 1:
+        if file.last_height < first_height - 1:
             yield describe_heights(
-                file.last + 1, first_height - 1, f"not in any readable file of {archive.folder}"
+                file.last_height + 1,
+                first_height - 1,
+                f"not in any readable file of {archive.folder}",
             )
-        first_height = file.first
+        first_height = file.first_height
 
 
 def describe_missing_transactions(heights: Sequence[int], archive: Archive) -> Iterator[str]:
@@ -210,9 +212,9 @@ def parse_archive_rows(
     if rows and rows[0][0] == schema.HORIZON:
         boundary = HORIZON.decode(rows[0][1])
         rows = rows[1:]
-    heights = range(file.first, file.last + 1)
+    heights = range(file.first_height, file.last_height + 1)
     first_height = 1 if boundary is None else boundary.first
-    if len(rows) != len(heights) or first_height != file.first:
+    if len(rows) != len(heights) or first_height != file.first_height:
         raise Damaged("the archive file's blocks do not match the range in its name")
     records = []
     for (key, value), height in zip(rows, heights, strict=True):
@@ -267,10 +269,10 @@ def _verify_blocks(
     )
     verifier.boundary = boundary
     heights = range(records[0].header.height, records[-1].header.height + 1)
-    verifier.whole_from = heights.stop  # any of these blocks may lack its transactions
+    verifier.complete_from = heights.stop  # any of these blocks may lack its transactions
     verifier.run(heights, ignore_progress)
-    if findings.found:
-        raise Damaged(findings.found[0].describe())
+    if findings.items:
+        raise Damaged(findings.items[0].describe())
 
 
 def _is_id_reused(store: Store, key: bytes, first: int) -> bool:

@@ -20,7 +20,12 @@ from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.block_outlines import has_all_bodies
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES, Row
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.verify.checked_reads import Damaged, read, read_block, read_horizon
+from tallystick.node.maintenance.verify.checked_reads import (
+    Damaged,
+    read,
+    read_block,
+    read_boundary,
+)
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -42,7 +47,7 @@ def archive_intact_blocks(source: Store, archive: Archive, heights: range) -> se
 
 def _iter_segments(source: Store, heights: range) -> Iterator[tuple[int, int, list[Row]]]:
     """Yield (first height, last height, rows) for each archive file of intact blocks."""
-    boundary = read_horizon(source)
+    boundary = read_boundary(source)
     block_hashes = [_require_block_hash(source, 0)] if boundary is None else []  # above `boundary`
     rows: list[Row] = _build_boundary_rows(boundary)
     first_height = heights.start

@@ -47,7 +47,7 @@ from tallystick.node.maintenance.verify.checked_reads import (
     find_lowest_height,
     read,
     read_block,
-    read_horizon,
+    read_boundary,
 )
 from tallystick.node.maintenance.verify.findings import Depth, Finding, Progress, ignore_progress
 from tallystick.node.maintenance.verify.procedure import verify
@@ -64,7 +64,7 @@ class RepairTarget:
 
     folder: Path
     genesis: Genesis
-    member: bool
+    is_validator: bool
     guard_record: bytes | None = None
     """The record from the double-sign guard file, or None for an observer or a key that never
     signed.
@@ -89,7 +89,7 @@ class RepairResult:
     old_ledger_folder: Path | None
     """The folder of the damaged ledger; None if it was not replaced."""
     lost_batches: tuple[str, ...]
-    without: tuple[int, ...] = ()
+    outline_heights: tuple[int, ...] = ()
     """Heights of blocks stored as outlines because their transactions are unavailable both locally
     and from validators.
     """
@@ -168,12 +168,12 @@ async def repair_locked_folder(
                     fetched_heights=(),
                     old_ledger_folder=None,
                     lost_batches=(),
-                    without=_find_outline_heights(source),
+                    outline_heights=_find_outline_heights(source),
                 )
             min_height = find_highest_height(source, report.height)
-            if node.member and node.genesis.engine == "raft":
+            if node.is_validator and node.genesis.engine == "raft":
                 min_height = max(min_height, _read_raft_final_height(source))
-            if node.member:
+            if node.is_validator:
                 commitments = recover_commitments(
                     source, node.genesis.engine, min_height, node.guard_record
                 )
@@ -211,7 +211,7 @@ async def repair_locked_folder(
         fetched_heights=(*fetched_heights, *rebuilder.fetched_heights),
         old_ledger_folder=old_ledger_path,
         lost_batches=commitments.lost_batches,
-        without=outline_heights,
+        outline_heights=outline_heights,
         unarchived_heights=unarchived_heights,
     )
 
@@ -234,11 +234,11 @@ def _open_damaged_ledger(folder: Folder, node: RepairTarget) -> WritableStore | 
     try:
         return folder.ledger()
     except KeyringDamaged:
-        if not node.member or node.guard_record is None:
+        if not node.is_validator or node.guard_record is None:
             return None
         raise  # its message already says what to do
     except OperationalError as error:
-        if not node.member or node.guard_record is None:
+        if not node.is_validator or node.guard_record is None:
             return None
         raise VoteRecordLost(str(error).removesuffix(REPAIR_HINT)) from None
 
@@ -348,7 +348,7 @@ def _lacks_blocks(source: Store | None) -> bool:
     early blocks may be unavailable.
     """
     try:
-        if source is None or read_horizon(source) is not None:
+        if source is None or read_boundary(source) is not None:
             return source is not None
         return (read(source, schema.COMPLETE_FROM) or b"") > (1).to_bytes(8, "big")
     except Damaged:

@@ -84,7 +84,7 @@ class CertifiedChain:
             reason = f"it is for epoch {certificate.epoch}, not {record.header.epoch}"
         elif certificate != self._last_verified_certificate:
             try:
-                self._epochs.check(certificate)
+                self._epochs.verify_certificate(certificate)
             except Refused as error:
                 reason = error.detail
         if reason is not None:

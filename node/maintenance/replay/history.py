@@ -111,20 +111,22 @@ class History:
         """
 
         def open_lookup(file: ArchiveFile) -> Callable[[bytes], bytes | None]:
-            return dict(archive.rows(file)).get
+            return dict(archive.read_rows(file)).get
 
         files = archive.list_files()[::-1]
         if files:
             oldest_file = files[0]
             with _ignore_damage():
-                row = open_lookup(oldest_file)(schema.height_key(schema.BLOCK, oldest_file.first))
+                row = open_lookup(oldest_file)(
+                    schema.height_key(schema.BLOCK, oldest_file.first_height)
+                )
                 chain = decode_block_record(row or b"").header.chain
                 self._check_chain(str(archive.folder), chain)
         self._ranges += [
             _SourceRange(
                 str(file.path),
-                file.first,
-                file.last,
+                file.first_height,
+                file.last_height,
                 partial(open_lookup, file),
                 _get_file_size(file),
             )

@@ -108,7 +108,7 @@ class ParallelReplay:
                     [candidate for candidate in plan if candidate not in self._results]
                 )
                 self._total_blocks += sum(
-                    segment.last - segment.first_height + 1 for segment in pending_segments
+                    segment.last_height - segment.first_height + 1 for segment in pending_segments
                 )
                 await asyncio.gather(
                     *(self._execute_segment(pool, segment) for segment in pending_segments)
@@ -128,8 +128,8 @@ class ParallelReplay:
         ]
         problems += [position.problem for _, _, position in segments if position.problem]
         problems.sort(key=lambda problem: problem.height)
-        written_paths = {path for segment in plan for path in self._results[segment].written}
-        all_paths = {path for result in self._results.values() for path in result.written}
+        written_paths = {path for segment in plan for path in self._results[segment].snapshot_paths}
+        all_paths = {path for result in self._results.values() for path in result.snapshot_paths}
         for path in all_paths - written_paths:
             shutil.rmtree(path, ignore_errors=True)  # it may derive from a wrong state
         return ReplayReport(
@@ -163,13 +163,13 @@ class ParallelReplay:
         that the ledger has not pruned.
         """
         sizes = self.history.estimate_range_bytes(
-            [(segment.first_height, segment.last) for segment in segments]
+            [(segment.first_height, segment.last_height) for segment in segments]
         )
         ledger_heights = {
             state.height for state in self.history.states if isinstance(state, StoredState)
         }
         ranks = {
-            segment: (segment.last in ledger_heights, size)
+            segment: (segment.last_height in ledger_heights, size)
             for segment, size in zip(segments, sizes, strict=True)
         }
         return sorted(segments, key=lambda segment: ranks[segment], reverse=True)
@@ -205,7 +205,9 @@ class ParallelReplay:
                 status = Status.CONDITIONAL
 
     async def _execute_segment(self, pool: WorkerPool, segment: Segment) -> None:
-        claimed_states = [state for state in self.history.states if state.height == segment.last]
+        claimed_states = [
+            state for state in self.history.states if state.height == segment.last_height
+        ]
         on_height = partial(self._report_progress, segment)
         for _ in range(ATTEMPTS_MAX):
             try:

@@ -125,7 +125,7 @@ class SegmentExecutor:
         """Start a segment after block `height`. `head` is None at genesis."""
         self.close()
         self._start_cpu_s = time.process_time()
-        self._transactions = 0
+        self._transaction_count = 0
         self._problem: Problem | None = None
         self._last_record: BlockRecord | None = None
         self._store = self._create_scratch_store()
@@ -184,7 +184,7 @@ class SegmentExecutor:
             first_window_row = schema.pack_window_row(ledger.state.windows.oldest_ms, 0)
             self._store.write([{schema.WINDOWS_FROM: first_window_row}])
             check_windows(self._store, 0, findings)
-        return findings.found[0].describe() if findings.found else None
+        return findings.items[0].describe() if findings.items else None
 
     # Blocks
 
@@ -213,7 +213,7 @@ class SegmentExecutor:
             ledger.link,
             ledger.state.root,
             ledger.time_ms,
-            self._transactions,
+            self._transaction_count,
             cpu_s,
             self._problem,
         )
@@ -240,7 +240,7 @@ class SegmentExecutor:
             self._epochs.add_validator_set(next_members, layer.result.next_epoch)
         replayed = require_present(layer.record, "a final block has no record")
         self._last_record = replayed
-        self._transactions += len(raw_bodies)
+        self._transaction_count += len(raw_bodies)
         # These parts are optional in a stored block, and no root covers them directly.
         has_altered_payments = get_ended_payments(record) not in ((), get_ended_payments(replayed))
         if has_altered_payments or any(

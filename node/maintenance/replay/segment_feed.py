@@ -26,17 +26,17 @@ BATCH_BYTES: Final = 512 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """The blocks from the one after `start` up to `last`. A `start` of None is genesis."""
+    """The blocks from the one after `start` up to `last_height`. A `start` of None is genesis."""
 
     start: State | None
-    last: int
+    last_height: int
 
     @property
     def first_height(self) -> int:
         return 1 if self.start is None else self.start.height + 1
 
     def __str__(self) -> str:
-        return f"blocks {self.first_height:,} to {self.last:,}"
+        return f"blocks {self.first_height:,} to {self.last_height:,}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class SegmentResult:
     position: ReplayPosition | None = None
     """None if the starting state was unusable."""
     wrong_states: dict[State, list[Problem]] = field(default_factory=dict)
-    written: list[Path] = field(default_factory=list)
+    snapshot_paths: list[Path] = field(default_factory=list)
 
 
 class _WrongState(Exception):
@@ -125,7 +125,7 @@ class SegmentFeed:
 
     async def _execute_blocks(self) -> ReplayPosition:
         """Send the blocks, keeping one message queued so that the worker never waits."""
-        last_height = self.segment.last
+        last_height = self.segment.last_height
         read_problem = None
         calls: deque[asyncio.Task[Any]] = deque()
         try:
@@ -159,7 +159,7 @@ class SegmentFeed:
         """
         batch: list[tuple[str, bytes]] = []
         size = 0
-        last_height = self.segment.last
+        last_height = self.segment.last_height
         next_snapshot_ms = None
         certificate_heights = set[int]()
         try:
@@ -194,7 +194,7 @@ class SegmentFeed:
             head = await self.worker.call("head")
             while rows := await self.worker.call("next_rows"):
                 writer.add(rows)
-            self._result.written.append(writer.finish(head))
+            self._result.snapshot_paths.append(writer.finish(head))
         finally:
             writer.discard()
 

@@ -35,7 +35,7 @@ def verify_head(genesis: Genesis, head: Head, height: int, check_vote: Verify) -
     try:
         for step in head.epochs:
             epochs.apply_epoch_step(step)
-        epochs.check(certificate)
+        epochs.verify_certificate(certificate)
         Peaks(boundary.first, boundary.peaks)  # the constructor validates them
     except Refused as error:
         raise Damaged(f"it has an invalid certificate: {error.detail}") from None

@@ -68,15 +68,15 @@ class ChainVerifier:
     """State root of the last readable block."""
     boundary: PruningBoundary | None = None
     """The ledger's pruning boundary, which is verified against the certified first block."""
-    blocks: int = 0
+    block_count: int = 0
     """Number of blocks that could be read."""
-    transactions: int = 0
-    whole_from: int = 1
+    transaction_count: int = 0
+    complete_from: int = 1
     """Height from which blocks must include their transactions
     (`node.core.sync.block_outlines`).
     """
     used_id_count: int = 0
-    rejected: int = 0
+    rejected_count: int = 0
     ended_count: int = 0
     _history: Log = field(default_factory=Log)
     _time_ms: int = 0
@@ -149,7 +149,7 @@ class ChainVerifier:
             # Depth 1 has reported this block. Check the next one against the stored block hash.
             self._advance(stored_hash)
             return
-        self.blocks += 1
+        self.block_count += 1
         block_hash = compute_link(record.header, record.result)
         for message in self._find_header_errors(record):
             self._report_block_error(height, message)
@@ -228,7 +228,7 @@ class ChainVerifier:
         if certificate.epoch != record.header.epoch:
             return f"its certificate is for the wrong epoch, {certificate.epoch}"
         try:
-            self.epochs.check(certificate)
+            self.epochs.verify_certificate(certificate)
         except Refused as error:
             return f"its certificate is invalid: {error.detail}"
         return None
@@ -281,7 +281,7 @@ class ChainVerifier:
                 self._report_block_error(
                     height, "its ended payments do not match its outcomes", Depth.MERKLE
                 )
-        self.transactions += len(ids)
+        self.transaction_count += len(ids)
         for index, encoded in enumerate(outcomes):
             try:
                 outcome = OUTCOME.decode(encoded)
@@ -302,7 +302,7 @@ class ChainVerifier:
         """
         if has_all_bodies(record):
             return [body_id(raw) for raw in record.bodies]
-        if height >= self.whole_from:
+        if height >= self.complete_from:
             self._report_block_error(height, "some of its transactions are missing", Depth.MERKLE)
         try:
             outcomes = [OUTCOME.decode(encoded) for encoded in transaction_outcomes(record)]
@@ -348,7 +348,7 @@ class ChainVerifier:
         if uses_id:
             self.used_id_count += 1
         else:
-            self.rejected += 1
+            self.rejected_count += 1
         is_same_transaction = row.startswith(digest) and (row_height, row_index) == (height, index)
         if not is_same_transaction or (uses_id and row_time_ms != time_ms):
             self.findings.add(

@@ -82,7 +82,7 @@ def decode_final_row(value: bytes | None) -> tuple[int, bytes]:
     return int.from_bytes(value[:8], "big"), value[8:]
 
 
-def read_horizon(store: Store) -> PruningBoundary | None:
+def read_boundary(store: Store) -> PruningBoundary | None:
     """Return the ledger's pruning boundary, or None if it starts at block 1. Raises `Damaged` if
     the row is damaged.
     """

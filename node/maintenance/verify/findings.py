@@ -69,14 +69,14 @@ class Finding:
     key: bytes
     """The full database key, or empty if the finding applies to the whole table."""
     height: int | None
-    what: str
+    message: str
     diverged: bool = False
     """True if re-executing this certified block gives a different result."""
 
     def describe(self) -> str:
         key_suffix = f" {self.key.hex()}" if self.key else ""
         height_suffix = f" (height {self.height})" if self.height is not None else ""
-        return f"{self.table}{key_suffix}{height_suffix}: {self.what}"
+        return f"{self.table}{key_suffix}{height_suffix}: {self.message}"
 
     def to_document(self) -> dict[str, object]:
         """Return the finding as a JSON-serializable dict."""
@@ -85,7 +85,7 @@ class Finding:
             "table": self.table,
             "key": self.key.hex(),
             "height": self.height,
-            "what": self.what,
+            "what": self.message,
         }
 
 
@@ -101,8 +101,8 @@ def ignore_progress(what: str, done: int, total: int) -> None:
 class Findings:
     """Collects findings, up to `FINDINGS_MAX`."""
 
-    found: list[Finding] = field(default_factory=list)
-    left_out: int = 0
+    items: list[Finding] = field(default_factory=list)
+    omitted_count: int = 0
 
     def add(
         self,
@@ -117,14 +117,14 @@ class Findings:
         """Add a finding for the database key `key`. The table name is derived from the key prefix
         unless `table` is given.
         """
-        if len(self.found) >= FINDINGS_MAX:
-            self.left_out += 1
+        if len(self.items) >= FINDINGS_MAX:
+            self.omitted_count += 1
             return
         table_name = table or TABLES.get(key[:1], "unknown")
-        self.found.append(Finding(depth, table_name, key, height, message, diverged))
+        self.items.append(Finding(depth, table_name, key, height, message, diverged))
 
     def __len__(self) -> int:
-        return len(self.found)
+        return len(self.items)
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +140,7 @@ class Report:
     """Number of blocks read, which is 0 at depth `RECORDS`."""
     transactions: int
     findings: tuple[Finding, ...]
-    left_out: int
+    omitted_count: int
     whole_from: int = 1
     """Height from which blocks include their transactions. Greater than 1 if the ledger was pruned
     or joined from a snapshot.

@@ -34,7 +34,7 @@ from tallystick.node.maintenance.verify.checked_reads import (
     decode_final_row,
     read,
     read_block,
-    read_horizon,
+    read_boundary,
 )
 from tallystick.node.maintenance.verify.findings import TABLES, Findings, Progress, ignore_progress
 from tallystick.node.maintenance.verify.reexecution import (
@@ -105,7 +105,7 @@ class StoredLedger:
         self.store: Store = store
         try:
             self.height = decode_final_row(read(store, schema.FINAL))[0]
-            self.boundary = read_horizon(store)
+            self.boundary = read_boundary(store)
         except Damaged as error:
             raise OperationalError(
                 f"{name}: the database record of the last final block {error}"
@@ -153,7 +153,7 @@ class Difference:
     """
     height: int
     """The first differing block, or the last common block if the chains do not diverge."""
-    sentence: str
+    message: str
     fields: tuple[str, ...] = ()
     """Names of the fields of the header or result that differ."""
     transaction: int | None = None
@@ -185,7 +185,7 @@ class Difference:
             "format": "tallystick-divergence/1",
             "kind": self.kind,
             "height": self.height,
-            "sentence": self.sentence,
+            "sentence": self.message,
             "fields": list(self.fields),
             "transaction": self.transaction,
             "keys": keys,
@@ -309,7 +309,7 @@ def _diagnose_divergence(
         and ledger_b.store is not None
     ):
         difference.keys = _find_differing_rows(ledger_a.store, ledger_b.store)
-    difference.sentence = _describe_difference(difference)
+    difference.message = _describe_difference(difference)
     return difference
 
 

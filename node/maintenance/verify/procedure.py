@@ -21,7 +21,7 @@ from tallystick.node.maintenance.verify.checked_reads import (
     Damaged,
     find_last_final_block,
     find_lowest_height,
-    read_horizon,
+    read_boundary,
 )
 from tallystick.node.maintenance.verify.findings import (
     Depth,
@@ -53,7 +53,7 @@ def verify(
     """
     findings = Findings()
     try:
-        boundary = read_horizon(store)
+        boundary = read_boundary(store)
         first_height = 1 if boundary is None else boundary.first
     except Damaged as error:
         findings.add(Depth.RECORDS, schema.HORIZON, str(error))
@@ -70,21 +70,23 @@ def verify(
     chain_verifier = ChainVerifier(
         store, genesis, Epochs(genesis, check_vote), findings, merkle=depth >= Depth.MERKLE
     )
-    chain_verifier.whole_from = full_blocks_from
+    chain_verifier.complete_from = full_blocks_from
     chain_verifier.boundary = boundary
     state_root = b""
     if depth >= Depth.HEADERS:
         chain_verifier.run(heights, progress)
-        if not findings.found and chain_verifier.link != block_hash:
+        if not findings.items and chain_verifier.link != block_hash:
             findings.add(
                 Depth.HEADERS, schema.FINAL, "does not match the hash of the last block", height
             )
     if depth >= Depth.MERKLE:
         progress("state", 0, 0)
         state_root = check_state(store, height, chain_verifier.state_root, findings)
-        if chain_verifier.blocks == len(heights):
+        if chain_verifier.block_count == len(heights):
             _check_row_count(schema.TAKEN, chain_verifier.used_id_count, counts.by_table, findings)
-            _check_row_count(schema.REJECTED, chain_verifier.rejected, counts.by_table, findings)
+            _check_row_count(
+                schema.REJECTED, chain_verifier.rejected_count, counts.by_table, findings
+            )
             _check_row_count(schema.ENDED, chain_verifier.ended_count, counts.by_table, findings)
         check_windows(store, counts.by_table[schema.CONSUMED], findings)
     if depth >= Depth.EXECUTE:
@@ -95,10 +97,10 @@ def verify(
         block_hash,
         state_root,
         counts.rows,
-        chain_verifier.blocks,
-        chain_verifier.transactions,
-        tuple(findings.found),
-        findings.left_out,
+        chain_verifier.block_count,
+        chain_verifier.transaction_count,
+        tuple(findings.items),
+        findings.omitted_count,
         full_blocks_from,
     )
 

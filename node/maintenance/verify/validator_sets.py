@@ -53,13 +53,13 @@ class Epochs:
                 RejectReason.BAD_CERTIFICATE,
                 f"the change to epoch {step.members.epoch} is not certified",
             )
-        self.check(certificate)
+        self.verify_certificate(certificate)
         self.add_validator_set(step.members, step.result.next_epoch)
 
     def get_validator_set(self, epoch: Epoch) -> MemberSet | None:
         return self._sets.get(epoch)
 
-    def check(self, certificate: Certificate) -> None:
+    def verify_certificate(self, certificate: Certificate) -> None:
         """Raise `Refused(BAD_CERTIFICATE)` unless a quorum of the epoch's validators signed the
         certificate.
         """

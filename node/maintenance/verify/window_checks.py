@@ -42,7 +42,7 @@ def check_windows(store: Store, row_count: int, findings: Findings) -> None:
                 checked_rows += _check_window(store, key, value, findings)
     except OperationalError:
         return  # reported by the full scan
-    if row_count > checked_rows and not start_ms and not findings.found:
+    if row_count > checked_rows and not start_ms and not findings.items:
         message = f"has {row_count - checked_rows} rows that belong to no expiry window"
         findings.add(Depth.MERKLE, schema.CONSUMED, message)
 

@@ -17,7 +17,7 @@ import structlog
 from tallystick.common.background_tasks import start_background_task
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import WAIT_S, Books, ReadSnapshot
 from tallystick.services.books.queries import find_affected_accounts
 
@@ -40,10 +40,10 @@ class Waiter:
 
     is_relevant: Callable[[frozenset[bytes]], bool]
     """Returns whether a change to the given accounts is relevant to the request."""
-    level: int
+    seen_height: int
     """The request has seen everything up to this height."""
     wakeup: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when there may be new events above `level`."""
+    """Set when there may be new events above `seen_height`."""
 
 
 class BlockWatcher:
@@ -82,8 +82,8 @@ class BlockWatcher:
 
         try:
             async with asyncio.timeout(WAIT_S):
-                while (result := await self._books.ask(run_if_indexed)) is None:
-                    with self.wait(lambda accounts: True, min_height - 1) as waiter:
+                while (result := await self._books.run_query(run_if_indexed)) is None:
+                    with self.register_waiter(lambda accounts: True, min_height - 1) as waiter:
                         await waiter.wakeup.wait()
                     # The next read may hit a replica that lags behind the one that was polled.
                     await asyncio.sleep(self._poll_interval_s)
@@ -95,7 +95,7 @@ class BlockWatcher:
         return result[0]
 
     @contextmanager
-    def wait(
+    def register_waiter(
         self, is_relevant: Callable[[frozenset[bytes]], bool], seen_height: int
     ) -> Iterator[Waiter]:
         """Register a request to be woken by new blocks, for the duration of the `with` block.
@@ -125,7 +125,7 @@ class BlockWatcher:
         try:
             while self._waiters:
                 try:
-                    height, accounts = await self._books.ask(_find_changes_since, self.height)
+                    height, accounts = await self._books.run_query(_find_changes_since, self.height)
                     self._notify_waiters(height, accounts)
                     await asyncio.sleep(self._poll_interval_s)
                 except (OperationalError, Refused) as error:
@@ -144,12 +144,12 @@ class BlockWatcher:
             return
         for waiter in self._waiters:
             if (
-                waiter.level == previous_height
+                waiter.seen_height == previous_height
                 and accounts is not None
                 and not waiter.is_relevant(accounts)
             ):
-                waiter.level = self.height
-            elif waiter.level < self.height:
+                waiter.seen_height = self.height
+            elif waiter.seen_height < self.height:
                 waiter.wakeup.set()
 
 
@@ -161,4 +161,4 @@ def _find_changes_since(snapshot: ReadSnapshot, height: int) -> tuple[int, froze
     current_height = snapshot.as_of.height
     if height < 0 or current_height <= height:
         return current_height, None
-    return current_height, find_affected_accounts(snapshot, Place(height + 1, -1))
+    return current_height, find_affected_accounts(snapshot, LedgerPosition(height + 1, -1))

@@ -31,7 +31,7 @@ class BooksDependencies:
     """The dependencies of one API server, stored in the application under `BOOKS`."""
 
     books: Books
-    watch: BlockWatcher
+    block_watcher: BlockWatcher
     name: str = "books"
     zone: ZoneInfo = UTC
     """The network's time zone, which determines when each day starts."""
@@ -66,7 +66,7 @@ async def run_query(
     deps = request.app[BOOKS]
     required_height = parse_min_height(request)
     with retry_unknown_if_behind(deps, required_height):
-        return await deps.watch.run_query_at_height(required_height, query, *args, **kwargs)
+        return await deps.block_watcher.run_query_at_height(required_height, query, *args, **kwargs)
 
 
 @contextmanager

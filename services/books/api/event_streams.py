@@ -43,7 +43,7 @@ from tallystick.services.books.api.query_parameters import (
     read_query_params,
 )
 from tallystick.services.books.api.viewer_scopes import build_viewer
-from tallystick.services.books.database.cursor import INDEX_MAX, Cursor, Place
+from tallystick.services.books.database.cursor import INDEX_MAX, Cursor, LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.pending_events import PAYMENT, parse_event_kinds
 
@@ -73,16 +73,16 @@ class StreamRegistry:
             "streams are open",
             "Close one, or follow several accounts in a single stream.",
         )
-        self.open: set[Waiter] = set()
-        self.closing = False
+        self.waiters: set[Waiter] = set()
+        self.is_closing = False
         self._pages: BoundedCache[object, asyncio.Task[EncodedEventPage]] = BoundedCache(
             limit=bounds.PAGES_SHARED_MAX
         )
 
     def close(self) -> None:
         """Signal all streams to end. Called before the server stops."""
-        self.closing = True
-        for waiter in self.open:
+        self.is_closing = True
+        for waiter in self.waiters:
             waiter.wakeup.set()
 
     async def read(self, subscription: StreamSubscription, after: Cursor) -> EncodedEventPage:
@@ -112,7 +112,7 @@ async def end_streams(app: web.Application) -> None:
 
 async def stop_block_polling(app: web.Application) -> None:
     """Stop polling for new blocks once all requests have finished."""
-    await app[BOOKS].watch.close()
+    await app[BOOKS].block_watcher.close()
 
 
 async def stream_events(request: web.Request) -> web.StreamResponse:
@@ -138,11 +138,11 @@ async def stream_events(request: web.Request) -> web.StreamResponse:
         return web.Response(headers={hdrs.CONTENT_TYPE: EVENT_STREAM_TYPE})
     with (
         streams.limiter.reserve(subscription.viewer.name, 1),
-        streams.watcher.wait(subscription.is_affected_by, -1) as waiter,
+        streams.watcher.register_waiter(subscription.is_affected_by, -1) as waiter,
     ):
         await response.prepare(request)
         limit_unsent_bytes(request.transport)
-        streams.open.add(waiter)
+        streams.waiters.add(waiter)
         try:
             await _Subscriber(request, response, streams, waiter, subscription, after).send_events()
         except (ConnectionError, TimeoutError):
@@ -152,7 +152,7 @@ async def stream_events(request: web.Request) -> web.StreamResponse:
             log.exception("event stream failed")
             _abort_connection(request)
         finally:
-            streams.open.discard(waiter)
+            streams.waiters.discard(waiter)
     return response
 
 
@@ -188,7 +188,7 @@ def _find_start_cursor(
     Raise `Refused` if the client may not see the account. If this server is behind the client, it
     may not know the account yet, so the stream reports that error later.
     """
-    tip = Place(max(snapshot.as_of.height, required_height), INDEX_MAX)
+    tip = LedgerPosition(max(snapshot.as_of.height, required_height), INDEX_MAX)
     start = after or Cursor(tip)
     if start.place.height <= snapshot.as_of.height:
         # Read once, so that an access error is raised before the stream starts.
@@ -201,8 +201,8 @@ class _Subscriber:
     request: web.Request
     response: web.StreamResponse
     streams: StreamRegistry
-    waiting: Waiter
-    about: StreamSubscription
+    waiter: Waiter
+    subscription: StreamSubscription
     cursor: Cursor
 
     async def send_events(self) -> None:
@@ -212,15 +212,15 @@ class _Subscriber:
         heartbeat_at_s = self._next_heartbeat_s()
         await self._write(_RETRY_FIELD + self._encode_position_event())
         try:
-            while not self.streams.closing:
-                self.waiting.wakeup.clear()
+            while not self.streams.is_closing:
+                self.waiter.wakeup.clear()
                 is_caught_up = await self._send_page()
                 if is_caught_up:
                     await self._wait_for_events(heartbeat_at_s)
                 if time.monotonic() >= heartbeat_at_s:
                     viewer = build_viewer(reauthorize(self.request))
                     heartbeat_at_s = self._next_heartbeat_s()
-                    self.about = replace(self.about, viewer=viewer)
+                    self.subscription = replace(self.subscription, viewer=viewer)
                     await self._write(self._encode_position_event())
         except Refused as refusal:
             await self._send_end_event(refusal)
@@ -232,7 +232,7 @@ class _Subscriber:
     async def _send_page(self) -> bool:
         """Send the next page of events. Return True if the subscriber has caught up."""
         try:
-            page = await self.streams.read(self.about, self.cursor)
+            page = await self.streams.read(self.subscription, self.cursor)
         except OperationalError as error:
             # Keep the connection, and resume when the database is back.
             log.debug("stream is waiting for the database", why=str(error))
@@ -241,17 +241,17 @@ class _Subscriber:
         if page.text:
             await self._write(page.text)
         self.cursor = page.cursor
-        if page.level is not None:
-            self.waiting.level = max(self.waiting.level, page.level)
-        return page.level is not None
+        if page.caught_up_height is not None:
+            self.waiter.seen_height = max(self.waiter.seen_height, page.caught_up_height)
+        return page.caught_up_height is not None
 
     async def _wait_for_events(self, until_s: float) -> None:
         """Wait for new events or until the next heartbeat is due."""
         with suppress(TimeoutError):
             async with asyncio.timeout(until_s - time.monotonic()):
-                await self.waiting.wakeup.wait()
+                await self.waiter.wakeup.wait()
         # Blocks that do not affect this subscriber advance its height without a database read.
-        self.cursor = max(self.cursor, Cursor(Place(self.waiting.level, INDEX_MAX)))
+        self.cursor = max(self.cursor, Cursor(LedgerPosition(self.waiter.seen_height, INDEX_MAX)))
 
     def _next_heartbeat_s(self) -> float:
         """Return the time of the next heartbeat and authorization check, which is no later than the

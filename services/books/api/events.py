@@ -12,7 +12,7 @@ from tallystick.network.proofs.json_format import receipt_to_document
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.serializers import json_text, serialize_line
-from tallystick.services.books.database.cursor import INDEX_MAX, Cursor, Place
+from tallystick.services.books.database.cursor import INDEX_MAX, Cursor, LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.shard_access import require_viewer
 from tallystick.services.books.database.unknown_entries import UnknownStatus
@@ -36,7 +36,7 @@ def read_events_after(
     snapshot: ReadSnapshot,
     viewer: Viewer,
     account: bytes | None,
-    after: Place,
+    after: LedgerPosition,
     limit: int = LIMIT_MAX,
 ) -> Page[Line]:
     """Return the events after the position `after`, oldest first, for one account or (if `account`
@@ -58,7 +58,7 @@ class EncodedEventPage:
     text: bytes
     cursor: Cursor
     """The position after which the stream continues."""
-    level: int | None
+    caught_up_height: int | None
     """The latest height if this page reaches it; None if there are more events to send."""
 
 
@@ -81,7 +81,7 @@ class StreamSubscription:
 
 
 def read_subscribed_events(
-    snapshot: ReadSnapshot, subscription: StreamSubscription, after: Place, limit: int
+    snapshot: ReadSnapshot, subscription: StreamSubscription, after: LedgerPosition, limit: int
 ) -> Page[Line | PendingEvent]:
     """Return the next page of a subscription's events of all its kinds, in ledger order."""
     viewer = subscription.viewer
@@ -99,7 +99,7 @@ def read_subscribed_events(
         if account is None
         else snapshot.tables.pending.parties.c.account == account
     )
-    page_end = payment_page.next or Place(snapshot.as_of.height, INDEX_MAX)
+    page_end = payment_page.next or LedgerPosition(snapshot.as_of.height, INDEX_MAX)
     span = PositionSpan(after.position + 1, page_end.position)
     pending_page = list_pending_events(snapshot, party_filter, subscription.kinds, span, limit)
     page_end = pending_page.next or page_end
@@ -114,7 +114,7 @@ def read_subscribed_events(
 def encode_event_page(
     snapshot: ReadSnapshot,
     subscription: StreamSubscription,
-    after: Place,
+    after: LedgerPosition,
     number: int = EVENT_NUMBER_MAX,
 ) -> EncodedEventPage:
     """Read and encode the page of events that follows `Cursor(after, number)`."""
@@ -137,12 +137,14 @@ def encode_event_page(
             is_known = event.status is not UnknownStatus.UNKNOWN
         receipt = None
         if subscription.receipts and is_known:
-            receipt = redact_receipt(snapshot, subscription.viewer, receipts.at(position))
+            receipt = redact_receipt(
+                snapshot, subscription.viewer, receipts.build_receipt(position)
+            )
         if receipt is not None:
             receipt_json = msgspec.json.encode(receipt_to_document(receipt)).decode()
             text = f'{text[:-1]},"receipt":{receipt_json}}}'  # append a field to the JSON object
         parts.append(f"{event_field}{_format_id_line(event, is_last)}data: {text}\n\n")
-    end = Cursor(page.next or Place(page.as_of.height, INDEX_MAX))
+    end = Cursor(page.next or LedgerPosition(page.as_of.height, INDEX_MAX))
     caught_up_height = page.as_of.height if page.next is None else None
     return EncodedEventPage("".join(parts).encode(), max(start, end), caught_up_height)
 

@@ -20,7 +20,7 @@ from tallystick.services.books.database.cursor import (
     HEIGHT_MAX,
     INDEX_MAX,
     Cursor,
-    Place,
+    LedgerPosition,
     parse_cursor,
     parse_position,
 )
@@ -135,7 +135,7 @@ def parse_stream_position(text: str) -> Cursor:
     block.
     """
     if _NUMBER.fullmatch(text):
-        return Cursor(Place(parse_height_param(text, "from"), INDEX_MAX))
+        return Cursor(LedgerPosition(parse_height_param(text, "from"), INDEX_MAX))
     return parse_cursor(text)
 
 

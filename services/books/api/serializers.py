@@ -16,7 +16,7 @@ from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.services.books.api import documents, schemas
 from tallystick.services.books.database import view_models
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.payment_messages import PaymentMessage
 from tallystick.services.books.database.unknown_entries import STATUS_NAMES
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
@@ -187,7 +187,7 @@ def serialize_as_of(as_of: view_models.AsOf) -> schemas.AsOf:
     return schemas.AsOf.model_construct(height=as_of.height, time_ms=as_of.time_ms)
 
 
-def format_position(position: Place | None) -> str | None:
+def format_position(position: LedgerPosition | None) -> str | None:
     return None if position is None else str(position)
 
 

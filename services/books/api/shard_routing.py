@@ -24,7 +24,7 @@ from tallystick.services.books.api.query_parameters import (
     parse_int_param,
     parse_min_height,
 )
-from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.shard_access import (
     find_foreign_bank,
@@ -49,7 +49,7 @@ class Subject:
 
     account: bytes | None = None
     bank: int | None = None
-    place: Place | None = None
+    place: LedgerPosition | None = None
 
 
 def with_shard_refusal(routes: Sequence[Route]) -> tuple[Route, ...]:
@@ -100,7 +100,7 @@ def _wrap_with_shard_check(route: Route, handler: Handler) -> Handler:
             if not is_exempt:
                 subject = _parse_subject(route, request)
                 if subject.place is not None:
-                    await deps.watch.run_query_at_height(
+                    await deps.block_watcher.run_query_at_height(
                         parse_min_height(request), _require_on_shard, viewer, subject
                     )
                 else:  # routes for user data also work while an upgrade rebuilds the tables
@@ -136,7 +136,7 @@ def _require_on_shard(snapshot: ReadSnapshot, viewer: Viewer, subject: Subject) 
         require_viewer(snapshot, viewer)
 
 
-def _is_stored(snapshot: ReadSnapshot, location: Place | None) -> bool:
+def _is_stored(snapshot: ReadSnapshot, location: LedgerPosition | None) -> bool:
     if location is None:
         return False
     position = snapshot.tables.payments.c.position

@@ -115,7 +115,7 @@ def make_books_app(
     app[OPENAPI] = encode_document(build_openapi_document(routes, deps.version, ABOUT))
     app[statement_proofs.PROOF_LIMITER] = statement_proofs.new_proof_limiter()
     app[table_export.EXPORTS] = table_export.new_export_limiter()
-    app[event_streams.STREAMS] = event_streams.StreamRegistry(deps.watch, deps.quiet_s)
+    app[event_streams.STREAMS] = event_streams.StreamRegistry(deps.block_watcher, deps.quiet_s)
     app.cleanup_ctx.append(_run_webhook_worker)
     app.on_shutdown.append(event_streams.end_streams)
     app.on_cleanup.append(event_streams.stop_block_polling)

@@ -160,7 +160,7 @@ async def build_books_server(
     )
     deps = BooksDependencies(
         books=books,
-        watch=BlockWatcher(books),
+        block_watcher=BlockWatcher(books),
         name=config.name,
         zone=load_time_zone(config.time_zone),
         registry=registry,

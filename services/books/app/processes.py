@@ -153,7 +153,7 @@ def run_proof_generation(
                 raise OperationalError(NOT_ON_FEED_MESSAGE)
             if account:
                 zone = load_time_zone(config.time_zone)
-                first_height, last_height = await Books(database, genesis).ask(
+                first_height, last_height = await Books(database, genesis).run_query(
                     resolve_proof_heights, period, zone, account
                 )
                 await database.write_durably(add_proof_job, account, first_height, last_height)

@@ -161,7 +161,7 @@ async def get_status(request: web.Request) -> web.Response:
     """Return the service's height, lag, readiness and open alerts."""
     deps = request.app[BOOKS]
     viewer = get_viewer(request)
-    as_of, alerts = await deps.books.ask(_read_status, viewer)
+    as_of, alerts = await deps.books.run_query(_read_status, viewer)
     genesis = deps.books.genesis
     not_ready_reasons = find_not_ready_reasons(deps, as_of)
     network_hash = genesis_hash(genesis)
@@ -193,7 +193,7 @@ async def get_status(request: web.Request) -> web.Response:
 
 async def list_clients(request: web.Request) -> web.Response:
     """Return the recent clients of an older or unknown level that the caller may see."""
-    governor, _ = (await request.app[BOOKS].books.ask(get_current_roles))[GOVERNOR]
+    governor, _ = (await request.app[BOOKS].books.run_query(get_current_roles))[GOVERNOR]
     clients = request.app[CLIENT_LEVELS].list_visible_clients(
         request[PRINCIPAL], governor.participant
     )
@@ -215,7 +215,7 @@ async def readyz(request: web.Request) -> web.Response:
     """Respond with 200 if the service is ready, or with 503 and the reasons if it is not."""
     deps = request.app[BOOKS]
     try:
-        as_of = await deps.books.ask(_read_as_of)
+        as_of = await deps.books.run_query(_read_as_of)
         reasons = find_not_ready_reasons(deps, as_of)
         lag_ms = max(0, deps.now_ms() - as_of.time_ms)
     except (OperationalError, Refused) as error:
@@ -235,7 +235,7 @@ async def get_metrics(request: web.Request) -> web.Response:
     gauges = request.app[GAUGES]
     try:
         next_day_ms = next_business_day_ms(deps.now_ms(), deps.zone)
-        as_of, alerts, abandoned_count, expiring_count = await deps.books.ask(
+        as_of, alerts, abandoned_count, expiring_count = await deps.books.run_query(
             _read_metrics, next_day_ms
         )
         gauges.up.set(1)
@@ -247,13 +247,13 @@ async def get_metrics(request: web.Request) -> web.Response:
         counts_by_kind = Counter(alert.kind for alert in alerts)
         for kind in BooksAlertKind:
             gauges.open_alarms.labels(kind.value).set(counts_by_kind[kind.value])
-        banks_in_recovery = await deps.books.ask(_list_banks_in_recovery)
+        banks_in_recovery = await deps.books.run_query(_list_banks_in_recovery)
         gauges.key_recoveries.clear()
         for bank in banks_in_recovery:
             gauges.key_recoveries.labels(bank).set(1)
     except (OperationalError, Refused):
         gauges.up.set(0)
-    gauges.streams.set(len(request.app[STREAMS].open))
+    gauges.streams.set(len(request.app[STREAMS].waiters))
     return metrics_response(request, deps.registry)
 
 

@@ -25,7 +25,7 @@ ETHEREUM: Final = Route(
 
 def build_ethereum_handlers(dependencies: BooksDependencies) -> Mapping[str, Handler]:
     """Return the handler for the `ETHEREUM` route, keyed by route name."""
-    rpc_handler = RpcHandler(dependencies.books, dependencies.watch, dependencies.version)
+    rpc_handler = RpcHandler(dependencies.books, dependencies.block_watcher, dependencies.version)
 
     async def handle_rpc(request: web.Request) -> web.Response:
         body = await request.read()

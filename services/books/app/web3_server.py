@@ -76,7 +76,7 @@ def authenticate_rpc_caller(request: web.Request) -> Principal:
     middleware = request.app[MIDDLEWARE]
     token = request.match_info.get("token")
     if token is None:
-        principal = middleware.gate.authorize(request, ETHEREUM)
+        principal = middleware.access_control.authorize(request, ETHEREUM)
         if principal is None:
             raise Refused(RejectReason.UNAUTHENTICATED)
         return principal
@@ -92,7 +92,7 @@ def authenticate_rpc_caller(request: web.Request) -> Principal:
 async def _get_metrics(request: web.Request) -> web.Response:
     middleware = request.app[MIDDLEWARE]
     try:
-        middleware.gate.authorize(request, METRICS)
+        middleware.access_control.authorize(request, METRICS)
     except Refused as error:
         return problem_from_refusal(error, middleware.error_style)
     return metrics_response(request, request.app[REGISTRY])

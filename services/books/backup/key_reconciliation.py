@@ -35,7 +35,7 @@ from tallystick.services.books.index.projection.table_generations import (
     read_generation_state,
 )
 from tallystick.services.books.people import erasure
-from tallystick.services.books.people.authorship import conceal_plain_authors
+from tallystick.services.books.people.authorship import pseudonymize_plaintext_authors
 from tallystick.services.books.people.personal_records import KINDS
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
@@ -59,9 +59,9 @@ _log = structlog.get_logger("tallystick.books")
 class KeyStoreDifferences:
     """The inconsistencies between the books database and the database of its encryption keys."""
 
-    unfinished: frozenset[PersonId]
+    unfinished_erasures: frozenset[PersonId]
     """Erased ids whose records or keys still exist."""
-    keyless: frozenset[PersonId]
+    ids_without_key: frozenset[PersonId]
     """Ids that have records but no key, and no logged erasure."""
     replaces_store: bool
     """Whether the keys were in use by another store before this one was created."""
@@ -69,15 +69,15 @@ class KeyStoreDifferences:
     def alert_messages(self) -> dict[str, str]:
         """Return an alert message for each kind of difference."""
         messages = {}
-        if self.unfinished:
+        if self.unfinished_erasures:
             messages["erasures"] = (
                 "The store and the key database are from different moments, or an erasure was"
                 " interrupted: data of erased people is present. Run `tallystick personal-data"
                 " repair`."
             )
-        if self.keyless:
+        if self.ids_without_key:
             messages["missing keys"] = (
-                f"The key database lacks {len(self.keyless):,} of the keys that records in the"
+                f"The key database lacks {len(self.ids_without_key):,} of the keys that records in the"
                 " store require. Add them from a newer backup with `tallystick books restore"
                 " --keys-only`, or delete these records with `tallystick personal-data repair"
                 " --discard-unreadable`."
@@ -112,7 +112,7 @@ async def prepare_databases(books: Books) -> None:
         initialize_books(connection, books.genesis)
         migrate(connection, books.keys)
         tables.pair_with_key_database(connection, books.keys)
-        conceal_plain_authors(connection, books.keys)
+        pseudonymize_plaintext_authors(connection, books.keys)
         # Another process may have saved the store secret without a sync. This write forces one.
         connection.execute(update(tables.KEYS_OF).values(name=tables.KEYS_OF.c.name))
 
@@ -200,7 +200,7 @@ async def repair(
     """
     vault = books.keys
     differences = await find_differences(books)
-    await asyncio.to_thread(log_erasures, vault, sorted(differences.unfinished))
+    await asyncio.to_thread(log_erasures, vault, sorted(differences.unfinished_erasures))
     logged_erasures = await asyncio.to_thread(vault.read_erasure_log)
     applied_erasures = await books.database.write_durably(tables.fetch_erased_ids)
     # Once the store has applied an erasure, records on its accounts are a returning customer's.
@@ -210,7 +210,8 @@ async def repair(
         if person_id not in applied_erasures
     }
     ids_to_erase = sorted(
-        differences.unfinished | (differences.keyless if discard_unreadable else set())
+        differences.unfinished_erasures
+        | (differences.ids_without_key if discard_unreadable else set())
     )
     record_count = 0
     for batch in batched(ids_to_erase):

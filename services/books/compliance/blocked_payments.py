@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import KnownPayment, Page
 from tallystick.services.books.database.visibility import Viewer
@@ -37,7 +37,7 @@ class BlockedPaymentFilters:
     reason: RejectReason | None = None
     bank: int | None = None
     """The payer's bank."""
-    after: Place | None = None
+    after: LedgerPosition | None = None
 
     @property
     def fields(self) -> dict[str, str]:
@@ -45,7 +45,7 @@ class BlockedPaymentFilters:
         reason = {} if self.reason is None else {"reason": self.reason.code}
         return reason | ({} if self.bank is None else {"bank": str(self.bank)})
 
-    def build_url(self, day: Day, after: Place | None = None) -> str:
+    def build_url(self, day: Day, after: LedgerPosition | None = None) -> str:
         """Return the URL of this list for `day`, starting at the beginning or after the position
         `after`.
         """

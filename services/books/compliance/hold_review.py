@@ -78,7 +78,7 @@ class _CaseDetails(NamedTuple):
     """The review details and fraud score of a held payment, read from one database snapshot."""
 
     case: Case
-    notice: FraudAlertView | None
+    fraud_alert: FraudAlertView | None
     as_of: AsOf
 
 
@@ -92,7 +92,7 @@ async def show_case_page(page_request: PageRequest) -> web.StreamResponse:
 async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
     """Build the unsigned decision and render the page on which the reviewer signs it."""
     form = await read_submit_form(page_request)
-    details = await page_request.ask(_load_case, _parse_digest_param(page_request))
+    details = await page_request.run_query(_load_case, _parse_digest_param(page_request))
     if not can_submit_transactions(page_request):
         return await _render_case(
             page_request, "Your token does not allow decisions on this payment.", 403
@@ -184,7 +184,7 @@ async def submit_decision(page_request: PageRequest) -> web.StreamResponse:
     details = None
     fraud_choice = ""
     if form.get("fraud"):
-        details = await page_request.ask(_load_case, _parse_digest_param(page_request))
+        details = await page_request.run_query(_load_case, _parse_digest_param(page_request))
         fraud_choice = _disposition_from_form(page_request, form, details)
     subject = f"submitted a decision on held payment {draft.payment.hex()}"
     await page_request.pages.recorder.try_record(
@@ -243,7 +243,7 @@ def _disposition_from_form(
     score, or the user may not record one.
     """
     choice = form.get("fraud", "")
-    has_alert = details.notice is not None
+    has_alert = details.fraud_alert is not None
     if choice in FRAUD_CHOICES and has_alert and can_record_disposition(page_request):
         return choice
     return ""
@@ -277,7 +277,7 @@ async def _render_case(
         signers=signers,
         root=root_account,
         chosen=account_text,
-        notice=details.notice,
+        notice=details.fraud_alert,
         hits=await page_request.load_payment_hits(digest),
         judges=can_record_disposition(page_request),
         fault=error_message,

@@ -33,7 +33,7 @@ from tallystick.services.books.compliance.fraud_alerts.views import (
     FraudServiceStatus,
 )
 from tallystick.services.books.compliance.holds.queries import list_ended_holds, query_held_payments
-from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import (
     CasePage,
@@ -63,10 +63,10 @@ INCOMING_MAX: Final = 10
 class Cursors(NamedTuple):
     """The paging cursor of each list on the page. Field names match the query parameters."""
 
-    before: Place | None = None
+    before: LedgerPosition | None = None
     """Cursor for fraud alerts; see `load_day_fraud_alerts`."""
-    held_after: Place | None = None
-    ended_after: Place | None = None
+    held_after: LedgerPosition | None = None
+    ended_after: LedgerPosition | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class Worklist:
     reasons: tuple[RejectionCount, ...]
     near: tuple[Usage, ...]
     fraud_alerts: DayFraudAlerts
-    notices: Mapping[Place, FraudAlertView]
+    notices: Mapping[LedgerPosition, FraudAlertView]
     """Fraud scores of the held payments, by position."""
     scoring: FraudServiceStatus | None
     """Status of the fraud service; None for a past day."""

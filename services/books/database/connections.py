@@ -56,9 +56,9 @@ LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """Size of the SQLite write-ahead log above which the writer waits for readers and truncates it."""
 LOG_WAIT_MS: Final = 1_000
 """How long the writer waits for readers. The log keeps growing until a longer query ends."""
-SWEPT: Final = 1
+PURGED_USER_VERSION: Final = 1
 """SQLite `user_version` that marks a file as free of deleted plaintext."""
-SWEEP_LOG_BYTES: Final = 100_000_000
+PURGE_LOG_BYTES: Final = 100_000_000
 """File size in bytes above which the duration of the sweep is logged."""
 IDLE_MS: Final = 60_000
 """Idle time after which PostgreSQL aborts the transaction of a stalled process."""
@@ -303,14 +303,14 @@ class SqliteDatabase:
                 self._write_engine.connect() as connection,
             ):
                 driver: Any = connection.connection.driver_connection
-                if driver.execute("PRAGMA user_version").fetchone()[0] >= SWEPT:
+                if driver.execute("PRAGMA user_version").fetchone()[0] >= PURGED_USER_VERSION:
                     return
                 size = self.path.stat().st_size
                 started_s = time.monotonic()
                 driver.execute("VACUUM")
                 driver.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-                driver.execute(f"PRAGMA user_version={SWEPT}")
-                if size > SWEEP_LOG_BYTES:
+                driver.execute(f"PRAGMA user_version={PURGED_USER_VERSION}")
+                if size > PURGE_LOG_BYTES:
                     seconds = round(time.monotonic() - started_s)
                     _log.info(
                         "completed a one-time rewrite of the database file",

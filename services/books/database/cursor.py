@@ -24,7 +24,7 @@ _CURSOR_PATTERN = re.compile(r"([0-9-]+)\.([0-9]{1,2})")
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Place:
+class LedgerPosition:
     """A position in the ledger: a block height and the index of a transaction outcome within that
     block.
 
@@ -44,12 +44,12 @@ class Place:
         return f"{self.height}-{self.index}"
 
 
-def decode_position(position: int) -> Place:
+def decode_position(position: int) -> LedgerPosition:
     """Convert an integer position from the tables into a height and an index."""
-    return Place(position >> INDEX_BITS, position & ((1 << INDEX_BITS) - 1))
+    return LedgerPosition(position >> INDEX_BITS, position & ((1 << INDEX_BITS) - 1))
 
 
-def parse_position(text: str) -> Place:
+def parse_position(text: str) -> LedgerPosition:
     """Parse a position sent by a client. Raises `Refused(BAD_REQUEST)` if it is malformed."""
     match = _POSITION_PATTERN.fullmatch(text)
     height, index = (int(match[1]), int(match[2])) if match else (HEIGHT_MAX + 1, 0)
@@ -58,7 +58,7 @@ def parse_position(text: str) -> Place:
             RejectReason.BAD_REQUEST,
             "Invalid position. Use a block height and an index, such as 48210-17.",
         )
-    return Place(height, index)
+    return LedgerPosition(height, index)
 
 
 class Cursor(NamedTuple):
@@ -67,7 +67,7 @@ class Cursor(NamedTuple):
     An entry's number is twice its leg, plus 1 for the payee.
     """
 
-    place: Place
+    place: LedgerPosition
     number: int = EVENT_NUMBER_MAX
 
     @property
@@ -76,7 +76,7 @@ class Cursor(NamedTuple):
         return self.number == EVENT_NUMBER_MAX
 
     @property
-    def last_complete(self) -> Place:
+    def last_complete(self) -> LedgerPosition:
         """The last position that has nothing after this cursor."""
         return self.place if self.is_end_of_position else decode_position(self.place.position - 1)
 

@@ -1,6 +1,6 @@
 """Consistent read snapshots of the books database: a connection, the current tables and a height.
 
-    page = await books.ask(history, viewer, account, wanted)
+    page = await books.run_query(history, viewer, account, wanted)
 
 Here `history(look, …)` is a plain function whose first argument is the snapshot (`ReadSnapshot`).
 Each response is built from one snapshot, so its height and balances are always consistent.
@@ -60,7 +60,7 @@ class ReadSnapshot:
     tables: Tables
     as_of: AsOf
     genesis: Genesis
-    memory: QueryCache | None = None
+    cache: QueryCache | None = None
     """The query cache, or None if caching is disabled."""
     is_past: bool = False
     """Whether this is a point-in-time snapshot that ignores later blocks (see `as_of`)."""
@@ -108,7 +108,7 @@ class Books:
         """The last generation that was read and its banks, once it has a block."""
         self.database = database
         self.genesis = genesis
-        self.memory = cache
+        self.cache = cache
         self.vault = vault
 
     @property
@@ -123,7 +123,7 @@ class Books:
             raise OperationalError("the key database for personal data is not open in this process")
         return self.vault
 
-    async def ask(
+    async def run_query(
         self,
         work: Callable[Concatenate[ReadSnapshot, P], T],
         *args: P.args,
@@ -172,7 +172,7 @@ class Books:
         """Wait until block `height` is indexed. Raises `Refused(NOT_READY)` after `WAIT_S`."""
         try:
             async with asyncio.timeout(WAIT_S):
-                while (await self.ask(_read_height)) < height:  # noqa: ASYNC110  # the writer is another process
+                while (await self.run_query(_read_height)) < height:  # noqa: ASYNC110  # the writer is another process
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
             raise Refused(
@@ -208,7 +208,7 @@ class Books:
             tables,
             as_of,
             self.genesis,
-            self.memory,
+            self.cache,
             vault=self.vault,
             shard=shard,
             network=self.network,

@@ -84,6 +84,6 @@ def describe_shard(shard: Shard, banks: Banks) -> str:
     return ", ".join(map(banks.name_of, sorted(shard)))
 
 
-def covers(shard: Shard, other: Shard) -> bool:
+def covers_shard(shard: Shard, other: Shard) -> bool:
     """Return whether `shard` stores everything that `other` does."""
     return shard is None or (other is not None and other <= shard)

@@ -12,7 +12,7 @@ from tallystick.network.proofs.aml_findings import Finding2
 from tallystick.network.proofs.receipts import Finding, Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
-from tallystick.services.books.database.cursor import Cursor, Place
+from tallystick.services.books.database.cursor import Cursor, LedgerPosition
 from tallystick.services.books.database.payment_messages import PaymentMessage
 from tallystick.services.books.database.unknown_entries import EntryStatus
 from tallystick.wallet.core.bank_changes import BankDecline
@@ -44,7 +44,7 @@ class HoldOutcome:
     """The digest and final outcome of a payment that was pending."""
 
     digest: bytes
-    ended: Place | None
+    ended: LedgerPosition | None
     """Position of the final outcome, or None while the payment is pending."""
 
 
@@ -93,7 +93,7 @@ class _GatewayDetails:
 class Line(_GatewayDetails):
     """One line of an account's history: a payment from that account's point of view."""
 
-    place: Place
+    place: LedgerPosition
     time_ms: int
     """The block's timestamp."""
     account: bytes
@@ -117,7 +117,7 @@ class Line(_GatewayDetails):
     """The commitment of the payment request, or the root of the interbank message, that it refers
     to.
     """
-    refunds: Place | None = None
+    refunds: LedgerPosition | None = None
     """Position of the payment that this one refunds."""
     hold_outcome: HoldOutcome | None = None
     """For a pending payment, its digest and final outcome."""
@@ -157,7 +157,7 @@ class Line(_GatewayDetails):
 class KnownPayment(_GatewayDetails):
     """The recorded outcome of one transaction of any kind, or of one of its legs."""
 
-    place: Place
+    place: LedgerPosition
     time_ms: int
     kind: int
     """The wire tag of the transaction's kind."""
@@ -175,7 +175,7 @@ class KnownPayment(_GatewayDetails):
     """The commitment of the payment request, or the root of the interbank message, that it refers
     to.
     """
-    refunds: Place | None = None
+    refunds: LedgerPosition | None = None
     """Position of the payment that this one refunds."""
     hold_outcome: HoldOutcome | None = None
     """For a pending payment, its digest and final outcome."""
@@ -205,9 +205,9 @@ class Page(Generic[T]):
 
     lines: tuple[T, ...]
     as_of: AsOf
-    next: Place | None
+    next: LedgerPosition | None
     """Cursor for the next page, or None on the last page."""
-    searched_to: Place | None = None
+    searched_to: LedgerPosition | None = None
     """The position at which the search stopped, if it reached its scan limit."""
 
 
@@ -218,7 +218,7 @@ class Balance:
     asset: Asset
     balance_minor: int
     """The available amount."""
-    since: Place | None
+    since: LedgerPosition | None
     """Position of the account's last payment in this asset, or None if there is none."""
     reserved_minor: int = 0
     """The further amount that pending payments have reserved."""
@@ -238,7 +238,7 @@ class Totals:
     closing_minor: int
     payments: int
     lowest_minor: int
-    lowest_at: Place | None
+    lowest_at: LedgerPosition | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -431,7 +431,7 @@ class Decision:
 class SignedChange:
     """One signed governance transaction and all the settings that it changed."""
 
-    place: Place
+    place: LedgerPosition
     time_ms: int
     account: Party
     """The account that signed the change."""
@@ -505,7 +505,7 @@ class OpenAlert:
 class ReviewDecision:
     """A reviewer's decision on a held payment."""
 
-    place: Place
+    place: LedgerPosition
     time_ms: int
     officer: Party
     """The reviewer's account, which signed the decision."""
@@ -571,7 +571,7 @@ class CasePage:
     cases: tuple[Case, ...]
     total: int
     """The number of cases on all pages."""
-    next: Place | None
+    next: LedgerPosition | None
     """Cursor of the next page; None on the last page."""
 
 

@@ -7,7 +7,7 @@ from typing import Final
 from sqlalchemy import Connection
 
 from tallystick.network.proofs.receipts import OUTCOME
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.index.block_store.block_ranges import load_stored_range
 
 DIGESTS_MAX: Final = 200_000
@@ -22,7 +22,7 @@ class DigestCache:
         self._count = 0
         self._lock = Lock()
 
-    def get_digest(self, connection: Connection, place: Place) -> bytes:
+    def get_digest(self, connection: Connection, place: LedgerPosition) -> bytes:
         """Return the EIP-712 digest of the transaction at a position."""
         digests = self._blocks.get(place.height)
         if digests is None:

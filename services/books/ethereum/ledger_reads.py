@@ -31,7 +31,7 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.database.cursor import (
-    Place,
+    LedgerPosition,
     decode_position,
     first_position_in,
     last_position_in,
@@ -137,7 +137,7 @@ class LedgerReads:
     def proofs(self, places: Sequence[tuple[int, int]], heights: Sequence[int]) -> bytes:
         """Return the encoded proofs of these blocks and the receipts that the viewer may see."""
         position = self._snapshot.tables.payments.c.position
-        is_requested = position.in_([Place(*pair).position for pair in places])
+        is_requested = position.in_([LedgerPosition(*pair).position for pair in places])
         rows = self._snapshot.connection.execute(
             self._select_legs(is_requested).order_by(position)
         ).all()
@@ -146,9 +146,12 @@ class LedgerReads:
             row.position for row in rows if self._can_see_receipt(row)
         )
         receipts = [
-            builder.at(decode_position(stored_position)) for stored_position in allowed_positions
+            builder.build_receipt(decode_position(stored_position))
+            for stored_position in allowed_positions
         ]
-        block_proofs = [builder.block(height) for height in heights if 0 < height <= self.height]
+        block_proofs = [
+            builder.build_block_proof(height) for height in heights if 0 < height <= self.height
+        ]
         return PAYMENT_PROOFS.encode(pack_proofs(receipts, block_proofs))
 
     def _can_see_receipt(self, row: Row[Any]) -> bool:

@@ -27,11 +27,11 @@ class ReadBatcher:
         self._pending: list[tuple[Work, asyncio.Future[Any]]] = []
         self._read_task: asyncio.Task[None] | None = None
 
-    async def ask(self, work: Callable[[ReadSnapshot], T]) -> T:
+    async def run_query(self, work: Callable[[ReadSnapshot], T]) -> T:
         """Run a cheap query function as part of the next batched database read, and return its
         result.
 
-        Raises the same errors as `Books.ask`.
+        Raises the same errors as `Books.run_query`.
         """
         future = asyncio.get_running_loop().create_future()
         self._pending.append((work, future))
@@ -45,7 +45,7 @@ class ReadBatcher:
                 batch = self._pending[:BATCH_SIZE_MAX]
                 self._pending = self._pending[BATCH_SIZE_MAX:]
                 try:
-                    results = await self._books.ask(_run_queries, [work for work, _ in batch])
+                    results = await self._books.run_query(_run_queries, [work for work, _ in batch])
                 except Exception as error:  # noqa: BLE001  # passed on to each waiting caller
                     results = [error] * len(batch)
                 for (_, future), result in zip(batch, results, strict=True):

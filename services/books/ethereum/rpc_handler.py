@@ -61,7 +61,7 @@ class RpcHandler:
         self._accounts = AccountCache()
         self._batcher = ReadBatcher(books)
         self._assets_height = -1
-        self.watch = watch
+        self.block_watcher = watch
 
     async def handle_message(self, viewer: Viewer, body: bytes, min_block_height: int = 0) -> bytes:
         """Return the response to a JSON-RPC request or batch.
@@ -90,7 +90,7 @@ class RpcHandler:
         ]
         return _encode(responses if is_batch(body) else responses[0])
 
-    async def ask(
+    async def run_query(
         self,
         viewer: Viewer,
         work: Callable[[LedgerReads], Any],
@@ -111,8 +111,8 @@ class RpcHandler:
 
         try:
             if short and not min_block_height:
-                return await self._batcher.ask(run)
-            return await self.watch.run_query_at_height(min_block_height, run)
+                return await self._batcher.run_query(run)
+            return await self.block_watcher.run_query_at_height(min_block_height, run)
         except (Refused, OperationalError) as error:
             raise _to_rpc_error(error) from None
 
@@ -132,7 +132,7 @@ class RpcHandler:
 
         is_cheap = len(requests) == 1 and requests[0].method in _CHEAP_METHODS
         try:
-            results: list[object] = await self.ask(
+            results: list[object] = await self.run_query(
                 viewer, handle_all, min_block_height, short=is_cheap
             )
         except RpcError as error:

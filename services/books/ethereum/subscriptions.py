@@ -102,7 +102,7 @@ async def serve_websocket(
 @dataclass(slots=True)
 class _Connection:
     socket: web.WebSocketResponse
-    speaker: Callable[[], Principal]
+    authenticate: Callable[[], Principal]
     rpc_handler: RpcHandler
     subscriptions: dict[str, _Subscription] = field(default_factory=dict)
     subscribed: asyncio.Event = field(default_factory=asyncio.Event)
@@ -124,7 +124,7 @@ class _Connection:
                     return
 
     async def _handle_message(self, body: bytes) -> bytes:
-        viewer = build_viewer(self.speaker())
+        viewer = build_viewer(self.authenticate())
         if not is_batch(body):
             with suppress(RpcError):  # the general handler below reports the error
                 request = parse_request(body)
@@ -155,8 +155,8 @@ class _Connection:
         try:
             query = _parse_subscription(params)
             assets = self.rpc_handler.assets
-            start_height = await self.rpc_handler.ask(
-                build_viewer(self.speaker()),
+            start_height = await self.rpc_handler.run_query(
+                build_viewer(self.authenticate()),
                 lambda reads: filter_start_height(reads, assets, query),
             )
         except RpcError as error:
@@ -169,14 +169,14 @@ class _Connection:
     async def send_notifications(self) -> None:
         """Send notifications to all subscriptions until the connection closes."""
         await self.subscribed.wait()
-        watcher = self.rpc_handler.watch
+        watcher = self.rpc_handler.block_watcher
         try:
-            with watcher.wait(lambda _: True, level=-1) as waiter:
+            with watcher.register_waiter(lambda _: True, seen_height=-1) as waiter:
                 while True:
                     await waiter.wakeup.wait()
                     waiter.wakeup.clear()
                     height = watcher.height
-                    waiter.level = height
+                    waiter.seen_height = height
                     for subscription_id, subscription in list(self.subscriptions.items()):
                         while (
                             subscription.height < height and subscription_id in self.subscriptions
@@ -197,8 +197,8 @@ class _Connection:
             return fetch_filter_changes(reads, assets, subscription.query, subscription.height)
 
         try:
-            changes: FilterChanges = await self.rpc_handler.ask(
-                build_viewer(self.speaker()), read_changes
+            changes: FilterChanges = await self.rpc_handler.run_query(
+                build_viewer(self.authenticate()), read_changes
             )
         except RpcError as error:
             log.debug("subscription delayed", why=error.sentence)

@@ -74,9 +74,9 @@ async def show_history_page(page_request: PageRequest) -> web.StreamResponse:
     """Render an account's history with the requested filters, newest first."""
     account = parse_account(page_request.request.match_info["account"])
     banks = await page_request.pages.books.load_banks()
-    assets = await page_request.ask(queries.list_asset_codes)
+    assets = await page_request.run_query(queries.list_asset_codes)
     filters = parse_list_filters(page_request.request.query, banks, page_request.pages.zone, assets)
-    page = await page_request.ask(queries.history, account, filters.query)
+    page = await page_request.run_query(queries.history, account, filters.query)
     path = f"/accounts/{account.hex()}"
     return page_request.render_page(
         "history.html",
@@ -99,10 +99,10 @@ async def show_statement_page(page_request: PageRequest) -> web.StreamResponse:
     zone = page_request.pages.zone
     today = zone.day_containing(page_request.now_ms).date
     period = page_request.query_parameter("period") or (today - timedelta(days=1)).isoformat()
-    assets = await page_request.ask(queries.list_asset_codes)
+    assets = await page_request.run_query(queries.list_asset_codes)
     banks = await page_request.pages.books.load_banks()
     filters = parse_list_filters(page_request.request.query, banks, zone, assets)
-    statement = await page_request.ask(load_statement, account, period, zone, filters)
+    statement = await page_request.run_query(load_statement, account, period, zone, filters)
     begin, end = parse_period(period)
     has_next_period = end <= today or statement.is_over
     previous_month = today.replace(day=1) - timedelta(days=1)

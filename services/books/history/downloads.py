@@ -97,7 +97,7 @@ async def download_payments(page_request: PageRequest) -> web.StreamResponse:
         for name, value in page_request.request.query.items()
         if name not in _EXPORT_PARAMETERS
     }
-    assets = await page_request.ask(list_asset_codes)
+    assets = await page_request.run_query(list_asset_codes)
     filters = parse_list_filters(
         query,
         await page_request.pages.books.load_banks(),
@@ -147,7 +147,7 @@ async def _iter_payment_rows(
 ) -> AsyncIterator[Sequence[Row]]:
     next_query: PaymentQuery | None = replace(query, limit=LIMIT_MAX)
     while next_query is not None:
-        result_page = await page_request.ask(list_payments, next_query)
+        result_page = await page_request.run_query(list_payments, next_query)
         yield [_build_payment_row(payment) for payment in result_page.lines]
         next_query = next_query.next(result_page)
 

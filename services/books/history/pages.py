@@ -14,7 +14,7 @@ from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.compliance.fraud_alerts.pages import can_record_disposition
 from tallystick.services.books.compliance.fraud_alerts.queries import find_fraud_alert
 from tallystick.services.books.compliance.fraud_alerts.views import FraudAlertView
-from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf, KnownPayment, SignedChange, Usage
@@ -57,7 +57,7 @@ LIMIT_SHOWING_REASONS: Final = (
 
 async def show_payments_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the filtered list of payments, newest first."""
-    assets = await page_request.ask(list_asset_codes)
+    assets = await page_request.run_query(list_asset_codes)
     filters = parse_list_filters(
         page_request.request.query,
         await page_request.pages.books.load_banks(),
@@ -65,7 +65,7 @@ async def show_payments_page(page_request: PageRequest) -> web.StreamResponse:
         assets,
         MarkerFilter.REJECTIONS,
     )
-    page = await page_request.ask(list_payments, filters.query)
+    page = await page_request.run_query(list_payments, filters.query)
     return page_request.render_page(
         "payments.html",
         page.as_of,
@@ -78,7 +78,7 @@ async def show_payments_page(page_request: PageRequest) -> web.StreamResponse:
 async def download_receipt(page_request: PageRequest) -> web.StreamResponse:
     """Send a payment's receipt, which can be verified offline, if the user may access it."""
     position = parse_position(page_request.request.match_info["place"])
-    receipt = await page_request.ask(_load_receipt, position)
+    receipt = await page_request.run_query(_load_receipt, position)
     disposition = f'attachment; filename="receipt-{position}.json"'
     return web.Response(
         body=receipt_to_bytes(receipt),
@@ -87,7 +87,7 @@ async def download_receipt(page_request: PageRequest) -> web.StreamResponse:
     )
 
 
-def _load_receipt(snapshot: ReadSnapshot, viewer: Viewer, position: Place) -> Receipt:
+def _load_receipt(snapshot: ReadSnapshot, viewer: Viewer, position: LedgerPosition) -> Receipt:
     return fetch_visible_receipt(snapshot, viewer, get_payment(snapshot, viewer, position))
 
 
@@ -97,11 +97,11 @@ class _PaymentPageData(NamedTuple):
     as_of: AsOf
     payment: KnownPayment
     changes: tuple[SignedChange, ...]
-    refunds: tuple[Place, ...]
-    still: Usage | None
-    notice: FraudAlertView | None
-    sequel: KnownPayment | None
-    signed: SignedInstruction | None
+    refunds: tuple[LedgerPosition, ...]
+    remaining_limit: Usage | None
+    fraud_alert: FraudAlertView | None
+    resubmission: KnownPayment | None
+    instruction: SignedInstruction | None
     offer: QueueOffer | None
 
 
@@ -115,7 +115,9 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
 
     def load_page_data(snapshot: ReadSnapshot) -> _PaymentPageData:
         payment = get_payment(with_payee_names(snapshot), page_request.viewer, position)
-        change_query = ChangeQuery(before=Place(position.height, position.index + 1), limit=1)
+        change_query = ChangeQuery(
+            before=LedgerPosition(position.height, position.index + 1), limit=1
+        )
         change_lines = (
             list_governance_changes(snapshot, page_request.viewer, change_query).lines
             if payment.kind in CHANGE_KINDS
@@ -150,11 +152,11 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
         changes=data.changes,
         refunds=data.refunds,
         refunds_max=REFUNDS_SHOWN_MAX,
-        still=data.still,
-        notice=data.notice,
+        still=data.remaining_limit,
+        notice=data.fraud_alert,
         judges=can_record_disposition(page_request),
-        sequel=data.sequel,
-        signed=data.signed,
+        sequel=data.resubmission,
+        signed=data.instruction,
         settled=payment.status is Status.SETTLED,
         before=BEFORE in page_request.request.query,
         has_ended=hold_outcome is not None and hold_outcome.ended is not None,

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import KnownPayment
@@ -30,8 +30,8 @@ _ABBREVIATED_ID: Final = re.compile(r"(?:0x)?([0-9a-f]{6,})(?:\.\.\.([0-9a-f]*))
 
 
 def search_partial_matches(
-    snapshot: ReadSnapshot, viewer: Viewer, text: str, before: Place | None, limit: int
-) -> tuple[tuple[KnownPayment, ...], Place | None]:
+    snapshot: ReadSnapshot, viewer: Viewer, text: str, before: LedgerPosition | None, limit: int
+) -> tuple[tuple[KnownPayment, ...], LedgerPosition | None]:
     """Return up to `limit` payments that contain `text`, and the position at which the scan stopped
     (None if it covered all payments).
     """

@@ -14,7 +14,7 @@ from tallystick.services.books import queries
 from tallystick.services.books.api.dependencies import get_viewer, run_query
 from tallystick.services.books.api.etag_responses import set_freshness_headers
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, read_query_params
-from tallystick.services.books.database.cursor import Place, parse_cursor
+from tallystick.services.books.database.cursor import LedgerPosition, parse_cursor
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import Viewer
@@ -37,7 +37,7 @@ async def get_receipt_at_position(request: web.Request) -> web.Response:
 
 
 async def _respond_with_receipt(
-    request: web.Request, locator: Place | tuple[bytes, bytes]
+    request: web.Request, locator: LedgerPosition | tuple[bytes, bytes]
 ) -> web.Response:
     read_query_params(request, frozenset({MIN_HEIGHT}))
     receipt, as_of = await run_query(request, _read_receipt, get_viewer(request), locator)
@@ -47,13 +47,13 @@ async def _respond_with_receipt(
 
 
 def _read_receipt(
-    snapshot: ReadSnapshot, viewer: Viewer, locator: Place | tuple[bytes, bytes]
+    snapshot: ReadSnapshot, viewer: Viewer, locator: LedgerPosition | tuple[bytes, bytes]
 ) -> tuple[Receipt, AsOf]:
     """Return the receipt of a payment, located by its position or by (payer, payment id)."""
     try:
         position = queries.get_payment(snapshot, viewer, locator).place
     except Refused:
-        if isinstance(locator, Place):
+        if isinstance(locator, LedgerPosition):
             raise
         party_position = find_party_outcome_position(snapshot, viewer, *locator)
         if party_position is None:

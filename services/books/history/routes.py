@@ -26,7 +26,7 @@ from tallystick.services.books.api.query_parameters import (
     read_query_params,
 )
 from tallystick.services.books.database import view_models
-from tallystick.services.books.database.cursor import Place, decode_position, parse_cursor
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position, parse_cursor
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.message_details import attach_messages
@@ -154,7 +154,7 @@ async def get_payment_by_id(request: web.Request) -> web.Response:
 
 
 async def _respond_with_payment(
-    request: web.Request, locator: Place | tuple[bytes, bytes]
+    request: web.Request, locator: LedgerPosition | tuple[bytes, bytes]
 ) -> web.Response:
     read_query_params(request, frozenset({MIN_HEIGHT}))
 

@@ -17,7 +17,7 @@ from aiohttp import hdrs, web
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import asset_decimals
-from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf, KnownPayment
@@ -55,14 +55,14 @@ class SearchResults:
     """The results for all interpretations of a search text."""
 
     as_of: AsOf
-    finds: tuple[SearchResultGroup, ...]
-    searched_to: Place | None
+    groups: tuple[SearchResultGroup, ...]
+    searched_to: LedgerPosition | None
     """Position before which payments were not searched; None if the search was complete."""
     reached_ms: int = 0
     """Block time at `searched_to`."""
     fragments: tuple[KnownPayment, ...] = ()
     """Partial matches. They are searched only if nothing else matches."""
-    fragments_to: Place | None = None
+    fragments_to: LedgerPosition | None = None
     """Position before which payments were not scanned for partial matches; None if all were."""
     fragments_ms: int = 0
 
@@ -79,17 +79,17 @@ async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
     cursor = _parse_cursor_parameter(page_request, "before")
     partial_cursor = _parse_cursor_parameter(page_request, "parts_before")
     day = page_request.pages.zone.parse_day(text) if not text.isalnum() else None
-    results = await page_request.ask(search_payments, text, cursor, day)
-    if not results.finds:
-        results = await page_request.ask(_add_partial_matches, results, text, partial_cursor)
-    groups = results.finds
+    results = await page_request.run_query(search_payments, text, cursor, day)
+    if not results.groups:
+        results = await page_request.run_query(_add_partial_matches, results, text, partial_cursor)
+    groups = results.groups
     has_single_match = len(groups) == 1 and len(groups[0].payments) == 1
     if has_single_match and results.searched_to is None:
         return _redirect(f"/payments/{groups[0].payments[0].place}")
     return page_request.render_page("search.html", results.as_of, sought=text, found=results)
 
 
-def _parse_cursor_parameter(page_request: PageRequest, name: str) -> Place | None:
+def _parse_cursor_parameter(page_request: PageRequest, name: str) -> LedgerPosition | None:
     text = page_request.query_parameter(name)
     return parse_position(text) if text else None
 
@@ -113,7 +113,11 @@ def _find_direct_link(text: str) -> str | None:
 
 
 def search_payments(
-    snapshot: ReadSnapshot, viewer: Viewer, text: str, before: Place | None, day: Day | None
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    text: str,
+    before: LedgerPosition | None,
+    day: Day | None,
 ) -> SearchResults:
     """Return the payments that match a search text, grouped by how the text was interpreted, such
     as an id, an amount or a date.
@@ -121,7 +125,7 @@ def search_payments(
     `before` is an optional paging cursor. `day` is the text parsed as a date, if it is one.
     """
     groups: dict[str, SearchResultGroup] = {}
-    stop_positions: list[Place] = []
+    stop_positions: list[LedgerPosition] = []
     interpretations = (
         *_iter_payee_queries(snapshot, viewer, text),
         *_iter_interpretations(snapshot, text, day),
@@ -151,7 +155,11 @@ def search_payments(
 
 
 def _add_partial_matches(
-    snapshot: ReadSnapshot, viewer: Viewer, results: SearchResults, text: str, before: Place | None
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    results: SearchResults,
+    text: str,
+    before: LedgerPosition | None,
 ) -> SearchResults:
     """Extend the search results with payments that match the search text only partially."""
     matches, position = search_partial_matches(snapshot, viewer, text, before, GROUP_SIZE_MAX)
@@ -161,7 +169,7 @@ def _add_partial_matches(
 
 def _run_search_query(
     snapshot: ReadSnapshot, viewer: Viewer, query: PaymentQuery, exponent: int | None
-) -> tuple[tuple[KnownPayment, ...], bool, Place | None]:
+) -> tuple[tuple[KnownPayment, ...], bool, LedgerPosition | None]:
     """Run one query. Return its matches, whether there are more, and the position at which it
     stopped if it was incomplete.
     """

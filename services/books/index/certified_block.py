@@ -59,7 +59,7 @@ class VerifiedRange:
     data: bytes
     """The encoded `BlockRun`, or the encoded `FeedPage` if the blocks are from a feed."""
     blocks: tuple[Block, ...]
-    closes: EpochStep | None
+    epoch_step: EpochStep | None
 
     @property
     def payments(self) -> int:

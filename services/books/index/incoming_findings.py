@@ -16,7 +16,7 @@ from sqlalchemy import Connection, delete, func, insert, select, update
 from tallystick.network.proofs.feed_pages import FeedBlock
 from tallystick.network.proofs.incoming_findings import CreditFindings, IncomingBatch, IncomingHead
 from tallystick.services.books.database.cursor import first_position_in
-from tallystick.services.books.database.shard import Shard, covers, load_shard
+from tallystick.services.books.database.shard import Shard, covers_shard, load_shard
 from tallystick.services.books.database.tables import GENERATIONS, INCOMING
 from tallystick.services.books.index.projection.bulk_insert import insert_rows
 
@@ -118,7 +118,7 @@ def _iter_finding_rows(
 def find_complete_height(connection: Connection, shard: Shard) -> int:
     """Return the highest block up to which every finding for these banks is known to be stored."""
     row = connection.execute(select(INCOMING.progress)).first()
-    if row is None or not covers(_parse_shard(row.banks), shard):
+    if row is None or not covers_shard(_parse_shard(row.banks), shard):
         return 0
     lowest_proven = connection.scalar(select(func.min(INCOMING.gaps.c.proven)))
     return int(row.proven if lowest_proven is None else lowest_proven)
@@ -141,7 +141,7 @@ def _adopt_shard(connection: Connection) -> tuple[int, int]:
         connection.execute(update(progress).values(banks=banks_text))
         if shard is not None:
             connection.execute(delete(table).where(table.c.bank.not_in(sorted(shard))))
-        if not covers(_parse_shard(row.banks), shard):
+        if not covers_shard(_parse_shard(row.banks), shard):
             connection.execute(delete(INCOMING.gaps))
             return 0, 0
     return row.latest, row.proven

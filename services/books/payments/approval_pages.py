@@ -57,8 +57,12 @@ async def show_approvals_page(page_request: PageRequest) -> web.StreamResponse:
     for name in ("open", "earlier"):
         text = page_request.query_parameter(name)
         cursor = parse_int_param(text, name) if text else None
-        page = await page_request.ask(list_approvals, name == "open", cursor, page_request.now_ms)
-        rows = await page_request.ask(_describe_approvals, page.approvals, page_request.pages.zone)
+        page = await page_request.run_query(
+            list_approvals, name == "open", cursor, page_request.now_ms
+        )
+        rows = await page_request.run_query(
+            _describe_approvals, page.approvals, page_request.pages.zone
+        )
         values[name] = {"rows": rows, "next": page.next, "is_later": cursor is not None}
     return page_request.render_page("approvals.html", page.as_of, 200, **values)
 
@@ -138,9 +142,11 @@ async def _render_approval(
     view = await run_query(
         request, get_approval, viewer, request.match_info["approval"], page_request.now_ms
     )
-    described_views = await page_request.ask(_describe_approvals, [view], page_request.pages.zone)
+    described_views = await page_request.run_query(
+        _describe_approvals, [view], page_request.pages.zone
+    )
     _, description = described_views[0]
-    pseudonym = await _build_actions(page_request).pseudonym()
+    pseudonym = await _build_actions(page_request).get_pseudonym()
     signers = [step.author for step in view.stored.signing_steps]
     return page_request.render_page(
         "approval.html",

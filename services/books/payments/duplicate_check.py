@@ -13,7 +13,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import KnownPayment
 from tallystick.services.books.database.visibility import Viewer
@@ -65,7 +65,7 @@ def choose_attempt_key(
     )
 
 
-def payment_page_url(place: Place, *, before: bool) -> str:
+def payment_page_url(place: LedgerPosition, *, before: bool) -> str:
     """Return the URL of a payment's page, for the user who just submitted it.
 
     Set `before` if the submission was a duplicate, so that the page says so.

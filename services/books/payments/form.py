@@ -26,7 +26,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Priority, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.view_models import AsOf, KnownAccount, KnownPayment, Party
@@ -121,7 +121,7 @@ class FormError:
     """An error shown above the payment form."""
 
     title: str
-    sentence: str
+    message: str
 
 
 NOT_PAID_TITLE: Final = "No payment was made by this attempt."
@@ -152,17 +152,19 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
         *(form_data.get(name, "").strip() for name in PaymentFormInput.__slots__)
     )
     genesis = page_request.pages.books.genesis
-    terms = Terms.of(genesis).with_assets(await page_request.ask(list_asset_codes))
+    terms = Terms.of(genesis).with_assets(await page_request.run_query(list_asset_codes))
     try:
         payee = None
         if form_input.payee:
-            payee = await page_request.ask(resolve_payee, form_input.payee)
+            payee = await page_request.run_query(resolve_payee, form_input.payee)
             form_input = replace(form_input, payee=payee.account.hex())
         transfer = _build_transfer(terms, form_input, page_request.now_ms)
-        payment_id, existing_payment = await page_request.ask(_find_duplicate, transfer, form_input)
+        payment_id, existing_payment = await page_request.run_query(
+            _find_duplicate, transfer, form_input
+        )
         draft: Transfer | Instruction = structs.replace(transfer, id=payment_id)
         if form_input.priority and existing_payment is None:
-            draft = await page_request.ask(
+            draft = await page_request.run_query(
                 build_queued_payment,
                 terms,
                 structs.replace(transfer, id=payment_id),
@@ -187,7 +189,7 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
     return render_signing_page(page_request, terms, form_input, draft, payee=payee)
 
 
-def redirect_to_duplicate(place: Place) -> web.Response:
+def redirect_to_duplicate(place: LedgerPosition) -> web.Response:
     """Redirect to an existing payment's page, which then shows a duplicate notice."""
     return web.Response(status=303, headers={hdrs.LOCATION: payment_page_url(place, before=True)})
 
@@ -267,7 +269,7 @@ async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
                 page_request, form_input, form_data, FormError(NOT_PAID_TITLE, _EXPIRED_MESSAGE)
             )
         return _render_outcome_unknown(page_request, form_input, transfer, form_data, str(outcome))
-    position = Place(receipt.outcome.height, receipt.outcome.index)
+    position = LedgerPosition(receipt.outcome.height, receipt.outcome.index)
     was_settled = getattr(outcome, "settled_before", False)
     was_rejected = getattr(outcome, "rejected_before", False)
     is_repeat = was_settled or was_rejected
@@ -311,7 +313,7 @@ async def save_reference(page_request: PageRequest, transfer: Transaction, refer
     if not is_reference(reference) or to_payment_id(reference) != transfer.id:
         return
     try:
-        await page_request.ask(require_readable_account, transfer.account)
+        await page_request.run_query(require_readable_account, transfer.account)
         references = [((bytes(transfer.account), bytes(transfer.id)), reference)]
         books = page_request.pages.books
         await books.database.write_durably(
@@ -381,7 +383,7 @@ async def _render_payment_form(
     status: int = 200,
     occasion: str = "",
 ) -> web.Response:
-    as_of, accounts, assets = await page_request.ask(load_payment_form_options)
+    as_of, accounts, assets = await page_request.run_query(load_payment_form_options)
     return page_request.render_page(
         "pay.html",
         as_of,
@@ -389,7 +391,7 @@ async def _render_payment_form(
         wish=form_input,
         accounts=accounts,
         assets=assets,
-        is_issuer=bool(await page_request.ask(list_issued_assets)),
+        is_issuer=bool(await page_request.run_query(list_issued_assets)),
         fault=form_error,
         occasion=occasion or token_bytes(32).hex(),
         can_queue=page_request.viewer.staff_bank is not None,

@@ -17,7 +17,7 @@ from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Instruction, all_parties
 from tallystick.network.wire.transactions.codec import decode_canonical
-from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, KnownPayment, Party
 from tallystick.services.books.database.visibility import Viewer
@@ -48,7 +48,7 @@ class SignedInstruction:
 class FinalOutcome(NamedTuple):
     """The final outcome of an authorization, or of the first side of a deal."""
 
-    place: Place
+    place: LedgerPosition
     time_ms: int
     status: Status
     reason: RejectReason | None

@@ -39,7 +39,7 @@ async def prepare_issuance(page_request: PageRequest) -> web.StreamResponse:
     asset = form.get("asset", "")
     nonce = form.get("occasion") or token_hex(32)
     try:
-        if asset not in await page_request.ask(list_issued_assets):
+        if asset not in await page_request.run_query(list_issued_assets):
             raise Refused(RejectReason.NOT_ISSUER, "Choose an asset that your bank issues.")
         account = parse_account(form.get("account", "").strip())
         creditor = parse_account(form.get("creditor", "").strip())
@@ -49,7 +49,9 @@ async def prepare_issuance(page_request: PageRequest) -> web.StreamResponse:
             PaymentId(_FORM_TAG.hash(msgpack.encode((nonce, creditor, asset, amount, attempt))))
             for attempt in range(ATTEMPTS_MAX)
         )
-        payment_id, existing_payment = await page_request.ask(choose_attempt_key, account, ids)
+        payment_id, existing_payment = await page_request.run_query(
+            choose_attempt_key, account, ids
+        )
         draft = build_issue(
             terms,
             account=account,
@@ -76,8 +78,8 @@ async def _render_issuance_form(
         None,
         400 if error_message else 200,
         form=form,
-        codes=await page_request.ask(list_issued_assets),
-        account=(await page_request.ask(get_issuing_account)).hex(),
+        codes=await page_request.run_query(list_issued_assets),
+        account=(await page_request.run_query(get_issuing_account)).hex(),
         error_message=error_message,
         occasion=form.get("occasion") or token_hex(32),
     )

@@ -74,7 +74,7 @@ def build_queued_payment(
             "one of them, or choose to reject the payment if it cannot settle immediately.",
         )
     earliest_ms = _next_opening_ms(load_current_calendar(snapshot, transfer.asset), now_ms)
-    return instruction_builder.instruction(
+    return instruction_builder.build_instruction(
         terms,
         [Leg(transfer.account, transfer.creditor, transfer.asset, transfer.amount_minor)],
         account=AccountId(transfer.account),

@@ -43,20 +43,22 @@ async def prepare_redemption(page_request: PageRequest) -> web.StreamResponse:
     asset = form.get("asset", "")
     nonce = form.get("occasion") or token_hex(32)
     try:
-        if asset not in await page_request.ask(list_issued_assets):
+        if asset not in await page_request.run_query(list_issued_assets):
             raise Refused(RejectReason.NOT_ISSUER, "Choose an asset that your bank issues.")
         # The form names the account, so that a repeated submission finds the same id.
         if form.get("account"):
             account = parse_account(form["account"])
         else:
-            account = await page_request.ask(get_issuing_account)
+            account = await page_request.run_query(get_issuing_account)
         amount_text = form.get("amount", "").strip()
         amount = normalize_typed_amount(amount_text, asset, terms.decimals(asset))
         ids = (
             PaymentId(_FORM_TAG.hash(msgpack.encode((nonce, asset, amount, attempt))))
             for attempt in range(ATTEMPTS_MAX)
         )
-        payment_id, existing_payment = await page_request.ask(choose_attempt_key, account, ids)
+        payment_id, existing_payment = await page_request.run_query(
+            choose_attempt_key, account, ids
+        )
         draft = build.build_redeem(
             terms,
             account=account,
@@ -75,7 +77,7 @@ async def prepare_redemption(page_request: PageRequest) -> web.StreamResponse:
 async def _render_redemption_form(
     page_request: PageRequest, form: Mapping[str, str], error_message: str = ""
 ) -> web.Response:
-    as_of, codes, account, holdings = await page_request.ask(_load_holdings)
+    as_of, codes, account, holdings = await page_request.run_query(_load_holdings)
     return page_request.render_page(
         "redeem.html",
         as_of,

@@ -18,7 +18,7 @@ from tallystick.network.wire.transactions import Instruction, Issue, Redeem, Res
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.view_models import KnownPayment
 from tallystick.services.books.payments.approvals.preparation import offer_approval
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key, payment_page_url
@@ -46,7 +46,7 @@ log = structlog.get_logger("tallystick.books.pages")
 async def load_network_terms(page_request: PageRequest) -> Terms:
     """Return the network's terms, including the assets that were added after genesis."""
     return Terms.of(page_request.pages.books.genesis).with_assets(
-        await page_request.ask(list_asset_codes)
+        await page_request.run_query(list_asset_codes)
     )
 
 
@@ -80,7 +80,7 @@ async def build_resolution(
         build.derive_resolve_id(pending_key, action, resolved_minor, number)
         for number in range(ATTEMPTS_MAX)
     )
-    payment_id, existing_resolution = await page_request.ask(choose_attempt_key, account, ids)
+    payment_id, existing_resolution = await page_request.run_query(choose_attempt_key, account, ids)
     draft = build.build_resolve(
         terms,
         pending_key,
@@ -165,7 +165,7 @@ def _outcome_page_path(draft: SignedAction, outcome: Outcome, is_check: bool) ->
     if isinstance(outcome, Interim) and outcome.reason is RejectReason.AWAITING_COUNTERPARTY:
         return f"/pending/{recorded.digest.hex()}?{MIN_HEIGHT}={recorded.height}"
     is_repeated = isinstance(outcome, Settled) and outcome.settled_before and not is_check
-    return payment_page_url(Place(recorded.height, recorded.index), before=is_repeated)
+    return payment_page_url(LedgerPosition(recorded.height, recorded.index), before=is_repeated)
 
 
 def _render_unconfirmed(

@@ -38,7 +38,7 @@ _AUTHOR_COLUMNS: Final[tuple[tuple[Column[Any], Column[Any], str], ...]] = (
 """Each column that holds an author, with the time and the description of the action."""
 
 
-def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
+def pseudonymize_plaintext_authors(connection: Connection, vault: Vault) -> None:
     """Replace author names that earlier releases stored in plaintext with pseudonyms."""
     for column, _, _ in _AUTHOR_COLUMNS:
         authors = connection.scalars(select(column).where(column != ERASED_AUTHOR).distinct())
@@ -53,7 +53,7 @@ def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
             )
         if plaintext_authors:
             drop_statistics(connection, [column])
-    notes.conceal_plain_authors(connection, vault)
+    notes.pseudonymize_plaintext_authors(connection, vault)
 
 
 def _is_user(subject: DataSubject) -> bool:

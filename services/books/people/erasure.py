@@ -41,7 +41,7 @@ class SubjectAccount:
 
     account: bytes
     balances: tuple[Balance, ...]
-    last: Line | None
+    last_line: Line | None
     """The account's most recent payment."""
 
 
@@ -55,14 +55,14 @@ class SubjectData:
     """The person's records, by kind."""
     hold: tuple[str, int] | None
     """The reason and start time (ms) of the legal hold on the person, if there is one."""
-    protected: int = 0
+    protected_count: int = 0
     """How many of the records are also about another person who is under a legal hold."""
 
     def last_activity_ms(self) -> int | None:
         """Return the time of the person's most recent payment or record, or None if there is
         none.
         """
-        times = [account.last.time_ms for account in self.accounts if account.last]
+        times = [account.last_line.time_ms for account in self.accounts if account.last_line]
         times += [record.when_ms for records in self.records.values() for record in records]
         return max(times, default=None)
 
@@ -74,8 +74,8 @@ class SubjectData:
         if self.hold is not None:
             hold_reason = self.hold[0]
             reasons.append(f"a legal hold applies: {hold_reason}")
-        if self.protected:
-            reasons.append(_format_protected_message(self.protected))
+        if self.protected_count:
+            reasons.append(_format_protected_message(self.protected_count))
         for account in self.accounts:
             nonzero_balances = [balance for balance in account.balances if balance.balance_minor]
             if nonzero_balances:
@@ -100,7 +100,7 @@ async def load_subject_data(
     """Read all data about a person from one consistent snapshot, except confidential records."""
     vault = books.keys
     kinds = [kind for kind in kinds if not kind.is_confidential]
-    subject = DataSubject(*await asyncio.to_thread(vault.same, person))
+    subject = DataSubject(*await asyncio.to_thread(vault.get_ids_and_identifiers, person))
     hold = await asyncio.to_thread(vault.get_legal_hold, person)
 
     def read(snapshot: ReadSnapshot) -> SubjectData:
@@ -111,7 +111,7 @@ async def load_subject_data(
         protected_count = count_protected_records(snapshot.connection, vault, kinds, subject)
         return SubjectData(subject, accounts, records, hold, protected_count)
 
-    return await books.ask(read)
+    return await books.run_query(read)
 
 
 def find_confidential_obstacles(
@@ -192,11 +192,11 @@ def _load_subject_account(snapshot: ReadSnapshot, account: bytes) -> SubjectAcco
 async def fetch_all_payments(books: Books, account: bytes) -> list[Line]:
     """Return all payments of an account, oldest first. Another shard's account has none."""
     lines: list[Line] = []
-    if await books.ask(find_foreign_bank, [account]) is not None:
+    if await books.run_query(find_foreign_bank, [account]) is not None:
         return lines
     query: PaymentQuery | None = PaymentQuery(newest_first=False, limit=200)
     while query is not None:
-        page = await books.ask(history, EVERYTHING, account, query)
+        page = await books.run_query(history, EVERYTHING, account, query)
         lines += page.lines
         query = query.next(page)
     return lines

@@ -44,7 +44,7 @@ async def search_payees(page_request: PageRequest) -> web.StreamResponse:
         raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
     if not text:
         return await _render_payees_page(page_request)
-    (match,) = await page_request.ask(payee_directory.match_payees, [text])
+    (match,) = await page_request.run_query(payee_directory.match_payees, [text])
     errors = [f"{text} {match.error}."] if match.error and not match.payees else []
     return await _render_payees_page(page_request, text=text, payees=match.payees, errors=errors)
 
@@ -148,14 +148,14 @@ async def _render_payees_page(
         cursor = (
             bytes.fromhex(cursor_text) if re.fullmatch("[0-9a-fA-F]{32}", cursor_text) else None
         )
-        payees = await page_request.ask(
+        payees = await page_request.run_query(
             payee_directory.list_payees, cursor, PAGE_SIZE + 1, ended=show_ended
         )
         has_more = len(payees) > PAGE_SIZE
         payees = payees[:PAGE_SIZE]
     lacks_scope = False
     if not page_request.identity.gateway:
-        lacks_scope = await page_request.ask(payee_directory.has_gateway)
+        lacks_scope = await page_request.run_query(payee_directory.has_gateway)
     return page_request.render_page(
         "payees.html",
         status=400 if errors else 200,

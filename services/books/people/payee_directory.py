@@ -187,7 +187,7 @@ async def add_payees(
     bank = require_directory_bank(viewer)
     vault = require_vault(books)
     indexed_payees, conflicts = _parse_payees(payee_fields)
-    existing_accounts, bank_accounts = await books.ask(
+    existing_accounts, bank_accounts = await books.run_query(
         _find_existing_accounts, {payee.account for _, payee in indexed_payees}
     )
     conflicts += _iter_account_conflicts(indexed_payees, existing_accounts, bank_accounts)

@@ -91,7 +91,7 @@ async def separate_person(
 async def _load_subject_and_entries(
     books: Books, person: PersonId
 ) -> tuple[DataSubject, list[Entry]]:
-    subject = DataSubject(*await asyncio.to_thread(books.keys.same, person))
+    subject = DataSubject(*await asyncio.to_thread(books.keys.get_ids_and_identifiers, person))
 
     def read_entries(connection: Connection) -> list[Entry]:
         return payee_directory.fetch_entries(
@@ -148,7 +148,7 @@ def _find_corrected_identifier(connection: Connection, vault: Vault, entry: Entr
     correction = corrections[0]
     # A payee who is paid at a bank's root account is not identified by that account.
     owner = connection.scalars(select(PAYEES.c.person).where(PAYEES.c.id == correction.id)).one()
-    _, owner_identifiers = vault.same(owner)
+    _, owner_identifiers = vault.get_ids_and_identifiers(owner)
     identifiers = find_entry_marks(correction, owner_identifiers)
     return identifiers[0] if identifiers else name
 

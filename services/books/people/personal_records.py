@@ -54,7 +54,7 @@ def _export_references(
     connection: Connection, vault: Vault, subject: DataSubject
 ) -> Iterator[Record]:
     for row in _iter_reference_rows(connection, subject):
-        for (account, id_), text in payment_references.read(vault, [row]).items():
+        for (account, id_), text in payment_references.decrypt_references(vault, [row]).items():
             yield Record(
                 row.noted_ms,
                 {"payment": f"{account.hex()} {id_.hex()}", "reference": text},
@@ -126,7 +126,7 @@ def _rebuild_reference_tokens(
 ) -> After | None:
     keys = REFERENCES.c.account, REFERENCES.c.id
     rows = _read_next_batch(connection, REFERENCES, keys, after)
-    for (account, id_), text in payment_references.read(vault, rows).items():
+    for (account, id_), text in payment_references.decrypt_references(vault, rows).items():
         token = vault.search_tokens(fold_text(text), REFERENCE_PURPOSE)[0]
         connection.execute(
             update(REFERENCES)
@@ -140,7 +140,7 @@ def _export_notes(connection: Connection, vault: Vault, subject: DataSubject) ->
     rows = connection.execute(
         select(NOTES).where(NOTES.c.account.in_(subject.accounts)).order_by(NOTES.c.number)
     ).all()
-    for note in notes.read(vault, rows):
+    for note in notes.decrypt_notes(vault, rows):
         yield Record(note.written_ms, {"note": note.text, "author": note.author})
 
 
@@ -194,7 +194,7 @@ def _rebuild_webhook_tokens(
     connection: Connection, vault: Vault, after: After | None
 ) -> After | None:
     rows = _read_next_batch(connection, WEBHOOKS, (WEBHOOKS.c.number,), after)
-    for webhook in subscriptions.read(vault, rows):
+    for webhook in subscriptions.decrypt_webhooks(vault, rows):
         token = vault.search_tokens(
             subscriptions.serialize_viewer(webhook.viewer), WEBHOOK_PURPOSE
         )[0]
@@ -286,7 +286,7 @@ def _reassign_rows(
 
 def _reassign_webhooks(connection: Connection, vault: Vault, separation: Separation) -> None:
     rows = _find_webhook_rows(connection, DataSubject(tuple(separation.ids), ()))
-    for webhook in subscriptions.read(vault, rows):
+    for webhook in subscriptions.decrypt_webhooks(vault, rows):
         viewer = subscriptions.serialize_viewer(webhook.viewer)
         columns = subscriptions.encrypt_webhook_columns(vault, viewer, webhook.secrets)
         connection.execute(
@@ -299,7 +299,7 @@ def _has_stale_reference_tokens(connection: Connection, vault: Vault) -> bool:
     for order in (keys, [key.desc() for key in keys]):
         rows = connection.execute(select(REFERENCES).order_by(*order).limit(SAMPLE_SIZE)).all()
         tokens = {(row.account, row.id): row.token for row in rows}
-        for payment_key, text in payment_references.read(vault, rows).items():
+        for payment_key, text in payment_references.decrypt_references(vault, rows).items():
             if tokens[payment_key] not in vault.search_tokens(fold_text(text), REFERENCE_PURPOSE):
                 return True
     return False
@@ -311,7 +311,7 @@ def _has_stale_webhook_tokens(connection: Connection, vault: Vault) -> bool:
     return any(
         creator_tokens[webhook.number]
         not in vault.search_tokens(subscriptions.serialize_viewer(webhook.viewer), WEBHOOK_PURPOSE)
-        for webhook in subscriptions.read(vault, rows)
+        for webhook in subscriptions.decrypt_webhooks(vault, rows)
     )
 
 

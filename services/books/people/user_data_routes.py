@@ -25,7 +25,7 @@ from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_qu
 from tallystick.services.books.api.schemas import CursorText, Model, PlaceText
 from tallystick.services.books.database.cursor import (
     INDEX_MAX,
-    Place,
+    LedgerPosition,
     decode_position,
     parse_cursor,
 )
@@ -334,10 +334,10 @@ async def create_webhook(request: web.Request) -> web.Response:
     validate_webhook_url(body.url, request.app[BOOKS].webhooks)
     account = None if body.account is None else bytes.fromhex(body.account.removeprefix("0x"))
 
-    def read_latest_position(snapshot: ReadSnapshot) -> Place:
+    def read_latest_position(snapshot: ReadSnapshot) -> LedgerPosition:
         if account is not None:
             require_readable_account(snapshot, viewer, account)
-        return Place(snapshot.as_of.height, INDEX_MAX)
+        return LedgerPosition(snapshot.as_of.height, INDEX_MAX)
 
     latest_position = await run_query(request, read_latest_position)
     after = latest_position if body.after is None else parse_cursor(body.after).last_complete

@@ -12,7 +12,7 @@ from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.view_models import Page
 
@@ -27,9 +27,9 @@ class PaymentQuery:
     Raises `Refused(BAD_REQUEST)` if a value is out of range.
     """
 
-    after: Place | None = None
+    after: LedgerPosition | None = None
     """Match only payments after this position. Streams resume from here."""
-    before: Place | None = None
+    before: LedgerPosition | None = None
     """Match only payments before this position. Newest-first pages continue from here."""
     newest_first: bool = True
     limit: int = 50

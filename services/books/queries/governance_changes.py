@@ -19,7 +19,7 @@ from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, NewLimit
-from tallystick.services.books.database.cursor import INDEX_BITS, Place, decode_position
+from tallystick.services.books.database.cursor import INDEX_BITS, LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import (
     Asset,
@@ -62,7 +62,7 @@ class ChangeQuery:
     """Match only the creation of this asset and changes to its limits and terms."""
     account: bytes | None = None
     """Match only tier changes of this account."""
-    before: Place | None = None
+    before: LedgerPosition | None = None
     limit: int = 50
 
 

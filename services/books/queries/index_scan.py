@@ -15,7 +15,7 @@ from sqlalchemy import ColumnElement, Row, Select
 
 from tallystick.network.wire.bounds import LEGS_MAX
 from tallystick.services.books.database.cursor import (
-    Place,
+    LedgerPosition,
     decode_position,
     first_position_in,
     last_position_in,
@@ -43,7 +43,7 @@ class PositionSpan:
 
     low: int
     high: int
-    only: tuple[int, ...] | None = None
+    exact_positions: tuple[int, ...] | None = None
     """Restricts the span to these positions, if an index lookup has already found them."""
 
 
@@ -67,8 +67,8 @@ class FoundRows:
     """The rows of one result page, in the requested order."""
 
     rows: Sequence[Row[Any]]
-    next: Place | None
-    searched_to: Place | None
+    next: LedgerPosition | None
+    searched_to: LedgerPosition | None
 
 
 def resolve_position_span(
@@ -118,7 +118,9 @@ def _scan_ranges(
 ) -> FoundRows:
     """Return one page. Filtered ranges are scanned in steps, which limits the rows examined."""
     newest_first = query.newest_first
-    if span.only is not None or not any(index_range.is_filtered for index_range in ranges):
+    if span.exact_positions is not None or not any(
+        index_range.is_filtered for index_range in ranges
+    ):
         merged_rows = _merge_ranges(snapshot, ranges, span, newest_first, row_limit)
         return truncate_page(merged_rows, query.limit, stop_position=None)
     rows: list[Row[Any]] = []
@@ -207,11 +209,13 @@ def _fetch_span_rows(
     limit: int,
     offset: int,
 ) -> Sequence[Row[Any]]:
-    if span.low > span.high or span.only == ():
+    if span.low > span.high or span.exact_positions == ():
         return ()
     position = index_range.position
     in_span = (
-        position.between(span.low, span.high) if span.only is None else position.in_(span.only)
+        position.between(span.low, span.high)
+        if span.exact_positions is None
+        else position.in_(span.exact_positions)
     )
     order = position.desc() if newest_first else position
     query = statement.where(in_span).order_by(order).limit(limit)

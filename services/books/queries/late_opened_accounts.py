@@ -29,11 +29,11 @@ def find_last_late_opening(snapshot: ReadSnapshot) -> int:
     Each block is scanned only once.
     """
     cache = require_present(
-        snapshot.memory, "late openings are tracked only when the query cache is enabled"
+        snapshot.cache, "late openings are tracked only when the query cache is enabled"
     )
     height = snapshot.as_of.height
     generation = snapshot.tables.generation
-    cached_generation, scanned_height, late_height = cache.openings
+    cached_generation, scanned_height, late_height = cache.late_opening_scan
     if cached_generation != generation or height - scanned_height > BLOCKS_MAX:
         # Skip the scan, and assume that the latest block has a late opening.
         late_height = scanned_height = height
@@ -45,7 +45,7 @@ def find_last_late_opening(snapshot: ReadSnapshot) -> int:
         if position is not None:
             late_height = decode_position(position).height
         scanned_height = height
-    cache.openings = generation, scanned_height, late_height
+    cache.late_opening_scan = generation, scanned_height, late_height
     return late_height
 
 

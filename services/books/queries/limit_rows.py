@@ -12,7 +12,7 @@ from sqlalchemy import ColumnElement, and_, false, or_, select
 
 from tallystick.contracts.aml.measures import Source
 from tallystick.network.wire.transactions.controls import LimitRow
-from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Page, Party
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
@@ -36,7 +36,7 @@ from tallystick.services.books.queries.versions import (
 class SetChange:
     """The change that produced a set of limit rows."""
 
-    place: Place
+    place: LedgerPosition
     time_ms: int
     actor: Party
     rows_before: tuple[LimitRow, ...]
@@ -61,7 +61,7 @@ class KnownLimitSet:
 class BankRoleChange:
     """An assignment of a bank's role. A holder is None while the role is vacant."""
 
-    place: Place
+    place: LedgerPosition
     time_ms: int
     participant: int
     role: str

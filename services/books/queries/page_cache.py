@@ -16,7 +16,7 @@ from sqlalchemy import Select, Table, bindparam, func, literal_column, select
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.database.cursor import (
     INDEX_MAX,
-    Place,
+    LedgerPosition,
     decode_position,
     last_position_in,
 )
@@ -110,7 +110,7 @@ class Listing(Generic[T]):
     name: str
     decoder: msgspec.msgpack.Decoder[CachedPage[Any]]
     parties: Sequence[str]
-    show: Callable[[ReadSnapshot, Viewer, Sequence[AnyRow], ResolvedNames], tuple[T, ...]]
+    build_items: Callable[[ReadSnapshot, Viewer, Sequence[AnyRow], ResolvedNames], tuple[T, ...]]
 
 
 LINES: Final = Listing(
@@ -140,11 +140,13 @@ def get_cached_page(
 
     def build_page(scan: FoundRows, *parts: tuple[Sequence[AnyRow], ResolvedNames]) -> Page[T]:
         lines = [
-            line for rows, names in parts for line in listing.show(snapshot, viewer, rows, names)
+            line
+            for rows, names in parts
+            for line in listing.build_items(snapshot, viewer, rows, names)
         ]
         return Page(tuple(lines), snapshot.as_of, scan.next, scan.searched_to)
 
-    cache = snapshot.memory
+    cache = snapshot.cache
     filters_by_bank = isinstance(query.other, int) or query.payer_bank is not None
     if cache is None or query.id is not None or filters_by_bank:
         # Not cacheable: references change, and an account may be opened after it is first
@@ -176,7 +178,7 @@ def get_cached_page(
         age_in_blocks = height - cached_page.since.height
         if not accounts and age_in_blocks > REFRESH_AFTER_BLOCKS:
             return None
-        cached_end = Place(cached_page.since.height, INDEX_MAX)
+        cached_end = LedgerPosition(cached_page.since.height, INDEX_MAX)
         after = cached_end if query.after is None else max(cached_end, query.after)
         new_rows = find_rows(replace(query, after=after))
         names = resolve_names(snapshot, new_rows.rows, listing.parties)
@@ -228,7 +230,7 @@ def _validate_cached_page(
     accounts: Sequence[bytes],
     query: PaymentQuery,
     cached_at: CachedAt,
-    next_cursor: Place | None,
+    next_cursor: LedgerPosition | None,
     is_cache_valid: Callable[[CachedAt], bool | None],
 ) -> bool | None:
     """Return True if a page is complete, None if newer rows may exist, and False if it is stale."""
@@ -279,7 +281,9 @@ def _cache_key(
     )
 
 
-def _is_page_final(cached_at: CachedAt, next_cursor: Place | None, query: PaymentQuery) -> bool:
+def _is_page_final(
+    cached_at: CachedAt, next_cursor: LedgerPosition | None, query: PaymentQuery
+) -> bool:
     """Return whether a cached page is final, meaning that later blocks cannot add rows to it.
 
     `cached_at` is the block at which the page was cached, and `next_cursor` is its cursor to the
@@ -320,7 +324,7 @@ def _is_cacheable(snapshot: ReadSnapshot, rows: Sequence[AnyRow], names: Resolve
         return True
     table = snapshot.tables.assets.c
     unknown_assets_query = select(func.count()).where(
-        table.number.in_(names.codes), table.exponent.is_(None)
+        table.number.in_(names.assets), table.exponent.is_(None)
     )
     return not snapshot.connection.scalar(unknown_assets_query)
 
@@ -331,7 +335,7 @@ def _encode_page(snapshot: ReadSnapshot, result: FoundRows, names: ResolvedNames
             since=CachedAt(snapshot.as_of.height, snapshot.as_of.time_ms),
             rows=[tuple(row) for row in result.rows],
             people=dict(names.parties),
-            codes=dict(names.codes),
+            codes=dict(names.assets),
             next=None if result.next is None else result.next.position,
             searched_to=None if result.searched_to is None else result.searched_to.position,
         )

@@ -15,7 +15,7 @@ from tallystick.network.proofs.payment_refs import (
     encode_refund_reference,
 )
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
 
@@ -26,7 +26,7 @@ REFUNDS_SHOWN_MAX = 100
 
 def find_refund_originals(
     snapshot: ReadSnapshot, rows: Sequence[AnyRow]
-) -> Mapping[tuple[int, int], Place]:
+) -> Mapping[tuple[int, int], LedgerPosition]:
     """Map the (position, leg) of each refund in `rows` to the position of the original payment."""
     originals = {
         row.position: _decode_refund_position(row.request)
@@ -48,8 +48,8 @@ def find_refund_originals(
 
 
 def list_refunds(
-    snapshot: ReadSnapshot, position: Place, leg: int | None = None
-) -> tuple[Place, ...]:
+    snapshot: ReadSnapshot, position: LedgerPosition, leg: int | None = None
+) -> tuple[LedgerPosition, ...]:
     """Return the positions of the settled refunds of a payment or of one leg, oldest first."""
     payments = snapshot.tables.payments.c
     refund_positions = set[int]()
@@ -102,6 +102,6 @@ def get_request_hash(row: AnyRow) -> bytes | None:
     return None if reference is None or reference.startswith(REFUND) else reference
 
 
-def _decode_refund_position(request: bytes) -> Place | None:
+def _decode_refund_position(request: bytes) -> LedgerPosition | None:
     position = decode_refund_reference(request)
-    return None if position is None else Place(*position)
+    return None if position is None else LedgerPosition(*position)

@@ -12,7 +12,7 @@ from sqlalchemy import ColumnElement, Select, or_, select
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.markers import rejection_condition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.shard_access import find_foreign_bank, require_viewer
@@ -152,7 +152,9 @@ def list_entries(snapshot: ReadSnapshot, viewer: Viewer, payment_query: PaymentQ
     return Page(lines, snapshot.as_of, result.next, result.searched_to)
 
 
-def find_affected_accounts(snapshot: ReadSnapshot, after: Place) -> frozenset[bytes] | None:
+def find_affected_accounts(
+    snapshot: ReadSnapshot, after: LedgerPosition
+) -> frozenset[bytes] | None:
     """Return the accounts affected by payments after position `after`.
 
     Returns None if there are more than `AFFECTED_PAYMENTS_MAX` such payments.
@@ -174,14 +176,14 @@ def find_affected_accounts(snapshot: ReadSnapshot, after: Place) -> frozenset[by
 
 
 def get_payment(
-    snapshot: ReadSnapshot, viewer: Viewer, locator: Place | tuple[bytes, bytes]
+    snapshot: ReadSnapshot, viewer: Viewer, locator: LedgerPosition | tuple[bytes, bytes]
 ) -> KnownPayment:
     """Return the first leg of a payment that the viewer may see. See `get_payment_legs`."""
     return get_payment_legs(snapshot, viewer, locator)[0]
 
 
 def get_payment_legs(
-    snapshot: ReadSnapshot, viewer: Viewer, locator: Place | tuple[bytes, bytes]
+    snapshot: ReadSnapshot, viewer: Viewer, locator: LedgerPosition | tuple[bytes, bytes]
 ) -> tuple[KnownPayment, ...]:
     """Return the visible legs of the payment at a position, or of the newest payment with a given
     (account, id).
@@ -191,22 +193,24 @@ def get_payment_legs(
     whether or not the id was used.
     """
     rows = snapshot.connection.execute(_select_payment(snapshot, locator)).all()
-    if rows and not isinstance(locator, Place) and rows[0].kind in (INSTRUCTION, SEIZE):
+    if rows and not isinstance(locator, LedgerPosition) and rows[0].kind in (INSTRUCTION, SEIZE):
         # A lookup by id returns one row, but these kinds can have several.
         position = decode_position(rows[0].position)
         rows = snapshot.connection.execute(_select_payment(snapshot, position)).all()
     if legs := build_payments(snapshot, viewer, rows):
         return legs
-    if not isinstance(locator, Place):
+    if not isinstance(locator, LedgerPosition):
         payer, _ = locator
         require_readable_account(snapshot, viewer, payer)
     raise Refused(RejectReason.NOT_FOUND, "The payment was not found on the certified ledger.")
 
 
-def _select_payment(snapshot: ReadSnapshot, locator: Place | tuple[bytes, bytes]) -> Select[Any]:
+def _select_payment(
+    snapshot: ReadSnapshot, locator: LedgerPosition | tuple[bytes, bytes]
+) -> Select[Any]:
     statement = payment_range(snapshot, (), ()).statement
     columns = snapshot.tables.payments.c
-    if isinstance(locator, Place):
+    if isinstance(locator, LedgerPosition):
         return statement.where(columns.position == locator.position).order_by(columns.leg)
     account, payment_id = locator
     did_not_use_id = columns.reason.in_([reason.number for reason in _REASONS_NOT_USING_ID])

@@ -16,7 +16,7 @@ from tallystick.network.wire.errors import Refused, fail_invariant
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg, all_parties
 from tallystick.network.wire.transactions.codec import decode_canonical
-from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import Asset, Page, Party
@@ -54,7 +54,7 @@ class PendingQuery:
     state: PendingState | None = None
     request: bytes | None = None
     """A payment request's commitment, or the hash of a deal's name."""
-    after: Place | None = None
+    after: LedgerPosition | None = None
     limit: int = 50
 
     def __post_init__(self) -> None:
@@ -84,7 +84,7 @@ class TermDifference(NamedTuple):
 class Mismatch(NamedTuple):
     """The counterparty's latest attempt to commit to a deal with different terms."""
 
-    place: Place
+    place: LedgerPosition
     differences: tuple[TermDifference, ...]
 
 
@@ -92,7 +92,7 @@ class Mismatch(NamedTuple):
 class PendingPayment:
     """An open authorization, the first side of a deal, or a queued payment."""
 
-    place: Place
+    place: LedgerPosition
     time_ms: int
     state: PendingState
     digest: bytes
@@ -172,7 +172,7 @@ def find_pending_by_digest(
 
 def find_party_outcome_position(
     snapshot: ReadSnapshot, viewer: Viewer, payer: bytes, payment_id: bytes
-) -> Place | None:
+) -> LedgerPosition | None:
     """Return the position of the latest outcome of an authorization or deal with this payer and id,
     or None if there is none to which the viewer is a party.
     """

@@ -22,7 +22,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import all_parties
-from tallystick.services.books.database.cursor import Cursor, Place, decode_position
+from tallystick.services.books.database.cursor import Cursor, LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Page, Party
 from tallystick.services.books.queries.index_scan import PositionSpan, truncate_page
@@ -85,7 +85,7 @@ def list_pending_events(
     return Page(tuple(events), snapshot.as_of, page.next)
 
 
-def find_notified_accounts(snapshot: ReadSnapshot, after: Place) -> set[bytes]:
+def find_notified_accounts(snapshot: ReadSnapshot, after: LedgerPosition) -> set[bytes]:
     """Return the parties to the pending payments that began or ended after a position."""
     parties = snapshot.tables.pending.parties.c
     return {

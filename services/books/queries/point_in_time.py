@@ -26,4 +26,4 @@ def snapshot_as_of(snapshot: ReadSnapshot, time_ms: int) -> ReadSnapshot:
     # The cache is keyed to the latest height, so it is disabled for earlier ones. Before the
     # network started there is only the genesis block, whose timestamp is the start time.
     as_of_ms = min(get_block_time_ms(snapshot, height), time_ms - 1)
-    return replace(snapshot, as_of=AsOf(height, as_of_ms), memory=None, is_past=True)
+    return replace(snapshot, as_of=AsOf(height, as_of_ms), cache=None, is_past=True)

@@ -11,7 +11,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Attest, Restrict, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, decode_canonical
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import KnownPayment
 from tallystick.services.books.database.visibility import (
@@ -45,14 +45,14 @@ def can_read_receipt(viewer: Viewer, payment: KnownPayment) -> bool:
 
 
 def fetch_visible_receipt(
-    snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment | Place
+    snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment | LedgerPosition
 ) -> Receipt:
     """Return the receipt of a payment that the viewer may see, redacted for them.
 
     Raises:
         Refused: FORBIDDEN if the receipt is withheld.
     """
-    position = payment if isinstance(payment, Place) else payment.place
+    position = payment if isinstance(payment, LedgerPosition) else payment.place
     receipt = build_receipt_at(snapshot.connection, position)
     visible_receipt = redact_receipt(snapshot, viewer, receipt)
     if visible_receipt is None:

@@ -88,7 +88,7 @@ class ResolvedNames:
     """The accounts and assets that a set of rows refers to, keyed by their internal numbers."""
 
     parties: Mapping[int, Party]
-    codes: Mapping[int, Asset]
+    assets: Mapping[int, Asset]
 
 
 def resolve_names(
@@ -114,7 +114,7 @@ def build_lines(
     """
     names = names or resolve_names(snapshot, rows, LINE_PARTIES)
     parties_by_number = attach_payee_names(snapshot, viewer, names.parties)
-    assets_by_number = names.codes
+    assets_by_number = names.assets
     references = _fetch_references(snapshot, viewer, rows, parties_by_number)
     refunds = find_refund_originals(snapshot, rows)
     hold_outcomes = fetch_hold_outcomes(snapshot, rows)
@@ -194,7 +194,7 @@ def build_payments(
     """
     names = names or resolve_names(snapshot, rows, PAYMENT_PARTIES)
     parties_by_number = attach_payee_names(snapshot, viewer, names.parties)
-    assets_by_number = names.codes
+    assets_by_number = names.assets
     references = _fetch_references(snapshot, viewer, rows, parties_by_number)
     refunds = find_refund_originals(snapshot, rows)
     hold_outcomes = fetch_hold_outcomes(snapshot, rows)

@@ -45,7 +45,7 @@ def get_or_compute_sums(
     `account` is the account's id and internal number, `until` is the last height included, and
     `key_parts` is the rest of the cache key.
     """
-    cache = snapshot.memory
+    cache = snapshot.cache
     if cache is None:
         return compute()
     account_id, account_number = account

@@ -8,7 +8,7 @@ from sqlalchemy import ColumnElement, Table, and_, false, or_, select, true
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
 from tallystick.services.books.queries.active_limits import last_position
@@ -25,7 +25,7 @@ class ControlQuery:
     bank: int | None = None
     asset: str | None = None
     """Match only the limit sets for this asset. Restrictions ignore it."""
-    before: Place | None = None
+    before: LedgerPosition | None = None
     limit: int = 50
 
     def __post_init__(self) -> None:
@@ -53,7 +53,7 @@ def fetch_versions_page(
     table: Table,
     conditions: Sequence[ColumnElement[bool]],
     query: ControlQuery,
-) -> tuple[Sequence[Any], Place | None]:
+) -> tuple[Sequence[Any], LedgerPosition | None]:
     """Return one page of rows with their `time_ms`, and the cursor of the next page.
 
     A page never ends between the rows of one transaction.

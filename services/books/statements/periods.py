@@ -8,7 +8,7 @@ from typing import Final
 from zoneinfo import ZoneInfo
 
 from tallystick.network.wire.date_periods import parse_period
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Line, Page, Totals
 from tallystick.services.books.database.visibility import Viewer
@@ -126,11 +126,11 @@ def fetch_period_lines(
     query: PaymentQuery,
 ) -> Page[Line]:
     """Return the next entries of a statement, oldest first. The page can exceed `query.limit`."""
-    start = Place(period.first_height, -1)
+    start = LedgerPosition(period.first_height, -1)
     next_query: PaymentQuery | None = replace(
         query,
         after=start if query.after is None else max(start, query.after),
-        before=Place(period.last_height + 1, 0),
+        before=LedgerPosition(period.last_height + 1, 0),
         newest_first=False,
     )
     lines: list[Line] = []

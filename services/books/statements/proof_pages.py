@@ -35,7 +35,7 @@ class ProofStatus:
 
     first: int
     last: int
-    are_there: bool
+    are_available: bool
     job: ProofJob | None
     can_replay: bool
 
@@ -44,7 +44,7 @@ async def show_proofs_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the status of a period's proofs: ready, in progress or not yet requested."""
     account = parse_account(page_request.request.match_info["account"])
     period = page_request.query_parameter("period")
-    as_of, proofs = await page_request.ask(_load_proof_status, account, period, page_request)
+    as_of, proofs = await page_request.run_query(_load_proof_status, account, period, page_request)
     path = f"/accounts/{account.hex()}/statement"
     return page_request.render_page(
         "proofs.html", as_of, proofs=proofs, account=account, path=path, text=period
@@ -79,10 +79,10 @@ async def request_proofs(page_request: PageRequest) -> web.StreamResponse:
         raise Refused(
             RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
         )
-    _, status = await page_request.ask(_load_proof_status, account, period, page_request)
+    _, status = await page_request.run_query(_load_proof_status, account, period, page_request)
     database = page_request.pages.books.database
     job = await database.write_durably(add_proof_job, account, status.first, status.last)
-    if job.why:  # the user has seen the earlier failure, so retry
+    if job.error_message:  # the user has seen the earlier failure, so retry
         await database.write_durably(add_proof_job, account, status.first, status.last)
     return web.Response(status=303, headers={hdrs.LOCATION: page_request.request.path_qs})
 
@@ -91,7 +91,7 @@ async def download_proven_statement(page_request: PageRequest) -> web.StreamResp
     """Send the statement with its proofs as a download."""
     account = parse_account(page_request.request.match_info["account"])
     period = page_request.query_parameter("period")
-    _, status = await page_request.ask(_load_proof_status, account, period, page_request)
+    _, status = await page_request.run_query(_load_proof_status, account, period, page_request)
     with page_request.request.app[PROOF_LIMITER].reserve(page_request.viewer.name, 1):
         statement = await build_proven_statement(
             page_request.pages.books, page_request.viewer, account, status.first, status.last

@@ -109,7 +109,7 @@ async def enable_account_proofs(request: web.Request) -> web.Response:
         heights = await run_query(request, _resolve_past_heights, account, query, deps.zone)
         job = await database.write_durably(add_proof_job, account, *heights)
         progress = schemas.ProofsMade.model_construct(
-            first_height=job.first, last_height=job.last, reached=job.reached, why=job.why
+            first_height=job.first, last_height=job.last, reached=job.reached, why=job.error_message
         )
     await database.write_durably(enable_proofs, account, deps.now_ms())
     model = schemas.ProofsKept(account=account.hex(), kept=True, made=progress)

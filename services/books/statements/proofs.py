@@ -16,7 +16,11 @@ from tallystick.network.proofs.statement_file import ProvenStatement, build_stat
 from tallystick.network.proofs.statement_verifier import RECORD_INTERVAL_MS_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import Place, decode_position, last_position_in
+from tallystick.services.books.database.cursor import (
+    LedgerPosition,
+    decode_position,
+    last_position_in,
+)
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.database.visibility import Viewer
@@ -47,18 +51,20 @@ async def build_proven_statement(
         Refused: FORBIDDEN for a customer's token, because receipts contain AML findings; NOT_FOUND
             if proofs are missing; OVERSIZED if there are more than `PAYMENTS_MAX` payments.
     """
-    records = await books.ask(_select_account_proofs, viewer, account, first_height, last_height)
+    records = await books.run_query(
+        _select_account_proofs, viewer, account, first_height, last_height
+    )
     begin_height = records[0].block.header.height
     end_height = records[-1].block.header.height
     query: PaymentQuery | None = PaymentQuery(
         after=decode_position(last_position_in(begin_height)),
-        before=Place(end_height + 1, 0),
+        before=LedgerPosition(end_height + 1, 0),
         newest_first=False,
         limit=RECEIPT_BATCH,
     )
     receipts: list[Receipt] = []
     while query is not None:
-        batch, query = await books.ask(_read_receipt_page, viewer, account, query)
+        batch, query = await books.run_query(_read_receipt_page, viewer, account, query)
         receipts += batch
         if len(receipts) > PAYMENTS_MAX:
             raise Refused(
@@ -125,7 +131,7 @@ def _read_receipt_page(
     page = history(snapshot, viewer, account, query)
     builder = ReceiptBuilder(snapshot.connection)
     positions = dict.fromkeys(line.place for line in page.lines if _belongs_in_statement(line))
-    return [builder.at(position) for position in positions], query.next(page)
+    return [builder.build_receipt(position) for position in positions], query.next(page)
 
 
 def _belongs_in_statement(line: Line) -> bool:

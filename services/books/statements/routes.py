@@ -147,7 +147,7 @@ async def _iter_line_pages(
         asset=asset,
     )
     while payment_query is not None:
-        page = await books.ask(_read_line_page, viewer, head, payment_query)
+        page = await books.run_query(_read_line_page, viewer, head, payment_query)
         yield page.lines
         payment_query = payment_query.next(page)
 

@@ -97,8 +97,8 @@ class ForkDetected(OperationalError):
 class FetchedRange:
     """A verified block range, with the name and height of the node that provided it."""
 
-    run: VerifiedRange
-    by: str
+    block_range: VerifiedRange
+    node_name: str
     node_height: int
 
 
@@ -260,17 +260,17 @@ class BlockFollower:
     ) -> None:
         """Fetch and verify block ranges, and queue the valid ones for writing."""
         while True:
-            response = await self._source.ask(verifier.height + 1, WAIT_MS)
+            response = await self._source.fetch_blocks(verifier.height + 1, WAIT_MS)
             received_s = time.monotonic()
-            node = response.by
-            if response.run is None:
+            node = response.sender
+            if response.encoded_range is None:
                 await self._database.write(
                     record_progress, node.name, response.height, self._now_ms()
                 )
                 continue
             try:
                 block_range = await self._range_source.verify_range(
-                    verifier, response.run, node.name
+                    verifier, response.encoded_range, node.name
                 )
             except NoAnswer as error:
                 self._source.report_unconfirmed(node, str(error))
@@ -287,7 +287,7 @@ class BlockFollower:
             age_ms = self._now_ms() - last_header.time_ms
             may_lag = last_header.height == response.height or self._range_source.rotates_nodes
             if may_lag and age_ms > BEHIND_MS:
-                self._source.behind(node, f"its last block is {age_ms} ms old")
+                self._source.mark_lagging(node, f"its last block is {age_ms} ms old")
             await queue.put(FetchedRange(block_range, node.name, response.height))
             pause_s = received_s + self._range_source.poll_interval_s - time.monotonic()
             if pause_s > 0 and last_header.height >= response.height:
@@ -318,7 +318,7 @@ class BlockFollower:
             batch = await collect_batch(queue, wait_s)
             start_s = time.monotonic()
             await self._database.write(
-                self._store_batch, batch, sum(fetched.run.payments for fetched in batch)
+                self._store_batch, batch, sum(fetched.block_range.payments for fetched in batch)
             )
             wait_s = min(BATCH_WAIT_S_MAX, BATCH_WAIT_FACTOR * (time.monotonic() - start_s))
             for _ in batch:
@@ -328,13 +328,15 @@ class BlockFollower:
         self, connection: Connection, batch: Sequence[FetchedRange], payment_count: int
     ) -> None:
         """Write the derived rows, the raw blocks and the new height in one transaction."""
-        ranges = [fetched.run for fetched in batch]
+        ranges = [fetched.block_range for fetched in batch]
         now_ms = self._now_ms()
         blocks = [block for block_range in ranges for block in block_range.blocks]
         write_result = self._writer.write(connection, blocks)
         store_ranges(connection, ranges, write_result)
         self._range_source.store_extras(connection, ranges)
-        record_progress(connection, batch[-1].by, batch[-1].node_height, now_ms, payment_count)
+        record_progress(
+            connection, batch[-1].node_name, batch[-1].node_height, now_ms, payment_count
+        )
         if self._lacks_history:
             resolve_alert(connection, BooksAlertKind.HISTORY_GONE, _MISSING_HISTORY_SUBJECT, now_ms)
             self._lacks_history = False
@@ -345,14 +347,18 @@ class BlockFollower:
 
         Both blocks are stored as evidence.
         """
-        data = await self._source.again(response, verifier.height) if verifier.height else None
+        data = (
+            await self._source.fetch_from_same_node(response, verifier.height)
+            if verifier.height
+            else None
+        )
         decode_range = self._range_source.decode_range
         if data is None or not verifier.is_conflicting_range(data, decode_range):
             return
         height = verifier.height
         message = (
             f"the validators have certified two blocks at height {height}: the one in this "
-            f"database, and a different one from {response.by.name}. Both are stored here. Ask "
+            f"database, and a different one from {response.sender.name}. Both are stored here. Ask "
             "the operators which ledger continues, and index it into a new database"
         )
 
@@ -375,6 +381,6 @@ async def collect_batch(queue: asyncio.Queue[FetchedRange], wait_s: float) -> li
     batch = list[FetchedRange]()
     with suppress(TimeoutError):
         async with asyncio.timeout(wait_s):
-            while sum(fetched.run.payments for fetched in batch) < BATCH_PAYMENTS:
+            while sum(fetched.block_range.payments for fetched in batch) < BATCH_PAYMENTS:
                 batch.append(await queue.get())
     return batch or [await queue.get()]

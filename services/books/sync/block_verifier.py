@@ -97,8 +97,8 @@ class BlockRangeVerifier:
 
     def advance(self, block_range: VerifiedRange) -> None:
         """Move to the end of the next range. Raises `Refused` if its validator set is invalid."""
-        if block_range.closes is not None:
-            self._epochs.apply_epoch_step(block_range.closes)
+        if block_range.epoch_step is not None:
+            self._epochs.apply_epoch_step(block_range.epoch_step)
             self.epoch += 1
         last_block = block_range.blocks[-1]
         self.height, self.link = last_block.header.height, last_block.link
@@ -182,7 +182,7 @@ class BlockRangeVerifier:
         expected_fields = (header.epoch, header.height, block_hash, header.parent_link)
         if certified_fields != expected_fields or not certificate.commits:
             raise _bad_proof_error(f"the quorum certificate does not commit block {header.height}")
-        self._epochs.check(certificate)
+        self._epochs.verify_certificate(certificate)
 
     def _extract_epoch_step(self, block_range: BlockRun) -> EpochStep | None:
         """Return the validator set change if the range ends its epoch, and otherwise None."""

@@ -112,7 +112,7 @@ class FeedReader:
         summary = summarize_blocks(self._bank, page.blocks)
         source_vote = _Vote(source, SignedFeedSummary(summary, page.cosignatures[0]))
         required_epoch = verifier.epoch
-        if block_range.closes is not None:
+        if block_range.epoch_step is not None:
             required_epoch += 1
         await self._learn_epoch(required_epoch)
         if self._trust.epoch < required_epoch:
@@ -124,7 +124,7 @@ class FeedReader:
         cosignatures = sorted((vote.signed.cosignature for vote in votes), key=attrgetter("signer"))
         verifier.advance(block_range)
         signed_page = FEED_PAGE.encode(replace(page, cosignatures=tuple(cosignatures)))
-        return VerifiedRange(signed_page, block_range.blocks, block_range.closes)
+        return VerifiedRange(signed_page, block_range.blocks, block_range.epoch_step)
 
     def _check_page(
         self, verifier: BlockRangeVerifier, data: bytes

@@ -80,7 +80,7 @@ class BankFeed:
         resolves the alerts. A validator that remains is reported again at its next fault.
         """
         store_feed_findings(connection, _list_feed_blocks(ranges))
-        if any(block_range.closes for block_range in ranges):
+        if any(block_range.epoch_step for block_range in ranges):
             for validator in list_open_alerts_of_kind(connection, BooksAlertKind.FALSE_FEED):
                 resolve_alert(connection, BooksAlertKind.FALSE_FEED, validator, self._now_ms())
 

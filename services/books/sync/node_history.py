@@ -53,14 +53,16 @@ class NodeHistory:
 
     async def _fetch_next_range(self, verifier: BlockRangeVerifier) -> VerifiedRange:
         while True:
-            response = await self._nodes.ask(verifier.height + 1, WAIT_MS)
+            response = await self._nodes.fetch_blocks(verifier.height + 1, WAIT_MS)
             try:
-                if response.run is not None:
-                    return await self._source.verify_range(verifier, response.run, response.by.name)
+                if response.encoded_range is not None:
+                    return await self._source.verify_range(
+                        verifier, response.encoded_range, response.sender.name
+                    )
             except NoAnswer as error:
-                self._nodes.report_unconfirmed(response.by, str(error))
+                self._nodes.report_unconfirmed(response.sender, str(error))
             except Refused as error:
-                self._nodes.report_invalid(response.by, error.detail)
+                self._nodes.report_invalid(response.sender, error.detail)
 
 
 @asynccontextmanager

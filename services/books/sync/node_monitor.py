@@ -34,11 +34,11 @@ class NodeStatusSource(Protocol):
     """A source of status reports from all nodes."""
 
     @property
-    def numbers(self) -> Mapping[str, int | None]:
+    def node_ids(self) -> Mapping[str, int | None]:
         """Each node's id by name, or None where network.json does not give one."""
         ...
 
-    async def ask(self) -> list[NodeStatus]:
+    async def fetch_statuses(self) -> list[NodeStatus]:
         """Return each node's status, or the error that prevented a response."""
         ...
 
@@ -48,11 +48,11 @@ class HttpStatusSource:
 
     def __init__(self, config: BooksConfig, network: NetworkFile) -> None:
         self._token_path, self._network = config.token, network
-        self.numbers = {entry.name: entry.node for entry in select_nodes(network, ())}
+        self.node_ids = {entry.name: entry.node for entry in select_nodes(network, ())}
         self._token: str | AppToken = ""
         self._endpoints: Endpoints | None = None
 
-    async def ask(self) -> list[NodeStatus]:
+    async def fetch_statuses(self) -> list[NodeStatus]:
         """Return the status of every node. Raises `OperationalError` if the token cannot be
         read.
         """
@@ -95,8 +95,8 @@ class NodeMonitor:
 
     async def poll_once(self) -> None:
         """Poll every node once and store the results."""
-        reports = await self._statuses.ask()
-        node_ids = self._statuses.numbers
+        reports = await self._statuses.fetch_statuses()
+        node_ids = self._statuses.node_ids
         now_ms = self._now_ms()
         states = [
             _build_node_state(report, node_ids.get(report.name), now_ms) for report in reports

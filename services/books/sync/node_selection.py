@@ -46,7 +46,7 @@ class Candidate:
     """Number of consecutive failures."""
     backoff_until_s: float = 0.0
     lagging_until_s: float = 0.0
-    whole_from: int = 1
+    first_available_height: int = 1
     """The first block for which the node still has the transactions."""
 
     @property
@@ -58,10 +58,10 @@ class Candidate:
 class BlockResponse:
     """A node's response to a request for blocks."""
 
-    by: Candidate
+    sender: Candidate
     height: int
     """The latest height that the node reported."""
-    run: bytes | None
+    encoded_range: bytes | None
     """An encoded, unverified `BlockRun`, or None if the requested block does not exist yet."""
 
 
@@ -81,7 +81,7 @@ class NodeSelector:
         self._tip: int | None = None
         """The height in the last response; None if the last request failed."""
 
-    async def ask(self, first_height: int, wait_ms: int) -> BlockResponse:
+    async def fetch_blocks(self, first_height: int, wait_ms: int) -> BlockResponse:
         """Request blocks from height `first_height` until a node responds. Raises
         `HistoryUnavailable` if no node has them.
         """
@@ -117,18 +117,20 @@ class NodeSelector:
                 )
                 for task in done:
                     response = task.result()
-                    if response is not None and response.run is not None:
+                    if response is not None and response.encoded_range is not None:
                         # The nodes that were asked before the winner are slower than it.
                         for candidate in in_flight.values():
-                            if candidate is response.by:
+                            if candidate is response.sender:
                                 break
-                            self.behind(candidate, f"{response.by.name} responded sooner")
+                            self.mark_lagging(candidate, f"{response.sender.name} responded sooner")
                         return response
                     del in_flight[task]
                     if response is not None:
                         # An idle network makes a block a second, so the others may have moved on.
-                        self.behind(response.by, f"it is still at block {response.height}")
-                        self._back_off(response.by, BACKOFF_S)
+                        self.mark_lagging(
+                            response.sender, f"it is still at block {response.height}"
+                        )
+                        self._back_off(response.sender, BACKOFF_S)
                         empty_response = response
                 if done:
                     continue
@@ -142,14 +144,16 @@ class NodeSelector:
                 task.cancel()
             await asyncio.gather(*in_flight, return_exceptions=True)
 
-    async def again(self, earlier_response: BlockResponse, first: int) -> bytes | None:
+    async def fetch_from_same_node(
+        self, earlier_response: BlockResponse, first: int
+    ) -> bytes | None:
         """Request more blocks from the node that sent an earlier response.
 
         `earlier_response` is that response, and `first` is the height of the first block to
         request.
         """
-        response = await self._request_blocks(earlier_response.by, first, 0)
-        return None if response is None else response.run
+        response = await self._request_blocks(earlier_response.sender, first, 0)
+        return None if response is None else response.encoded_range
 
     def report_invalid(self, node: Candidate, reason: str) -> None:
         """Log that a node returned invalid blocks, and skip it for `INVALID_BLOCKS_BACKOFF_S`."""
@@ -159,10 +163,10 @@ class NodeSelector:
     def report_unconfirmed(self, node: Candidate, reason: str) -> None:
         """Log that too few validators signed a node's feed page, and prefer another node."""
         log.warning("a feed page lacks signatures", node=node.name, why=reason)
-        self.behind(node, reason)
+        self.mark_lagging(node, reason)
         self._back_off(node, UNCONFIRMED_BACKOFF_S)
 
-    def behind(self, node: Candidate, reason: str) -> None:
+    def mark_lagging(self, node: Candidate, reason: str) -> None:
         """Mark a node as lagging, so that other nodes are preferred for a while."""
         if len(self._candidates) > 1:
             log.debug("a node is lagging", node=node.name, why=reason)
@@ -174,7 +178,9 @@ class NodeSelector:
         """
         while True:
             candidates = [
-                candidate for candidate in self._candidates if candidate.whole_from <= first_height
+                candidate
+                for candidate in self._candidates
+                if candidate.first_available_height <= first_height
             ]
             if not candidates:
                 raise HistoryUnavailable(self._reset_and_describe_gap(first_height))
@@ -191,7 +197,8 @@ class NodeSelector:
         available_nodes = [
             candidate
             for candidate in nodes
-            if candidate.whole_from <= first_height and candidate.backoff_until_s <= now_s
+            if candidate.first_available_height <= first_height
+            and candidate.backoff_until_s <= now_s
         ]
         return min(
             available_nodes,
@@ -214,7 +221,7 @@ class NodeSelector:
             return None
         except Refused as refusal:
             reported_height = int(str(refusal.facts.get("whole_from", 0)))
-            candidate.whole_from = max(first_height + 1, reported_height)
+            candidate.first_available_height = max(first_height + 1, reported_height)
             return None
         candidate.failures = 0
         encoded_range = bytes(response.run)
@@ -226,11 +233,12 @@ class NodeSelector:
 
     def _reset_and_describe_gap(self, first_height: int) -> str:
         availability = ", ".join(
-            f"{candidate.name} from block {candidate.whole_from}" for candidate in self._candidates
+            f"{candidate.name} from block {candidate.first_available_height}"
+            for candidate in self._candidates
         )
         for candidate in self._candidates:
             # check again next time, since blocks can be restored from an archive
-            candidate.whole_from = 1
+            candidate.first_available_height = 1
         return (
             f"no node still has block {first_height} with its transactions ({availability}). Stop a node "
             "and restore its archive (`tallystick ledger prune --restore`), add a node with "

@@ -85,7 +85,7 @@ class BalanceReconciler:
         """Reconcile the next batch of accounts."""
         matched_heights = [
             await self._reconcile_account(account)
-            for account in await self._books.ask(self._choose_accounts)
+            for account in await self._books.run_query(self._choose_accounts)
         ]
         if any(matched_heights):
             await self._books.database.write(record_reconciled_height, max(matched_heights))
@@ -138,7 +138,7 @@ class BalanceReconciler:
         """
         proof = await self._proofs.account(account)
         await self._books.wait_for(proof.height)
-        indexed_balances = await self._books.ask(
+        indexed_balances = await self._books.run_query(
             read_balances, _FULL_ACCESS_VIEWER, account, proof.height
         )
         indexed_amounts = {

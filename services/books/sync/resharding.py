@@ -17,7 +17,7 @@ from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
 from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.shard import Shard, covers, load_shard
+from tallystick.services.books.database.shard import Shard, covers_shard, load_shard
 from tallystick.services.books.database.tables import EPOCHS, RECORDS
 from tallystick.services.books.index import rebuild
 from tallystick.services.books.index.block_store.block_ranges import (
@@ -62,7 +62,7 @@ async def rebuild_for_shard(
         return
     generation = await database.write_durably(_begin_generation, genesis, shard)
     async with AsyncExitStack() as stack:
-        if covers(current_shard, shard):
+        if covers_shard(current_shard, shard):
             source = _iter_stored_ranges(database, generation.height)
         else:
             epoch_steps = await database.write_durably(load_epoch_steps)
@@ -111,7 +111,7 @@ async def _iter_node_ranges(
     earlier_steps = [step for step in steps if step.header.height <= generation.height]
     async for block_range in history.iter_ranges(generation.height, generation.link, earlier_steps):
         yield _FetchedRange(
-            StoredRange(BLOCK_RUN.decode_trusted(block_range.data)), block_range.closes
+            StoredRange(BLOCK_RUN.decode_trusted(block_range.data)), block_range.epoch_step
         )
 
 

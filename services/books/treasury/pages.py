@@ -185,7 +185,7 @@ async def _render_treasury_page(
     day = page_request.day
     asset = page_request.query_parameter("asset").upper()
     zone = page_request.pages.zone.info
-    data = await page_request.ask(load_treasury_data, account_bytes, asset, day, zone)
+    data = await page_request.run_query(load_treasury_data, account_bytes, asset, day, zone)
     is_owner = not page_request.viewer.everything
     return page_request.render_page(
         "treasury.html", data.as_of, screen=data, day=day, owns=is_owner

@@ -13,7 +13,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_CODE
-from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.queries import PaymentQuery
 from tallystick.services.books.web.formatting import Zone
@@ -45,7 +45,9 @@ class Filters:
         """Return the text of the filter `name`, or "" if it is not set."""
         return self.values.get(name, "")
 
-    def next_page_url(self, path: str, place: Place | None, newest_first: bool = True) -> str:
+    def next_page_url(
+        self, path: str, place: LedgerPosition | None, newest_first: bool = True
+    ) -> str:
         """Return the URL of the list's next page, with the same filters.
 
         `place` is the paging cursor: the page starts after that ledger position.

@@ -92,7 +92,7 @@ class IssuerSignIn:
         return [
             provider.name
             for provider in self._issuers.values()
-            if provider.entry.people is not None
+            if provider.config.people is not None
         ]
 
     async def begin(
@@ -111,7 +111,7 @@ class IssuerSignIn:
         if not endpoints.sign_in:
             raise Refused(RejectReason.NOT_FOUND, f"{name} does not support browser sign-in.")
         pending = PendingSignIn(
-            issuer=provider.entry.url,
+            issuer=provider.config.url,
             state=secrets.token_urlsafe(32),
             nonce=secrets.token_urlsafe(32),
             verifier=secrets.token_urlsafe(32),
@@ -149,7 +149,7 @@ class IssuerSignIn:
         provider = self._issuers.get(pending.issuer)
         if (
             provider is None
-            or provider.entry.people is None
+            or provider.config.people is None
             or params.get("iss", pending.issuer) != pending.issuer
         ):
             raise _unauthenticated_error(
@@ -159,7 +159,7 @@ class IssuerSignIn:
             error_code = "".join(filter(str.isprintable, params.get("error", "")))[:100]
             error_suffix = f" ({error_code})" if error_code else ""
             raise _unauthenticated_error(f"{provider.name} did not sign you in{error_suffix}.")
-        login = provider.entry.people
+        login = provider.config.people
         tokens = await self._exchange_code(provider, login, pending, params["code"])
         claims = await self._verify_id_token(provider, login, tokens.id_token, pending.nonce)
         principal = await self._authenticate_token(provider, tokens.token)
@@ -171,13 +171,13 @@ class IssuerSignIn:
     def logout_url(self, identity: Identity, id_token: str, redirect_uri: str) -> str:
         """Return the provider's sign-out URL for this user, or "" if there is none."""
         provider = self._issuers.get(identity.issuer)
-        if provider is None or provider.entry.people is None:
+        if provider is None or provider.config.people is None:
             return ""
         endpoints = provider.endpoints
         if endpoints is None or not endpoints.sign_out:
             return ""  # do not redirect to a provider that is unreachable
         params = {
-            "client_id": provider.entry.people.client,
+            "client_id": provider.config.people.client,
             "post_logout_redirect_uri": redirect_uri,
         }
         if id_token:
@@ -186,8 +186,8 @@ class IssuerSignIn:
 
     def _find_provider(self, name: str) -> tuple[ProviderKeyCache, LoginSettings]:
         for provider in self._issuers.values():
-            if provider.name == name and provider.entry.people is not None:
-                return provider, provider.entry.people
+            if provider.name == name and provider.config.people is not None:
+                return provider, provider.config.people
         raise Refused(
             RejectReason.NOT_FOUND, "Unknown identity provider. Choose one of the options below."
         )
@@ -227,7 +227,7 @@ class IssuerSignIn:
         audience_matches = audiences == [login.client]
         is_unexpired = isinstance(expires_s, int | float) and self._now_ms() < expires_s * 1000
         token_nonce = str(claims.get("nonce", "")).encode()
-        if claims.get("iss") != provider.entry.url or not audience_matches or not is_unexpired:
+        if claims.get("iss") != provider.config.url or not audience_matches or not is_unexpired:
             raise _unauthenticated_error(
                 f"The ID token from {provider.name} has the wrong issuer or audience, or has "
                 "expired. Ask its administrator to check the configuration and clock."

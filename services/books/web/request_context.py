@@ -115,9 +115,9 @@ class PageRequest:
             day_snapshot = snapshot_as_of(with_payee_names(snapshot), day.to_ms)
             return snapshot.as_of, query(day_snapshot, self.viewer, *args, **kwargs)
 
-        return await self.pages.books.ask(run)
+        return await self.pages.books.run_query(run)
 
-    async def ask(
+    async def run_query(
         self,
         query: Callable[Concatenate[ReadSnapshot, Viewer, P], T],
         *args: P.args,
@@ -132,11 +132,11 @@ class PageRequest:
         def run(snapshot: ReadSnapshot) -> T:
             return query(with_payee_names(snapshot), self.viewer, *args, **kwargs)
 
-        return await self.pages.books.ask(run)
+        return await self.pages.books.run_query(run)
 
     async def load_payment_hits(self, digest: bytes) -> Sequence[object]:
         """Return the uncleared sanctions hits on a pending payment that the user may see."""
-        return await self.ask(self.pages.list_payment_hits, digest, self.identity.compliance)
+        return await self.run_query(self.pages.list_payment_hits, digest, self.identity.compliance)
 
     def render_page(
         self, template: str, as_of: AsOf | None = None, status: int = 200, **values: object

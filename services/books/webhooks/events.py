@@ -9,7 +9,7 @@ import msgspec
 
 from tallystick.services.books.api.events import StreamSubscription, read_subscribed_events
 from tallystick.services.books.api.serializers import serialize_line
-from tallystick.services.books.database.cursor import INDEX_MAX, Place, decode_position
+from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Line, Page
 from tallystick.services.books.queries.pending_events import PendingEvent
@@ -37,13 +37,13 @@ class LedgerEvents:
         """Return a webhook's next page of events, and the ledger position up to which that page is
         complete.
         """
-        return await self._books.ask(_read_events_after, webhook, most)
+        return await self._books.run_query(_read_events_after, webhook, most)
 
     async def read_event_at(self, webhook: Webhook, position: int, side: int) -> Event | None:
         """Reload a single payment event to retry its delivery. Return None if the webhook's owner
         may no longer see it.
         """
-        return await self._books.ask(_read_event_at, webhook, position, side)
+        return await self._books.run_query(_read_event_at, webhook, position, side)
 
 
 def _read_events_after(
@@ -51,7 +51,7 @@ def _read_events_after(
 ) -> tuple[Sequence[Event], int]:
     page = _read_page(snapshot, webhook, webhook.position, limit)
     if page.next is None:  # this replica may be behind the webhook's position
-        indexed_position = Place(snapshot.as_of.height, INDEX_MAX).position
+        indexed_position = LedgerPosition(snapshot.as_of.height, INDEX_MAX).position
         return _build_events(page.lines), max(webhook.position, indexed_position)
     return _build_events(page.lines), page.next.position
 

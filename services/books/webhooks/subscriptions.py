@@ -127,7 +127,7 @@ def list_webhooks(connection: Connection, vault: Vault, viewer: Viewer) -> list[
         for webhook_id, total, pending_count in counts
     }
     webhooks = []
-    for webhook in read(vault, rows):
+    for webhook in decrypt_webhooks(vault, rows):
         pending_count, abandoned_count = counts_by_webhook.get(webhook.number, (0, 0))
         webhooks.append(replace(webhook, waiting=pending_count, given_up=abandoned_count))
     return webhooks
@@ -216,7 +216,7 @@ def lease_webhooks(
         .values(state=ACTIVE, held_ms=until_ms)
         .returning(*WEBHOOKS.c)
     )
-    return read(vault, leased.all())
+    return decrypt_webhooks(vault, leased.all())
 
 
 def release_lease(connection: Connection, number: int) -> None:
@@ -365,7 +365,7 @@ def serialize_viewer(viewer: Viewer) -> str:
     )
 
 
-def read(vault: Vault, rows: Sequence[Row[Any]]) -> list[Webhook]:
+def decrypt_webhooks(vault: Vault, rows: Sequence[Row[Any]]) -> list[Webhook]:
     """Decrypt webhook rows, skipping those whose owners have been erased."""
     plaintexts = vault.decrypt_many(
         (decode_people(row.people), row.sealed, WEBHOOK_PURPOSE) for row in rows

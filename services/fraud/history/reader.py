@@ -106,7 +106,7 @@ def read_history(
                 f"use one of {', '.join(PAYMENT_HEADERS)}"
             )
         table = _open_history(path, options)
-        records = _RowParser(table, options, settings, names).payments()
+        records = _RowParser(table, options, settings, names).iter_payments()
         for position, record in enumerate(_drop_duplicates(_sort_by_time(records))):
             payment = settings.apply(replace(record.payment, position=position))
             yield replace(record, payment=payment)
@@ -233,7 +233,7 @@ class _RowParser:
                 f"are minor units (cents), or --column amount={header!r} if they are not"
             )
 
-    def payments(self) -> Iterator[LabelledPayment]:
+    def iter_payments(self) -> Iterator[LabelledPayment]:
         """Yield the payments in file order, then raise `OperationalError` if rows were invalid."""
         table = self._table
         errors: list[str] = []
@@ -338,7 +338,7 @@ class _RowParser:
         """Convert an amount to minor units. `is_minor` means that the text already uses them."""
         exponent = 0 if is_minor else self._settings.exponent(asset)
         decimal_text = normalize_amount(
-            text, asset, exponent, self._decimal_separator, prefers_point=self._table.shows_points
+            text, asset, exponent, self._decimal_separator, prefers_point=self._table.prefers_point
         )
         if decimal_text:
             # Databases pad both ends with zeros.

@@ -51,7 +51,7 @@ class ExportedTable:
     """Reads the rows below the header, from the start at every call."""
     unit: str
     """What row numbers count: "line" or "row"."""
-    shows_points: bool
+    prefers_point: bool
     """Whether a point is a decimal point unless other amounts contradict it."""
 
     def fields(self, row: Row) -> dict[str, str]:
@@ -242,7 +242,7 @@ def _open_parquet_table(
                 f"the Parquet file is damaged after row {row_number}: {error}"
             ) from None
 
-    return ExportedTable(names, columns, read_rows, "row", shows_points=True)
+    return ExportedTable(names, columns, read_rows, "row", prefers_point=True)
 
 
 def _value_to_text(value: object) -> str:

@@ -63,8 +63,8 @@ class Finding:
     """A payment that the draft or the active rules flag."""
 
     payment: LabelledPayment
-    draft: list[Hit]
-    active: list[Hit]
+    draft_hits: list[Hit]
+    active_hits: list[Hit]
 
 
 class Backtest:
@@ -121,28 +121,28 @@ class Backtest:
         payment = finding.payment
         for tally, applies in (
             (self.total, True),
-            (self.flagged, finding.draft),
-            (self.held, any(draft_hit.rule.action == "hold" for draft_hit in finding.draft)),
-            (self.flagged_by_active, finding.active),
-            (self.added, finding.draft and not finding.active),
-            (self.removed, finding.active and not finding.draft),
+            (self.flagged, finding.draft_hits),
+            (self.held, any(draft_hit.rule.action == "hold" for draft_hit in finding.draft_hits)),
+            (self.flagged_by_active, finding.active_hits),
+            (self.added, finding.draft_hits and not finding.active_hits),
+            (self.removed, finding.active_hits and not finding.draft_hits),
         ):
             if applies:
                 tally.add(payment)
-        for hit in finding.draft:
+        for hit in finding.draft_hits:
             self.rules[hit.rule.name].flagged.add(payment)
             self.rules[hit.rule.name].customers.add(hit.customer)
-        for hit in finding.active:
+        for hit in finding.active_hits:
             if hit.rule.name in self.rules:
                 self.rules[hit.rule.name].flagged_by_active += 1
         if payment.is_fraud:
             flagged_count, total_count = self.patterns[payment.pattern]
-            if finding.draft:
+            if finding.draft_hits:
                 flagged_count += 1
             self.patterns[payment.pattern] = [flagged_count, total_count + 1]
-        if finding.draft:
+        if finding.draft_hits:
             self.examples.append(finding)
-        if self._on_finding is not None and (finding.draft or finding.active):
+        if self._on_finding is not None and (finding.draft_hits or finding.active_hits):
             self._on_finding(finding)
 
     def recall(self, flagged: Tally) -> float | None:

@@ -41,7 +41,7 @@ class FindingsCsv:
         """Append one row."""
         record = finding.payment
         payment = record.payment
-        hits = finding.draft or finding.active
+        hits = finding.draft_hits or finding.active_hits
         row = (
             _format_payment_name(finding),
             _ms_to_datetime(payment.time_ms).isoformat(timespec="seconds"),
@@ -50,9 +50,9 @@ class FindingsCsv:
             format_amount(payment.amount_minor, self._settings.exponent(payment.asset)),
             payment.asset,
             record.pattern or ("legitimate" if record.is_labelled else ""),
-            " | ".join(hit.rule.name for hit in finding.draft),
-            " | ".join(hit.rule.name for hit in finding.active),
-            " | ".join(reason for hit in hits for reason in hit.reasons()),
+            " | ".join(hit.rule.name for hit in finding.draft_hits),
+            " | ".join(hit.rule.name for hit in finding.active_hits),
+            " | ".join(reason for hit in hits for reason in hit.format_reasons()),
         )
         self._writer.writerow(map(escape_formulas, row))
 
@@ -159,9 +159,9 @@ def format_text_report(backtest: Backtest) -> list[str]:
     if backtest.examples:
         lines += ["", "Latest matches:"]
     for finding in backtest.examples:
-        for hit in finding.draft:
+        for hit in finding.draft_hits:
             lines.append(f"  {_format_payment_name(finding)}: {hit.rule.name}")
-            lines += [f"    {reason}" for reason in hit.reasons()]
+            lines += [f"    {reason}" for reason in hit.format_reasons()]
     warnings = [f"Note: {warning}" for warning in collect_warnings(backtest)]
     if warnings:
         lines += ["", *warnings]

@@ -164,5 +164,5 @@ def _build_alert(hit: Hit, payment: ObservedPayment) -> NewAlert:
         account=hit.customer,
         side=AlertSide(rule.scope.direction),
         position=payment.position,
-        details=AlertDetails(hit.reasons(), facts),
+        details=AlertDetails(hit.format_reasons(), facts),
     )

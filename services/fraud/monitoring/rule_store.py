@@ -68,7 +68,7 @@ class RuleStore:
         """Verify the log, and return the active version (`running`) and the proposed one
         (`shadow`).
         """
-        return self._log.now()
+        return self._log.read_state()
 
     def path(self, version: str) -> Path:
         """Return the file of a version."""

@@ -136,7 +136,7 @@ class Hit:
     customer: bytes
     values: tuple[int, ...]
 
-    def reasons(self) -> tuple[str, ...]:
+    def format_reasons(self) -> tuple[str, ...]:
         """Return one sentence per variable, with its observed value and the rule's thresholds."""
         asset = self.rule.asset
         observed_values = {}

@@ -135,7 +135,7 @@ class Workspace:
             check_bank_exists(draft.bank, self._run_query(Books.load_banks))
         known_assets = set(self._decimals)
         if any(draft_rule.scope.assets - known_assets for draft_rule in draft.rules):
-            known_assets |= self._run_query(lambda books: books.ask(_fetch_asset_codes))
+            known_assets |= self._run_query(lambda books: books.run_query(_fetch_asset_codes))
         for rule in draft.rules:
             if unknown_assets := rule.scope.assets - known_assets:
                 raise OperationalError(

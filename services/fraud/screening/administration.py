@@ -101,4 +101,4 @@ async def search_lists(
         party_type=details.party_type,
         country=details.country,
     )
-    return lists.matches(party) or lists.match_document(text)
+    return lists.find_matches(party) or lists.match_document(text)

@@ -83,7 +83,7 @@ def read_coverage(snapshot: ReadSnapshot, bank: int) -> Coverage:
 async def describe_coverage_gaps(books: Books, bank: int) -> list[str]:
     """Return `Coverage.describe_gaps`, or why the rules cannot be read yet, as after an upgrade."""
     try:
-        coverage = await books.ask(read_coverage, bank)
+        coverage = await books.run_query(read_coverage, bank)
     except Refused as error:
         if error.reason is not RejectReason.NOT_READY:
             raise

@@ -102,10 +102,10 @@ class HitEnforcement:
 
     async def run_round(self) -> bool:
         """Do one step of each task, and return whether more work is waiting."""
-        if not await self._books.ask(_may_have_work):
+        if not await self._books.run_query(_may_have_work):
             self._applied.clear()
             return False
-        if (bank := await self._books.ask(self._find_bank)) is None:
+        if (bank := await self._books.run_query(self._find_bank)) is None:
             return False
         has_more = await self._rescreen_payments(bank)
         try:
@@ -130,7 +130,7 @@ class HitEnforcement:
             self._screened_position = -1
         if lists is None:
             return False
-        payments = await self._books.ask(
+        payments = await self._books.run_query(
             list_pending_payments, bank, self._screened_position, BATCH_SIZE
         )
         if not payments:
@@ -156,7 +156,7 @@ class HitEnforcement:
     ) -> list[Finding]:
         """Return a finding for each party to these payments that matches a sanctions list."""
         requests = [_describe_payment(bank, payment) for payment in payments]
-        parties = await self._books.ask(read_payment_parties, self._vault, bank, requests)
+        parties = await self._books.run_query(read_payment_parties, self._vault, bank, requests)
         findings = []
         for payment, payment_parties in zip(requests, parties, strict=True):
             blocked_payment = BlockedPayment(
@@ -169,13 +169,13 @@ class HitEnforcement:
             )
             for party in lists.expand_text(payment_parties):
                 await lists.prefetch_matches(party)
-                if matches := lists.matches(party):
+                if matches := lists.find_matches(party):
                     findings.append(Finding(bank, party, matches, payment.payer, blocked_payment))
         return findings
 
     async def _update_payments(self, bank: int) -> bool:
         """Pause, resume or end a batch of payments with hits. Return whether more are due."""
-        hits = await self._books.ask(find_pending_hits, bank)
+        hits = await self._books.run_query(find_pending_hits, bank)
         actions = {digest: _choose_action(states.values()) for digest, states in hits.items()}
         self._applied = {
             digest: action
@@ -189,7 +189,7 @@ class HitEnforcement:
         # Resuming can settle a payment, so it waits until the lists in force have been applied.
         payments = [
             payment
-            for payment in await self._books.ask(
+            for payment in await self._books.run_query(
                 load_pending_payments, bank, due_digests[:BATCH_SIZE]
             )
             if actions[payment.digest] is not PauseAction.RESUME or self._is_screened(payment)
@@ -223,7 +223,7 @@ class HitEnforcement:
     async def _update_freezes(self, bank: int) -> None:
         """Submit the freezes that are due to be placed or lifted, and record those that succeed."""
         reasons: list[RejectReason | None] = []
-        for hit, holders in await self._books.ask(self._read_due_freezes, bank):
+        for hit, holders in await self._books.run_query(self._read_due_freezes, bank):
             flags = int(freezes.FREEZE_FLAGS)
             should_freeze = hit.freeze_state == "due"
             set_flags = flags if should_freeze else 0

@@ -46,7 +46,7 @@ async def screen_ordered_payments(screener: Screener, payments: Sequence[Observe
 async def screen_earlier_payments(screener: Screener, bank: int, account: bytes) -> None:
     """Screen the bank's latest payments from or to an account that settled without a result."""
     await _screen_positions(
-        screener, bank, await screener.books.ask(_find_settled_positions, bank, account)
+        screener, bank, await screener.books.run_query(_find_settled_positions, bank, account)
     )
 
 
@@ -56,9 +56,9 @@ async def _screen_positions(screener: Screener, bank: int, positions: Collection
     if lists is None or not positions:
         return
     books = screener.books
-    legs = await books.ask(_read_legs, positions)
+    legs = await books.run_query(_read_legs, positions)
     payments = [_describe_payment(bank, payment_legs) for payment_legs in legs.values()]
-    all_parties = await books.ask(
+    all_parties = await books.run_query(
         read_named_parties,
         screener.vault,
         payments,
@@ -70,7 +70,7 @@ async def _screen_positions(screener: Screener, bank: int, positions: Collection
     for position, payment, payment_parties in zip(legs, payments, all_parties, strict=True):
         for party in lists.expand_text(payment_parties.parties):
             await lists.prefetch_matches(party)
-            if matches := lists.matches(party):
+            if matches := lists.find_matches(party):
                 findings.append(
                     Finding(bank, party, matches, payment.payer, unscreened_position=position)
                 )
@@ -78,7 +78,7 @@ async def _screen_positions(screener: Screener, bank: int, positions: Collection
     first_legs = [legs[position][0] for position in legs if position in matched_positions]
     if not first_legs:
         return
-    unscreened_positions = await books.ask(_select_unscreened, bank, first_legs)
+    unscreened_positions = await books.run_query(_select_unscreened, bank, first_legs)
     findings = [
         finding for finding in findings if finding.unscreened_position in unscreened_positions
     ]

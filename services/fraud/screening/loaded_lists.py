@@ -86,7 +86,7 @@ class LoadedLists:
                 expanded.append(ScreenedParty(phrase, REMITTANCE_TEXT, identifiers=identifiers))
         return expanded
 
-    def matches(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
+    def find_matches(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
         """Return the entries that match a party's identifiers, location or name, best first."""
         key = self._cache_key(party)
         if (name_matches := self._results.get(key)) is None:

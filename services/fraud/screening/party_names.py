@@ -103,7 +103,7 @@ def read_named_parties(
     return results
 
 
-def keep_certified_names(
+def store_certified_names(
     connection: Connection, vault: Vault, requests: Sequence[ScreeningRequest]
 ) -> None:
     """Store these requests as screened. Names that are already stored for their payments stay."""

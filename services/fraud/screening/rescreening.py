@@ -164,7 +164,7 @@ class BackgroundScreening:
             scan.added += sorted(recent_ids - known_ids)
             scan.recent = recent_ids
         if new_ids := scan.added[:PAGE_SIZE]:
-            parties = await self._books.ask(
+            parties = await self._books.run_query(
                 bank_parties.read_directory_parties, self._vault, bank, new_ids
             )
             await self._screen_parties(bank, lists, parties)
@@ -173,7 +173,7 @@ class BackgroundScreening:
             scan.cursor = b""  # start the full scan again
             scan.screened = 0
         if scan.cursor is not None:
-            parties, cursor = await self._books.ask(
+            parties, cursor = await self._books.run_query(
                 bank_parties.read_directory_page, self._vault, bank, scan.cursor, PAGE_SIZE
             )
             await self._screen_parties(bank, lists, parties)
@@ -214,7 +214,7 @@ class BackgroundScreening:
 
     async def _reload_lists(self) -> bool:
         await self._screener.reload_lists()
-        await self._screener.record()
+        await self._screener.flush_findings()
         return False
 
     async def _run_repeatedly(
@@ -237,7 +237,7 @@ async def _match_parties(
     expanded = lists.expand_text(parties)
     await lists.prefetch_matches(*expanded)
     for party in expanded:
-        if matches := lists.matches(party):
+        if matches := lists.find_matches(party):
             account = party.account if party.role == bank_parties.CUSTOMER else None
             findings.append(Finding(bank, party, matches, account))
     return findings

@@ -34,8 +34,8 @@ from tallystick.services.fraud.screening.metrics import ScreeningStatus
 from tallystick.services.fraud.screening.party_names import (
     CertifiedName,
     PaymentParties,
-    keep_certified_names,
     read_named_parties,
+    store_certified_names,
 )
 from tallystick.services.personal_data.vault import Vault
 
@@ -194,7 +194,7 @@ class Screener:
             await asyncio.wait([task], timeout=min(RECORDING_WAIT_S, remaining_s))
         return results
 
-    async def record(self) -> None:
+    async def flush_findings(self) -> None:
         """Store the findings of attested hits. If that fails, they are kept for the next call."""
         async with self._recording:
             if pending := list(self._unrecorded):
@@ -216,9 +216,9 @@ class Screener:
             log.error("sanctions screening failed", activity=activity, why=error)
 
     async def flush_findings_or_log(self) -> None:
-        """Call `record`, and log its error instead of raising it."""
+        """Call `flush_findings`, and log its error instead of raising it."""
         try:
-            await self.record()
+            await self.flush_findings()
         except (OperationalError, Refused) as error:
             self.set_error("recording hits", str(error))
 
@@ -244,12 +244,12 @@ class Screener:
             )
             return parties, list_versions(snapshot.connection, bank)
 
-        parties, active_versions = await self.books.ask(read_parties_and_lists)
+        parties, active_versions = await self.books.run_query(read_parties_and_lists)
         requests = [
             payment_parties.request for payment_parties in parties if payment_parties.request
         ]
         if requests:
-            await self.books.database.write_durably(keep_certified_names, self.vault, requests)
+            await self.books.database.write_durably(store_certified_names, self.vault, requests)
         findings: list[Finding] = []
         results: dict[bytes, ScreeningResult] = {}
         is_current = lists.is_current(active_versions)
@@ -265,7 +265,7 @@ class Screener:
             findings += [
                 Finding(bank, party, matches, payment.payer, blocked_payment)
                 for party in lists.expand_text(payment_parties.parties)
-                if (matches := lists.matches(party))
+                if (matches := lists.find_matches(party))
             ]
             if not payment_parties.is_complete:
                 self.status.unnamed_payments += 1
@@ -275,7 +275,7 @@ class Screener:
                 break
         else:  # Every entry has been matched, so this only reads the cache.
             for entry_id, (account, party) in reuse.decrypted.items():
-                if not lists.matches(party):
+                if not lists.find_matches(party):
                     lists.clear_entries.put(entry_id, account)
         if findings:
             await self._add_hits(results, findings, lists, now_ms)

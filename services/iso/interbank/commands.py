@@ -106,7 +106,7 @@ class GatewayAdmin:
         digest = descriptor_digest(self.cards.digester, descriptor)
         signed = structs.replace(descriptor, signatures=(signer.sign(digest),))
         descriptor = merge_descriptor_signatures(descriptor, signed)
-        keys, threshold = await self.cards.roots.of(bank)
+        keys, threshold = await self.cards.roots.fetch_root_keys(bank)
         signers = find_descriptor_signers(descriptor, self.cards.digester, keys)
         missing_signatures = max(0, threshold - len(signers))
         file = self.settings.card
@@ -140,7 +140,7 @@ class GatewayAdmin:
         await self._prepare_store()
         vault = open_vault(self.config, self.settings.books)
         try:
-            proof = await self.books.ask(prove, vault, _parse_payment_ids(payment))
+            proof = await self.books.run_query(prove, vault, _parse_payment_ids(payment))
         finally:
             vault.close()
         write_output(output_path, proof_to_bytes(proof), private=True)
@@ -191,7 +191,7 @@ class GatewayAdmin:
         """Return the bank whose root account currently has this key."""
         banks = sorted(await self.cards.roots.list_banks(), key=lambda bank: key not in bank.keys)
         for bank in banks:
-            if key in (await self.cards.roots.of(bank.id)).keys:
+            if key in (await self.cards.roots.fetch_root_keys(bank.id)).keys:
                 return int(bank.id)
         raise Refused(
             RejectReason.WRONG_KEYS,

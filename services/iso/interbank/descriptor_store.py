@@ -45,7 +45,7 @@ class DescriptorStore:
         """Raise `Refused` unless a descriptor is signed by the current keys of its bank's root
         account.
         """
-        keys, threshold = await self.roots.of(card.bank)
+        keys, threshold = await self.roots.fetch_root_keys(card.bank)
         verify_descriptor(card, self.digester, keys, threshold, self._clock_ms())
 
     async def trust(self, card: GatewayDescriptor) -> None:

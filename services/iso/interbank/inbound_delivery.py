@@ -23,7 +23,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.app.reader import sleep_unless_stopped
 from tallystick.services.books.compliance.screening.requests import incoming_key
-from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.interbank import store
 from tallystick.services.iso.interbank.app_header import header_from_wire
@@ -68,7 +68,7 @@ class SettledInboundPayment(NamedTuple):
     """
 
     row: Row
-    place: Place
+    place: LedgerPosition
     payer: bytes
     payee: bytes
     asset: str
@@ -144,7 +144,7 @@ class InboundDelivery:
     async def _wait_for_block(self, deadline_s: float) -> None:
         """Return once the books have a block that the last pass did not see, or at the deadline."""
         while time.monotonic() < deadline_s:
-            if await self._books.ask(lambda snapshot: snapshot.as_of.height) != self._height:
+            if await self._books.run_query(lambda snapshot: snapshot.as_of.height) != self._height:
                 return
             await asyncio.sleep(HEIGHT_POLL_S)
 
@@ -163,7 +163,7 @@ class InboundDelivery:
             # erased.
             await asyncio.to_thread(self._folder.discard_all_but, ())
             self._needs_staging_cleanup = False
-        settled, ledger_ms, overdue = await self._books.ask(self._read_ledger_state)
+        settled, ledger_ms, overdue = await self._books.run_query(self._read_ledger_state)
         notices = [*await database.read(_read_undelivered_notices)]
         messages = await asyncio.to_thread(
             store.decrypt_messages, self._vault, [*(payment.row for payment in settled), *notices]

@@ -86,11 +86,13 @@ class LostMessages:
         database = self._books.database
         now_ms = self._clock_ms()
         if self._position is None:
-            self._position = await self._books.ask(_starting_position, now_ms - FIRST_SEARCH_MS)
+            self._position = await self._books.run_query(
+                _starting_position, now_ms - FIRST_SEARCH_MS
+            )
         position: int = self._position
         has_more = True
         while has_more and len(self._missing) < MISSING_MAX:
-            payments, position, has_more = await self._books.ask(self._read_page, position)
+            payments, position, has_more = await self._books.run_query(self._read_page, position)
             stored = await database.read(store.existing_keys, list(payments))
             for key in payments.keys() - stored:
                 self._missing[key] = MissingMessage(payments[key], now_ms)
@@ -118,7 +120,7 @@ class LostMessages:
                     "a settled payment has no message; ask the payer's bank for it",
                     payment=key.id.hex(),
                     bank=bank,
-                    why=reply.sentence,
+                    why=reply.message,
                 )
             else:
                 self._missing[key] = message._replace(retry_ms=now_ms + RETRY_MS)

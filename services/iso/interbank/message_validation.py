@@ -53,7 +53,7 @@ def validate_announced_payment(
             "the payment's deadline has passed or is too far in the future",
         )
     if missing := find_missing_fields(content):
-        text = "; ".join(field.sentence for field in missing)
+        text = "; ".join(field.message for field in missing)
         return None, build_rejection(announced.payment, missing[0].code, text)
     if mismatch := _find_amount_mismatch(content.amount, announced, exponents):
         return None, build_rejection(announced.payment, "AM09", mismatch)

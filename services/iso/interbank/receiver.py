@@ -137,7 +137,7 @@ class EnvelopeReceiver:
         valid, rejections = await asyncio.to_thread(self._validate_batch, batch)
         sender = envelope.card
         payments = [(item, parsed) for item, parsed in valid if isinstance(item, AnnouncedPayment)]
-        rejections |= await self._books.ask(
+        rejections |= await self._books.run_query(
             find_account_mismatches, sender.bank, own_descriptor.bank, payments, self._directory
         )
         notices = [item for item, _ in valid if isinstance(item, Notice)]
@@ -170,7 +170,7 @@ class EnvelopeReceiver:
         ids = [request.about for request in requests]
         replies = await self._sender.resend(bank, ids, self._clock_ms())
         return {
-            request.notice: build_rejection(request.notice, reply.code, reply.sentence)
+            request.notice: build_rejection(request.notice, reply.code, reply.message)
             for request, reply in zip(requests, replies, strict=True)
         }
 

@@ -26,7 +26,7 @@ class RootKeys(NamedTuple):
 class RootKeySource(Protocol):
     """A source of the current keys of banks' root accounts."""
 
-    async def of(self, bank: int) -> RootKeys:
+    async def fetch_root_keys(self, bank: int) -> RootKeys:
         """Return the current keys of a bank's root account.
 
         Raises:
@@ -64,7 +64,7 @@ class LedgerRootKeys:
         self._clock_s = clock_s
         self._cache: dict[int, tuple[float, RootKeys]] = {}
 
-    async def of(self, bank: int) -> RootKeys:
+    async def fetch_root_keys(self, bank: int) -> RootKeys:
         read_s, keys = self._cache.get(bank, (float("-inf"), None))
         if keys is not None and self._clock_s() - read_s < ROOT_KEYS_CACHE_S:
             return keys

@@ -89,7 +89,7 @@ class DeliveryFailure:
 
     code: str
     """The ISO 20022 reason code if the failure is final, or empty if it can be retried."""
-    sentence: str
+    message: str
 
     @property
     def is_final(self) -> bool:
@@ -288,7 +288,7 @@ def _find_precheck_failure(payment: OutboundPayment) -> DeliveryFailure | None:
     missing = find_missing_fields(_require_content(payment.message))
     if not missing:
         return None
-    return DeliveryFailure(missing[0].code, "; ".join(field.sentence for field in missing))
+    return DeliveryFailure(missing[0].code, "; ".join(field.message for field in missing))
 
 
 def _to_announced_payment(payment: OutboundPayment) -> AnnouncedPayment:

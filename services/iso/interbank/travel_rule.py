@@ -33,7 +33,7 @@ class MissingField(NamedTuple):
 
     code: str
     """The ISO 20022 reason code."""
-    sentence: str
+    message: str
 
 
 _PAYER: Final = MissingField("RR02", "the payer's name is missing (Dbtr/Nm)")

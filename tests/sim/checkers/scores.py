@@ -92,7 +92,7 @@ class ScoreChecker:
             self.service = role.holder
             self.case_counts["another service"] += 1
         if change.limits:
-            self.rule = ScoreRule.of(change.limits[0].limit_minor)
+            self.rule = ScoreRule.from_limit(change.limits[0].limit_minor)
             self.case_counts["another rule"] += 1
 
     def _check_payment(

@@ -115,8 +115,8 @@ async def test_wrong_peer_key_does_not_prevent_startup(
 ) -> None:
     config = spoil(replace(load_node_config(network), data=tmp_path / "data"), tmp_path)
     node = compose_node(config)
-    await node.parts[0].stop()
-    assert list(node.links.peer_errors) == ([1] if spoil is with_other_pin else [])
+    await node.components[0].stop()
+    assert list(node.connections.peer_errors) == ([1] if spoil is with_other_pin else [])
 
 
 def test_removed_validator_refuses_to_start(network: Path) -> None:

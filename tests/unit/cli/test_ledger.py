@@ -326,15 +326,15 @@ class RestartedValidator:
         async def start_node() -> None:
             config = replace(load_config(self.network.member), api_port=0, peer_port=0)
             self.node = compose_node(config)
-            for part in self.node.parts:
+            for part in self.node.components:
                 await part.start()
 
         asyncio.run_coroutine_threadsafe(start_node(), self.loop).result(120)
-        _set_port(self.network.observer, "\nport", self.node.links.port)
+        _set_port(self.network.observer, "\nport", self.node.connections.port)
 
     def __exit__(self, *_: object) -> None:
         async def stop_node() -> None:
-            for part in reversed(self.node.parts):
+            for part in reversed(self.node.components):
                 await part.stop()
 
         asyncio.run_coroutine_threadsafe(stop_node(), self.loop).result(120)

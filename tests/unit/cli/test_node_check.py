@@ -69,7 +69,7 @@ def test_check_of_healthy_node_changes_nothing(node_folder: Path) -> None:
 
 def test_check_with_existing_ledger_changes_nothing(node_folder: Path) -> None:
     async def create_ledger() -> None:
-        await compose_node(load_config(node_folder / "node.toml")).parts[0].stop()
+        await compose_node(load_config(node_folder / "node.toml")).components[0].stop()
 
     asyncio.run(create_ledger())
     before = read_all_files(node_folder)

@@ -73,7 +73,7 @@ def test_new_network_is_encrypted_with_key_outside_data_dir(node_dir: Path) -> N
     async def check_store_is_encrypted() -> None:
         composed = compose_node(load_config(node_dir / "node.toml"))
         assert has_keyring(node_dir / "data")
-        for part in composed.parts[:1]:
+        for part in composed.components[:1]:
             await part.stop()
 
     asyncio.run(check_store_is_encrypted())

@@ -40,7 +40,7 @@ def test_light_load_does_not_wait_for_previous_block() -> None:
     assert batching.next_proposal_ms(batching.pipeline, 11_000) is None, (
         "but for room in the pipeline"
     )
-    batching.waiting = 0
+    batching.pending_count = 0
     assert batching.next_proposal_ms(1, 11_000) is None, (
         "an empty block follows the last decision only"
     )
@@ -54,10 +54,10 @@ def test_partial_block_waits_for_previous_under_load() -> None:
 
 def test_full_block_is_proposed_until_pipeline_is_full() -> None:
     batching = make_loaded_batching(HEAVY_PER_S)
-    batching.waiting = batching.block_transactions_max
+    batching.pending_count = batching.block_transactions_max
     assert batching.next_proposal_ms(1, 11_000) == 0
     assert batching.next_proposal_ms(2, 11_000) is None
-    batching.waiting -= 1
+    batching.pending_count -= 1
     assert batching.next_proposal_ms(1, 11_000) is None, "one less is not full"
 
 

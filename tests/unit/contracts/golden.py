@@ -98,9 +98,9 @@ def _execute_and_dump(ledger: FakeLedger, *transactions: Transaction) -> dict[st
             for account_id, account in result.accounts.items()
         },
         "records": {key.hex(): value.hex() for key, value in result.records.items()},
-        "taken": {key.hex(): value.hex() for key, value in result.taken.items()},
+        "taken": {key.hex(): value.hex() for key, value in result.used_ids.items()},
         "refused": [body.hex() for body in result.rejected_without_id],
-        "consumed": {str(start): entries.hex() for start, entries in result.consumed.items()},
+        "consumed": {str(start): entries.hex() for start, entries in result.replay_entries.items()},
     }
 
 

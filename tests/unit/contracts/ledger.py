@@ -202,9 +202,9 @@ class FakeLedger:
                 del self.records[key]
             else:
                 self.records[key] = value
-        self.ids.update({key: (self.time_ms, digest) for key, digest in result.taken.items()})
+        self.ids.update({key: (self.time_ms, digest) for key, digest in result.used_ids.items()})
         self.bodies.update(result.rejected_without_id)
-        for start_ms, entries in result.consumed.items():
+        for start_ms, entries in result.replay_entries.items():
             self.windows.setdefault(start_ms, []).extend(
                 entries[offset : offset + ENTRY_BYTES]
                 for offset in range(0, len(entries), ENTRY_BYTES)

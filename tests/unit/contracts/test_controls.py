@@ -16,7 +16,7 @@ from tests.vectors.levels.scenario import FUNDS_MINOR, Scenario
 
 
 def read_window_flags(s: Scenario) -> list[bytes]:
-    (entries,) = s.builder.result.consumed.values()
+    (entries,) = s.builder.result.replay_entries.values()
     size = len(entries) // len(s.builder.result.reasons)
     return [
         entries[offset : offset + 1] for offset in range(ENTRY_PREFIX_BYTES, len(entries), size)

@@ -223,7 +223,7 @@ def test_decision_applies_once_and_before_deadline(world: FundedLedger) -> None:
     assert final_result([final_outcome]) == (Cause.RELEASED, "SETTLED")
     ledger.time_ms = late.valid_until_ms
     in_time = execute_block(ledger, ledger.block(ledger.build_decision(late, LET_GO, root, "a")))
-    assert len(in_time.ended) == 1
+    assert len(in_time.resolved_payments) == 1
     ledger.time_ms += 1
     (rejected,) = ledger.execute(ledger.build_decision(late, LET_GO, root, "a"))
     assert rejection_reason(rejected) is RejectReason.NOT_WAITING
@@ -412,7 +412,7 @@ def test_held_payment_expires_across_upgrade(world: FundedLedger, in_the_raise: 
     with (
         patch.dict(LEVELS, {4: next_level}),
         patch.dict(state_machine._CONTRACTS_BY_LEVEL, {4: state_machine._CONTRACTS_BY_LEVEL[3]}),
-        patch.object(upgrade, "_has_enough_ready", lambda *_: True),
+        patch.object(upgrade, "_are_enough_validators_ready", lambda *_: True),
     ):
         ledger.execute(at_ms=payment.valid_until_ms + 60_000)
         if in_the_raise:

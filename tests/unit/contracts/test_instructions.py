@@ -116,7 +116,7 @@ def test_expiry_respects_block_limit_and_removes_records(voids: int) -> None:
         )
     s.skip_to(deadline_ms + 60_000)
     s.expect(*(s.resolve(s.bob, authorization, VOID) for authorization in authorizations[:voids]))
-    assert len(s.builder.result.ended) == voids + -(-(limit - voids) // 4) <= limit
+    assert len(s.builder.result.resolved_payments) == voids + -(-(limit - voids) // 4) <= limit
     while len(s.ended) < len(authorizations):
         s.expect()
         assert 0 < len(s.outcomes) <= limit // 4

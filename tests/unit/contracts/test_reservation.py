@@ -109,7 +109,7 @@ def test_pruning_expired_ids_does_not_change_execution(
         assert results[0] == results[1]
         for fixture in (unpruned, pruned):
             fixture.ledger.execute(payment, at_ms=at_ms)
-        if results[0].taken:
+        if results[0].used_ids:
             assert at_ms > settled.get(payment.id, -(10**9)) + RESERVED_MS
             settled[payment.id] = at_ms
 

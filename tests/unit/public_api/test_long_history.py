@@ -46,9 +46,11 @@ def store_account_proof(network: RunningNetwork) -> None:
     books, account = network._books["regulator"], network.account("bank-a")
     with network.blocking_wallet("bank-a") as bank:
         record = bank.state_record(f"account/{account.hex()}")
-    network._wait(books.wait_for_height(record.block.header.height))
-    network._wait(books.database.write_durably(enable_proofs, account, record.block.header.time_ms))
-    network._wait(books.database.write_durably(store_proof, record))
+    network._run_coroutine(books.wait_for_height(record.block.header.height))
+    network._run_coroutine(
+        books.database.write_durably(enable_proofs, account, record.block.header.time_ms)
+    )
+    network._run_coroutine(books.database.write_durably(store_proof, record))
 
 
 @pytest.fixture(scope="module")

@@ -95,14 +95,14 @@ def test_bank_with_lost_disk_rejoins_under_spare_id(tmp_path: Path) -> None:
         assert spare.driver.status().node == SPARE_ID
         # A node started from the old disk cannot connect to any peer, because its identity was
         # removed.
-        peer_links = [network._nodes[name].links for name in ("bank-c", "bank-d")]
+        peer_links = [network._nodes[name].connections for name in ("bank-c", "bank-d")]
         refused_before = max(links.counters.refused for links in peer_links)
         network.start_node("bank-b")
         wait_until(
             lambda: all(links.counters.refused > refused_before + 1 for links in peer_links),
             "bank-b did not dial, or was not refused",
         )
-        assert network._nodes["bank-b"].links.connected_peers == ()
+        assert network._nodes["bank-b"].connections.connected_peers == ()
         assert read_epochs(network, "bank-b") == {0}
         with network.blocking_wallet("bank-c") as reader:
             assert reader.balance(confirmed=True).amounts["USD"] == 9

@@ -22,7 +22,7 @@ LONG_TIMEOUT_SCRIPT = """
 from runpy import run_module
 from tallystick.cli.pay import reference_upload
 from tallystick.wallet.transport.endpoints import PATIENCE
-reference_upload.NOTING_S = 120.0
+reference_upload.UPLOAD_TIMEOUT_S = 120.0
 for limit in ("connect_s", "answer_s"):
     object.__setattr__(PATIENCE, limit, 120.0)
 run_module("tallystick", run_name="__main__", alter_sys=True)

@@ -15,7 +15,7 @@ def test_ledger_account_record_is_decoded() -> None:
     account = Account(
         7, 3, 2, 2, KEYS, (("EUR", 0), ("USD", 2**63 - 1)), (("USD", Window(500_000, 12, 0)),)
     )
-    record = account_record.read(account.encode())
+    record = account_record.decode_account_record(account.encode())
     assert (record.participant, record.serial, record.tier, record.threshold) == (7, 3, 2, 2)
     assert record.keys == KEYS
     assert tuple(record.balances) == account.balances
@@ -25,7 +25,7 @@ def test_ledger_account_record_is_decoded() -> None:
 def test_record_includes_held_payment_counters() -> None:
     plain = Account(7, 3, 2, 2, KEYS, (("USD", 5),))
     with_holds = Account(7, 3, 2, 2, KEYS, (("USD", 5),), began=3, ended=1)
-    record = account_record.read(with_holds.encode())
+    record = account_record.decode_account_record(with_holds.encode())
     assert (record.began, record.ended, record.balances) == (3, 1, (("USD", 5),))
     assert Account.decode(with_holds.encode(), b"") == with_holds
     non_canonical = b"\x9a" + plain.encode()[1:] + b"\0\0"
@@ -43,4 +43,4 @@ def test_malformed_record_is_refused() -> None:
         bytes(account_record.RECORD_BYTES_MAX + 1),
     ):
         with pytest.raises(Refused):
-            account_record.read(malformed)
+            account_record.decode_account_record(malformed)

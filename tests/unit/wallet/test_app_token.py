@@ -107,9 +107,9 @@ async def test_issuer_error_description_is_reported(issuer: FakeIssuer) -> None:
 async def test_refused_token_is_replaced(issuer: FakeIssuer) -> None:
     credentials = Credentials(build_app_token(issuer, ManualClock()))
     first = await credentials.get_bearer_token()
-    assert credentials.refused(first)
+    assert credentials.discard_token(first)
     assert await credentials.get_bearer_token() == "token-2"
-    assert not Credentials("text").refused("text"), "a text stays what it is"
+    assert not Credentials("text").discard_token("text"), "a text stays what it is"
     assert "s3cret" not in repr(credentials.token)
 
 

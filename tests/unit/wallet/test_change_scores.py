@@ -15,7 +15,7 @@ async def plan_limit_change(town: InMemoryWallet, **fields: str) -> PlannedChang
 async def apply_score_rule(wallet: InMemoryWallet, **fields: str) -> ScoreRule | None:
     plan = await plan_limit_change(wallet, **fields)
     assert wallet.settle(plan) == [0]
-    return ScoreRule.of(plan.transaction.limits[-1].limit_minor)
+    return ScoreRule.from_limit(plan.transaction.limits[-1].limit_minor)
 
 
 async def test_omitted_score_settings_keep_current_values() -> None:

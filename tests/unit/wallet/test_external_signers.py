@@ -79,7 +79,7 @@ def test_offline_root_key_hint_does_not_suggest_another_bank(tmp_path: Path) -> 
         (tmp_path / name).touch()
     for bank, hint in {"bank-b": "Pass the key with --keystore", "bank-x": "bank-a"}.items():
         with pytest.raises(BadFile) as error:
-            WalletOptions(tmp_path, bank).signer()
+            WalletOptions(tmp_path, bank).load_signer()
         assert hint in error.value.hint
 
 

@@ -40,7 +40,7 @@ async def test_case_list_waits_for_books_to_catch_up(
                 ledger.make_holdable_payment(scenario.alice, scenario.bob, CAP_MINOR + 9)
             )
             with monkeypatch.context() as patch:
-                patch.setattr(block_waiters.BlockWatcher, "wait", raise_timeout)
+                patch.setattr(block_waiters.BlockWatcher, "register_waiter", raise_timeout)
                 assert [entry.digest for entry in await books.cases()] == [old_digest]
 
             queries = asyncio.gather(books.cases(), books.case(new_payment.digest))

@@ -87,7 +87,7 @@ def test_inconsistent_request_is_refused(asked: PaymentRequest, message: str) ->
 def test_authorization_must_last_as_long_as_requested(lasts_ms: int, is_enough: bool) -> None:
     request = PaymentRequest2(2, *REQUEST_FIELDS, 3_600, (), b"", b"")
     fields: Any = {"account": B, "id": bytes(32), "now_ms": 1, "capturer": A}
-    signed = instruction_builder.instruction(
+    signed = instruction_builder.build_instruction(
         TERMS, [Leg(B, A, "USD", 100)], settle_by_ms=2_000 + lasts_ms, **fields
     )
     assert satisfies_request(request, signed, 2_000) is is_enough
@@ -152,7 +152,7 @@ def test_intent_comparison_ignores_deadlines() -> None:
     common: Any = {"account": A, "id": bytes(32), "now_ms": 1}
 
     def build_instruction(amount_minor: int = 500, **fields: Any) -> Any:
-        return instruction_builder.instruction(
+        return instruction_builder.build_instruction(
             TERMS, [Leg(A, B, "USD", amount_minor)], **common, **fields
         )
 

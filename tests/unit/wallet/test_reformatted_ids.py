@@ -3,9 +3,9 @@
 import pytest
 
 from tallystick.wallet.core.reformatted_ids import (
+    build_lookup_keys,
     is_reformatted,
     iter_former_spellings,
-    lookup_forms,
 )
 
 
@@ -30,7 +30,7 @@ from tallystick.wallet.core.reformatted_ids import (
 )
 def test_spreadsheet_reformatting_is_detected(before: str, after: str) -> None:
     assert is_reformatted(before, after)
-    assert lookup_forms(before) & lookup_forms(after)
+    assert build_lookup_keys(before) & build_lookup_keys(after)
 
 
 @pytest.mark.parametrize(

@@ -52,7 +52,7 @@ def build_planner(genesis: Genesis, text: str) -> RulePlanner:
 
 
 def plan_rows(genesis: Genesis, text: str, now: GovernanceState = EMPTY) -> tuple[LimitRow, ...]:
-    (limit_set,) = build_planner(genesis, text).limit_sets(now)
+    (limit_set,) = build_planner(genesis, text).build_limit_sets(now)
     assert limit_set.replaces == limit_set_digest(now.limit_sets.get(KEY))
     return limit_set.rows
 
@@ -142,7 +142,7 @@ NINE_RULES = "".join(
 def test_invalid_rule_file_error_names_line(genesis: Genesis, text: str, message: str) -> None:
     rule_planner = build_planner(genesis, text)
     with pytest.raises(Refused, match=message):
-        _ = rule_planner.for_bank, rule_planner.limit_sets(EMPTY)
+        _ = rule_planner.for_bank, rule_planner.build_limit_sets(EMPTY)
 
 
 def test_generated_file_converts_bypassable_rule_to_limit_entry(genesis: Genesis) -> None:
@@ -153,9 +153,9 @@ def test_generated_file_converts_bypassable_rule_to_limit_entry(genesis: Genesis
     )
     text = build_replacement_file(find_avoidable_rules(state.limits, state.height))
     assert plan_rows(genesis, text, state) == (MONTHLY, LimitRow(6, 0, False, 50, HOLD, HOLD, 20))
-    assert [limit.limit_minor for limit in build_planner(genesis, text).parts(state).limits] == [
-        SCORES_OFF
-    ]
+    assert [
+        limit.limit_minor for limit in build_planner(genesis, text).build_parts(state).limits
+    ] == [SCORES_OFF]
 
 
 def test_omitted_score_settings_keep_their_values(genesis: Genesis) -> None:
@@ -167,7 +167,7 @@ def test_omitted_score_settings_keep_their_values(genesis: Genesis) -> None:
 
 
 def test_starter_policy_is_valid(genesis: Genesis) -> None:
-    limit_sets = build_planner(genesis, STARTER_TEMPLATE.read_text("utf-8")).limit_sets(EMPTY)
+    limit_sets = build_planner(genesis, STARTER_TEMPLATE.read_text("utf-8")).build_limit_sets(EMPTY)
     assert [(limit_set.tier, len(limit_set.rows)) for limit_set in limit_sets] == [
         (0, 3),
         (1, 3),

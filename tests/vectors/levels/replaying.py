@@ -119,9 +119,9 @@ class ReplayLedger:
                 del self.records[key]
             else:
                 self.records[key] = value
-        self.ids.update({key: (time_ms, digest) for key, digest in result.taken.items()})
+        self.ids.update({key: (time_ms, digest) for key, digest in result.used_ids.items()})
         self.without_id.update(result.rejected_without_id)
-        for start_ms, entries in result.consumed.items():
+        for start_ms, entries in result.replay_entries.items():
             rows = [
                 entries[offset : offset + ENTRY_BYTES]
                 for offset in range(0, len(entries), ENTRY_BYTES)
@@ -140,9 +140,9 @@ class ReplayLedger:
             sorted(result.records.items()),
             result.outcomes,
             result.reasons,
-            sorted(result.taken.items()),
+            sorted(result.used_ids.items()),
             result.rejected_without_id,
-            sorted(result.consumed.items()),
+            sorted(result.replay_entries.items()),
             None if next_members is None else EPOCH_MEMBERS.encode(next_members),
             result.rekeyed,
             *filter(None, [result.work]),

@@ -169,7 +169,7 @@ class Scenario(TransactionBuilders):
         accounts_before = dict(self.builder.ledger.accounts)
         self.builder.block(*map(encode, transactions))
         result = self.builder.result
-        subjects = [*transactions, *(ended.transaction for ended in result.ended)]
+        subjects = [*transactions, *(ended.transaction for ended in result.resolved_payments)]
         self.outcomes = list(zip(subjects, map(OUTCOME.decode, result.outcomes), strict=True))
         self.ended |= {
             later_outcome.digest: later_outcome

@@ -30,7 +30,7 @@ def test_visible_transactions_explain_all_balances_and_exclude_third_parties(lev
     for time_ms, hex_transactions, _ in history.blocks:
         bodies = [bytes.fromhex(raw) for raw in hex_transactions]
         result = ledger.execute(time_ms, bodies)
-        ended = [payment.transaction for payment in result.ended]
+        ended = [payment.transaction for payment in result.resolved_payments]
         for transaction, leaf in zip([*map(decode, bodies), *ended], result.outcomes, strict=True):
             outcome = OUTCOME.decode(leaf)
             audience = find_audience(transaction, outcome, get_bank)

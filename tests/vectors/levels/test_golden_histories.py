@@ -189,7 +189,7 @@ def test_golden_history_covers_every_reject_reason_of_its_level(level: int, numb
     ledger, covered = ReplayLedger(GENESIS.decode(bytes.fromhex(history.genesis)), level), set()
     for time_ms, hex_transactions, _ in history.blocks:
         result = ledger.execute(time_ms, [bytes.fromhex(raw) for raw in hex_transactions])
-        covered |= {*result.reasons, *(ended.reason for ended in result.ended)}
+        covered |= {*result.reasons, *(ended.reason for ended in result.resolved_payments)}
     assert covered >= BY_NUMBER.keys() & numbers
 
 

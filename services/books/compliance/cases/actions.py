@@ -90,7 +90,7 @@ async def open_case(
         require_readable_account(snapshot, officer.viewer, account)
         return list_customer_accounts(snapshot, account)
 
-    accounts = await books.ask(read_customer_accounts)
+    accounts = await books.run_query(read_customer_accounts)
     vault = books.keys
     author = await asyncio.to_thread(pseudonymize_subject, vault, officer.name)
     (person_id,) = await asyncio.to_thread(lookup_account_owners, vault, [account])
@@ -128,9 +128,9 @@ async def change_case(
         hit_decisions.require_named_officer(await books.load_banks(), officer)
     accounts: tuple[bytes, ...] = ()
     if event.kind is EventKind.DECIDED:
-        await books.ask(hit_decisions.require_freezes_applied, vault, key)
+        await books.run_query(hit_decisions.require_freezes_applied, vault, key)
     elif event.kind is EventKind.REOPENED:
-        accounts = await books.ask(_read_case_accounts, key)
+        accounts = await books.run_query(_read_case_accounts, key)
 
     def apply_change(connection: Connection) -> int:
         lock_head(connection, key.bank)

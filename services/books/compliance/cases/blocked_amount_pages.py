@@ -55,7 +55,7 @@ async def handle_blocked_amount_form(page_request: PageRequest) -> web.StreamRes
     """Prepare a seizure, or render the signing page of a release, an endorsement or a seizure."""
     officer = _require_officer(page_request)
     form = await control_signing.read_bank_form(page_request)
-    case, amounts = await page_request.ask(
+    case, amounts = await page_request.run_query(
         lambda snapshot, _: _load_case_amounts(snapshot, page_request)
     )
     referenced_amounts = [
@@ -102,7 +102,7 @@ async def _parse_seizure_accounts(
     page_request: PageRequest, form: Mapping[str, str]
 ) -> SeizureAccounts:
     sender, cosigner = (parse_account(form.get(name, "")) for name in ("signer", "cosigner"))
-    creditor = await page_request.ask(resolve_payee, form.get("creditor", "").strip())
+    creditor = await page_request.run_query(resolve_payee, form.get("creditor", "").strip())
     return SeizureAccounts(sender, cosigner, creditor.account)
 
 

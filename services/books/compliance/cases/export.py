@@ -83,7 +83,7 @@ def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: i
     payment_documents = []
     builder = ReceiptBuilder(snapshot.connection)
     for _, payment in sorted(payments.items()):
-        receipt = redact_receipt(snapshot, officer.viewer, builder.at(payment.place))
+        receipt = redact_receipt(snapshot, officer.viewer, builder.build_receipt(payment.place))
         if receipt is not None:
             files[receipt_path(str(payment.place))] = receipt_to_bytes(receipt)
             payment_documents.append(serialize_payment(payment))

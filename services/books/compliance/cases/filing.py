@@ -63,10 +63,10 @@ async def file_alerts(books: Books, now_ms: int, batches_max: int = 1_000) -> in
     """File the alerts that have no case yet, at most `batches_max` batches. Return their number."""
     filed_count = 0
     for _ in range(batches_max):
-        model_alerts, last_position = await books.ask(_read_new_model_alerts)
+        model_alerts, last_position = await books.run_query(_read_new_model_alerts)
         if last_position is not None:
             await books.database.write_durably(_store_model_alerts, model_alerts, last_position)
-        rows, customers, pooled_accounts = await books.ask(_read_unfiled_alerts)
+        rows, customers, pooled_accounts = await books.run_query(_read_unfiled_alerts)
         if rows:
             filed_count += await books.database.write_durably(
                 _file_alert_batch, books.keys, rows, customers, pooled_accounts, now_ms

@@ -96,7 +96,7 @@ async def update_case(page_request: PageRequest) -> web.StreamResponse:
             raise
         return await _render_case_page(page_request, officer, error.detail, form)
     if case_change.alert:
-        _, blocked_amounts = await page_request.ask(_load_case, officer, number)
+        _, blocked_amounts = await page_request.run_query(_load_case, officer, number)
         if any(amount.step != "review" for amount in blocked_amounts):
             return web.Response(status=303, headers={hdrs.LOCATION: f"/cases/{number}/blocked"})
     return _redirect_to_case(number)
@@ -138,7 +138,7 @@ async def _render_list_page(
         fields | get_nonempty_fields(page_request, "cursor"), parse_selected_period(page_request)
     )
     await file_alerts(page_request.pages.books, page_request.now_ms, batches_max=1)
-    page = await page_request.ask(
+    page = await page_request.run_query(
         lambda snapshot, _: list_cases(snapshot, officer, query, page_request.now_ms)
     )
     query_string = page_request.request.query_string
@@ -168,7 +168,7 @@ async def _render_case_page(
     form_values: Mapping[str, str] | None = None,
 ) -> web.Response:
     number = parse_case_number(page_request.request.match_info["number"])
-    case, blocked_amounts = await page_request.ask(_load_case, officer, number)
+    case, blocked_amounts = await page_request.run_query(_load_case, officer, number)
     await page_request.pages.recorder.record_view(
         page_request.viewer, f"/cases/{number}", "", page_request.now_ms
     )

@@ -109,7 +109,7 @@ CASE_ROUTES: Final = (
         _OFFICER_SCOPES,
         "Download a case and its receipts as a ZIP archive that verifies offline." + _SCOPE_NOTE,
         None,
-        kinds=("application/zip",),
+        media_types=("application/zip",),
         refusals=_READ_REFUSALS,
     ),
     Route(
@@ -120,7 +120,7 @@ CASE_ROUTES: Final = (
         "Download your bank's alerts or decisions as a spreadsheet." + _SCOPE_NOTE,
         None,
         query=_TABLE_QUERY,
-        kinds=(XLSX_CONTENT_TYPE, "text/csv"),
+        media_types=(XLSX_CONTENT_TYPE, "text/csv"),
         refusals=_READ_REFUSALS,
     ),
 )
@@ -134,7 +134,7 @@ async def get_cases(request: web.Request) -> web.Response:
     now_ms = deps.now_ms()
     filters = parse_case_query(query, parse_period(request, query))
     await file_alerts(deps.books, now_ms, batches_max=1)
-    page = await deps.books.ask(list_cases, officer, filters, now_ms)
+    page = await deps.books.run_query(list_cases, officer, filters, now_ms)
     await request.app[RECORDER].record_view(
         officer.viewer, request.path, request.query_string, now_ms
     )
@@ -162,7 +162,7 @@ async def get_case(request: web.Request) -> web.Response:
     officer = _require_officer(request)
     read_query_params(request, frozenset())
     number = parse_case_number(request.match_info["number"])
-    case = await deps.books.ask(load_case_file, officer, number)
+    case = await deps.books.run_query(load_case_file, officer, number)
     await request.app[RECORDER].record_view(
         officer.viewer, f"/v1/cases/{number}", "", deps.now_ms()
     )
@@ -197,7 +197,7 @@ async def send_case_export(request: web.Request, officer: Officer) -> web.Respon
     number = parse_case_number(request.match_info["number"])
     now_ms = deps.now_ms()
     with request.app[EXPORTS].reserve(officer.viewer.name, 1):
-        export = await deps.books.ask(export_case, officer, number, now_ms)
+        export = await deps.books.run_query(export_case, officer, number, now_ms)
         archive = await asyncio.to_thread(export.to_zip)
     if request.method != hdrs.METH_HEAD:
         await request.app[RECORDER].record(

@@ -87,7 +87,7 @@ async def plan_seizure(
     now_ms: int,
 ) -> None:
     """Add a seizure to a case's history. Raises `Refused(BAD_FIELD)` if it could not settle."""
-    await books.ask(_check_accounts, officer, blocked, accounts)
+    await books.run_query(_check_accounts, officer, blocked, accounts)
     key = CaseKey(officer.bank, number)
     restriction = blocked.restriction
     asset = blocked.asset

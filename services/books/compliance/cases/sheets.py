@@ -152,7 +152,7 @@ def build_sheet(
         cursor = None
         while True:
             page = _PageRequest(from_ms or 0, _END_MS if to_ms is None else to_ms, cursor)
-            sheet_rows, cursor = await books.ask(read_page, officer, page)
+            sheet_rows, cursor = await books.run_query(read_page, officer, page)
             if not sheet_rows:
                 return
             yield sheet_rows

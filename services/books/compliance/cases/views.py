@@ -15,7 +15,7 @@ from tallystick.services.books.compliance.screening.hits import (
     ScreenedParty,
 )
 from tallystick.services.books.compliance.screening.lists import ListVersion
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.view_models import AsOf, Asset, Balance, KnownPayment, Party
 
 
@@ -168,7 +168,7 @@ class LedgerEvent:
 
     kind: LedgerEventKind
     time_ms: int
-    place: Place
+    place: LedgerPosition
     asset: Asset | None
     amount_minor: int
 

@@ -12,7 +12,11 @@ from sqlalchemy import select
 from tallystick.contracts.aml.measures import decode_rule_number
 from tallystick.contracts.aml.rule_outcome import REJECT
 from tallystick.network.proofs.aml_findings import Finding2, Unit
-from tallystick.services.books.database.cursor import Place, decode_position, first_position_in
+from tallystick.services.books.database.cursor import (
+    LedgerPosition,
+    decode_position,
+    first_position_in,
+)
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import ALARMS, INCOMING, id_suffixes
 from tallystick.services.books.database.view_models import AsOf, Asset
@@ -37,7 +41,7 @@ class KnownIncomingFinding:
     bank: str
     account: bytes
     digest: bytes
-    place: Place | None
+    place: LedgerPosition | None
     """The position of the settled payment. None if it was rejected."""
     asset: Asset
     amount_minor: int
@@ -49,7 +53,7 @@ class IncomingPage:
     """One page of findings, newest first."""
 
     lines: tuple[KnownIncomingFinding, ...]
-    next: Place | None
+    next: LedgerPosition | None
     as_of: AsOf
     complete_through: int
     """Every finding up to this block is stored. Later ones may still be missing."""
@@ -108,7 +112,9 @@ def _build_finding(row: Any) -> Finding2:
     return Finding2(row.rule, 0, row.outcome, unit, row.window_s, row.observed, row.threshold, 0)
 
 
-def _find_settled_positions(snapshot: ReadSnapshot, rows: Sequence[Any]) -> dict[int, Place]:
+def _find_settled_positions(
+    snapshot: ReadSnapshot, rows: Sequence[Any]
+) -> dict[int, LedgerPosition]:
     """Return the positions at which the rows' payments settled, by the end of their digests."""
     payments = snapshot.tables.payments.c
     digest_ends = sorted(set(id_suffixes([row.payment for row in rows])))

@@ -164,7 +164,7 @@ def replay_change(
     newly_stopped = Counter[int]()
     newly_passed = Counter[int]()
     skipped_measures = Counter[str]()
-    for row, payment in ledger.payments(assessments):
+    for row, payment in ledger.iter_payments(assessments):
         old_result = old_simulation.apply(payment)
         new_result = new_simulation.apply(payment)
         replayed_count += 1
@@ -371,7 +371,7 @@ class _PastLedger:
             if row.customer:
                 self.customers[row.account] = row.customer
 
-    def payments(self, assessments: PastAssessments) -> Iterator[tuple[Any, PastPayment]]:
+    def iter_payments(self, assessments: PastAssessments) -> Iterator[tuple[Any, PastPayment]]:
         """Yield each payment in one asset, with the row of its first leg."""
         for position, position_rows in groupby(self._rows, key=lambda row: row.position):
             self._position = position

@@ -36,7 +36,7 @@ async def show_limits_page(page_request: PageRequest) -> web.StreamResponse:
         view = ""
     query = await _parse_control_query(page_request, ControlDetail.HIDDEN_ROWS)
     _, load_page = _LIMIT_VIEWS[view]
-    page = await page_request.ask(load_page, query)
+    page = await page_request.run_query(load_page, query)
     views = {name: label for name, (label, _) in _LIMIT_VIEWS.items()}
     banks = {bank.id: bank.name for bank in await page_request.pages.books.load_banks()}
     return page_request.render_page(
@@ -51,7 +51,7 @@ async def show_restrictions_page(page_request: PageRequest) -> web.StreamRespons
         restrictions.list_restriction_history if view else restrictions.list_active_restrictions
     )
     query = await _parse_control_query(page_request, ControlDetail.RESTRICTIONS)
-    page = await page_request.ask(fetch_page, query)
+    page = await page_request.run_query(fetch_page, query)
     bank = "" if query.bank is None else query.bank
     views = {"": "In force", "history": "Changes and seizures"}
     return page_request.render_page(
@@ -62,7 +62,7 @@ async def show_restrictions_page(page_request: PageRequest) -> web.StreamRespons
 async def show_reported_payments_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the outgoing payments that a rule reported."""
     query = await _parse_control_query(page_request, ControlDetail.HIDDEN_ROWS)
-    page = await page_request.ask(list_reported_payments, query)
+    page = await page_request.run_query(list_reported_payments, query)
     bank = "" if query.bank is None else query.bank
     return page_request.render_page("reported_payments.html", page.as_of, page=page, bank=bank)
 
@@ -72,7 +72,7 @@ async def show_incoming_findings_page(page_request: PageRequest) -> web.StreamRe
     query = await _parse_control_query(page_request, ControlDetail.INCOMING_FINDINGS)
     account = page_request.query_parameter("account")
     query = replace(query, account=parse_account(account) if account else None)
-    page = await page_request.ask(list_incoming_findings, query)
+    page = await page_request.run_query(list_incoming_findings, query)
     fields = {"account": account, "bank": "" if query.bank is None else query.bank}
     return page_request.render_page(
         "incoming_findings.html", page.as_of, page=page, fields=fields, account=query.account

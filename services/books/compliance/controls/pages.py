@@ -109,7 +109,7 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
     """Build the `Restrict` for the pressed button, and render the page on which it is signed."""
     form = await control_signing.read_bank_form(page_request)
     account = parse_account(page_request.request.match_info["account"])
-    controls = await page_request.ask(_load_account_controls, account)
+    controls = await page_request.run_query(_load_account_controls, account)
     flags_to_add = flags_to_lift = control_builder.NO_FLAGS
     if form.get("action") in ACTIONS:
         flags_to_add, title, effect = ACTIONS[form["action"]]

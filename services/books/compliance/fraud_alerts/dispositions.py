@@ -8,7 +8,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.fraud_alerts.queries import require_fraud_alert
 from tallystick.services.books.compliance.fraud_alerts.views import Verdict
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.access_log import Access, AccessAction, append_access
 from tallystick.services.books.database.store.fraud_dispositions import (
@@ -30,7 +30,13 @@ def may_record_disposition(viewer: Viewer, *, compliance: bool) -> bool:
 
 
 async def record_disposition(
-    books: Books, viewer: Viewer, position: Place, now_ms: int, *, is_fraud: bool, compliance: bool
+    books: Books,
+    viewer: Viewer,
+    position: LedgerPosition,
+    now_ms: int,
+    *,
+    is_fraud: bool,
+    compliance: bool,
 ) -> Verdict:
     """Record and return a disposition on behalf of the viewer's institution.
 
@@ -44,7 +50,7 @@ async def record_disposition(
             "Recording a verdict on a fraud alert requires the scope compliance, together "
             "with read:own or read:all.",
         )
-    alert = await books.ask(require_fraud_alert, viewer, position)
+    alert = await books.run_query(require_fraud_alert, viewer, position)
     _, _, unprefixed_name = viewer.name.partition(":")
     author = unprefixed_name or viewer.name
     disposition = DispositionRecord(alert.payment.place.position, institution, is_fraud)

@@ -20,7 +20,7 @@ from tallystick.services.books.compliance.fraud_alerts.queries import (
     query_fraud_alerts,
 )
 from tallystick.services.books.compliance.fraud_alerts.views import FraudAlertView
-from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.web.formatting import Day
@@ -45,13 +45,13 @@ class DayFraudAlerts:
 
     open: AlertsByPayer
     """Alerts without a disposition at the end of the day, including those from earlier days."""
-    earlier: Place | None
+    earlier: LedgerPosition | None
     """Cursor for older open alerts."""
     has_more: bool
     """Whether more open alerts are known to exist."""
     reviewed: AlertsByPayer
     """Reviewed alerts that were raised on this day or reviewed on it."""
-    has_more_judged: bool
+    has_more_reviewed: bool
 
     @property
     def count(self) -> int:
@@ -60,7 +60,7 @@ class DayFraudAlerts:
 
 
 def load_day_fraud_alerts(
-    snapshot: ReadSnapshot, viewer: Viewer, day: Day, before: Place | None = None
+    snapshot: ReadSnapshot, viewer: Viewer, day: Day, before: LedgerPosition | None = None
 ) -> DayFraudAlerts:
     """Load the fraud alerts for a day's worklist. `before` is the cursor for the open alerts."""
     base_query = FraudAlertQuery(reviewed_before_ms=day.to_ms)
@@ -83,7 +83,7 @@ def load_day_fraud_alerts(
         earlier=open_page.next,
         has_more=open_page.next is not None and open_page.searched_to is None,
         reviewed=_group_by_payer(list(reviewed_alerts.values())[:REVIEWED_MAX]),
-        has_more_judged=len(reviewed_alerts) > REVIEWED_MAX or reviewed_page.next is not None,
+        has_more_reviewed=len(reviewed_alerts) > REVIEWED_MAX or reviewed_page.next is not None,
     )
 
 
@@ -108,7 +108,7 @@ async def submit_disposition(page_request: PageRequest) -> web.StreamResponse:
 
 
 async def save_user_disposition(
-    page_request: PageRequest, position: Place, *, is_fraud: bool
+    page_request: PageRequest, position: LedgerPosition, *, is_fraud: bool
 ) -> None:
     """Save the signed-in user's decision on whether a payment was fraud.
 

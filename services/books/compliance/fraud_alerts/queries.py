@@ -22,7 +22,7 @@ from tallystick.services.books.compliance.fraud_alerts.views import (
 )
 from tallystick.services.books.compliance.holds.queries import load_payments_at
 from tallystick.services.books.database.cursor import (
-    Place,
+    LedgerPosition,
     decode_position,
     first_position_in,
     last_position_in,
@@ -84,7 +84,7 @@ class FraudAlertQuery:
     """
     reviewed_before_ms: int | None = None
     """The `reviewed` filter ignores dispositions recorded at or after this time."""
-    before: Place | None = None
+    before: LedgerPosition | None = None
     limit: int = 50
 
 
@@ -142,8 +142,8 @@ def list_alerts_reviewed_between(
 
 
 def load_fraud_alerts_at(
-    snapshot: ReadSnapshot, viewer: Viewer, places: Iterable[Place]
-) -> Mapping[Place, FraudAlertView]:
+    snapshot: ReadSnapshot, viewer: Viewer, places: Iterable[LedgerPosition]
+) -> Mapping[LedgerPosition, FraudAlertView]:
     """Return the fraud alerts, of any score, that the viewer may see for the payments at these
     positions.
     """
@@ -182,7 +182,9 @@ def find_fraud_alert(
     return alerts[min(alerts)] if alerts else None
 
 
-def require_fraud_alert(snapshot: ReadSnapshot, viewer: Viewer, place: Place) -> FraudAlertView:
+def require_fraud_alert(
+    snapshot: ReadSnapshot, viewer: Viewer, place: LedgerPosition
+) -> FraudAlertView:
     """Return the fraud alert for the payment at a position.
 
     Raises `Refused(NOT_FOUND)` if there is none or the viewer may not see it. The two cases are

@@ -58,7 +58,7 @@ class FraudServiceStatus:
 
     health: Health
     """The service's latest health report."""
-    told_ms: int
+    reported_ms: int
     scored_ms: int
     """Time of the block up to which all payments have been scored."""
     is_silent: bool

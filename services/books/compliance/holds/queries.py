@@ -15,7 +15,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.holds.payer_activity import summarize_activity_since_holds
 from tallystick.services.books.database.cursor import (
-    Place,
+    LedgerPosition,
     decode_position,
     first_position_in,
     last_position_in,
@@ -50,7 +50,10 @@ _DAY_MS: Final = 86_400_000
 
 
 def query_held_payments(
-    snapshot: ReadSnapshot, viewer: Viewer, limit: int = CASES_MAX, after: Place | None = None
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    limit: int = CASES_MAX,
+    after: LedgerPosition | None = None,
 ) -> CasePage:
     """Return one page of held payments, oldest first."""
     waits = snapshot.tables.waits.c
@@ -65,7 +68,7 @@ def list_ended_holds(
     first_height: int,
     last_height: int,
     limit: int = CASES_MAX,
-    after: Place | None = None,
+    after: LedgerPosition | None = None,
 ) -> CasePage:
     """Return one page of the holds that ended in an inclusive block range, oldest hold first."""
     end_position = min(last_position_in(last_height), last_position_in(snapshot.as_of.height))
@@ -98,7 +101,7 @@ def _read_hold_page(
     viewer: Viewer,
     condition: ColumnElement[bool],
     limit: int,
-    after: Place | None,
+    after: LedgerPosition | None,
     with_activity: bool,
 ) -> CasePage:
     if not 1 <= limit <= CASES_MAX:

@@ -18,7 +18,7 @@ from tallystick.services.books.compliance.restrictions.customers import (
     find_customer,
     list_linked_accounts,
 )
-from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Page, Party
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
@@ -56,7 +56,7 @@ _CAUSES: Final = {
 class KnownRestriction:
     """A restriction after one change. It has no flags if that change lifted it."""
 
-    place: Place
+    place: LedgerPosition
     time_ms: int
     cause: RestrictionCause
     actor: Party | None

@@ -50,7 +50,7 @@ class QueryCache:
         self._size_bytes = 0
         self._entries: OrderedDict[bytes, bytes] = OrderedDict()
         self._lock = Lock()
-        self.openings = (0, 0, 0)
+        self.late_opening_scan = (0, 0, 0)
         """State of `find_last_late_opening`: table generation, last height scanned, and last late
         opening.
         """

@@ -87,10 +87,10 @@ def list_notes(
         .order_by(NOTES.c.number)
         .limit(NOTES_SHOWN_MAX)
     )
-    return read(vault, rows)
+    return decrypt_notes(vault, rows)
 
 
-def read(vault: Vault, rows: Iterable[Row[Any]]) -> list[Note]:
+def decrypt_notes(vault: Vault, rows: Iterable[Row[Any]]) -> list[Note]:
     """Decrypt note rows, skipping those of people who have been erased."""
     notes = [note for _, note in decrypt_note_rows(vault, rows)]
     names = resolve_pseudonyms(vault, {note.author for note in notes})
@@ -113,7 +113,7 @@ def decrypt_note_rows(vault: Vault, rows: Iterable[Row[Any]]) -> list[tuple[Row[
     ]
 
 
-def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
+def pseudonymize_plaintext_authors(connection: Connection, vault: Vault) -> None:
     """Replace author names that earlier releases stored in plaintext with pseudonyms."""
     query = select(NOTES).order_by(NOTES.c.number)
     oldest_notes = decrypt_note_rows(vault, connection.execute(query.limit(NOTES_SHOWN_MAX)))

@@ -109,7 +109,7 @@ def load_references(
     connection: Connection, vault: Vault, payments: Iterable[PaymentKey]
 ) -> dict[PaymentKey, str]:
     """Return the references of those payments that have one."""
-    return read(
+    return decrypt_references(
         vault,
         (
             row
@@ -119,7 +119,7 @@ def load_references(
     )
 
 
-def read(vault: Vault, rows: Iterable[Row[Any]]) -> dict[PaymentKey, str]:
+def decrypt_references(vault: Vault, rows: Iterable[Row[Any]]) -> dict[PaymentKey, str]:
     """Decrypt reference rows, skipping those of people who have been erased."""
     records = [(row.account, row.id, row.people, row.sealed) for row in rows]
     plaintexts = vault.decrypt_many(

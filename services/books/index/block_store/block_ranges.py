@@ -51,7 +51,9 @@ def store_ranges(
         for block_range in ranges
     ]
     connection.execute(insert(RECORDS), rows)
-    epoch_steps = [block_range.closes for block_range in ranges if block_range.closes is not None]
+    epoch_steps = [
+        block_range.epoch_step for block_range in ranges if block_range.epoch_step is not None
+    ]
     if epoch_steps:
         rows = [
             {"epoch": step.members.epoch, "step": EPOCH_STEP.encode(step)} for step in epoch_steps

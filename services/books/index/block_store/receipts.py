@@ -26,7 +26,7 @@ from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
 from tallystick.services.books.index.block_store.block_ranges import (
     load_epoch_steps,
@@ -35,11 +35,11 @@ from tallystick.services.books.index.block_store.block_ranges import (
 from tallystick.services.books.index.block_store.stored_range import StoredRange
 
 
-def build_receipt_at(connection: Connection, position: Place) -> Receipt:
+def build_receipt_at(connection: Connection, position: LedgerPosition) -> Receipt:
     """Return the receipt of the transaction at a position. Raises `Refused(NOT_FOUND)` if there is
     none.
     """
-    return ReceiptBuilder(connection).at(position)
+    return ReceiptBuilder(connection).build_receipt(position)
 
 
 class ReceiptBuilder:
@@ -49,25 +49,25 @@ class ReceiptBuilder:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._stored: StoredRange | None = None
+        self._cached_range: StoredRange | None = None
         self._block: _ProvableBlock | None = None
 
-    def at(self, place: Place) -> Receipt:
+    def build_receipt(self, place: LedgerPosition) -> Receipt:
         """Return the receipt of the transaction at a position. See `build_receipt_at`."""
         block = self._block
         if block is None or block.proof.header.height != place.height:
             block = self._block = self._load_block(place.height)
         body = block.get_body(place.index)
         if body is not None:
-            return block.receipt(place.index, body)
+            return block.build_receipt(place.index, body)
         ordered_position = self._find_ordered_position(block.get_digest(place.index))
-        return block.receipt(place.index, self._load_body(ordered_position))
+        return block.build_receipt(place.index, self._load_body(ordered_position))
 
     def get_block_proof(self, height: int) -> BlockProof:
         """Return the proof that a block was certified, which all its receipts share."""
         return self._load_block(height).proof
 
-    def _find_ordered_position(self, digest: bytes) -> Place:
+    def _find_ordered_position(self, digest: bytes) -> LedgerPosition:
         """Return the position at which the held payment with this digest was first ordered."""
         current_generation = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
         waits = define_generation_tables(
@@ -76,25 +76,25 @@ class ReceiptBuilder:
         query = select(waits.position).where(waits.digest == digest).limit(1)
         return decode_position(self._connection.execute(query).scalar_one())
 
-    def _load_body(self, position: Place) -> bytes:
+    def _load_body(self, position: LedgerPosition) -> bytes:
         """Return the signed bytes of the transaction at this position."""
         block_range = load_stored_range(self._connection, position.height).run
         return block_range.blocks[position.height - _first_height(block_range)].bodies[
             position.index
         ]
 
-    def block(self, height: int) -> BlockProof:
+    def build_block_proof(self, height: int) -> BlockProof:
         """Return the proof that a stored block was certified."""
         return self._load_block(height).proof
 
     def _load_block(self, height: int) -> "_ProvableBlock":
         """Load a block with its proof, reusing the last loaded range if it contains the block."""
-        stored_range = self._stored
+        stored_range = self._cached_range
         if (
             stored_range is None
             or not stored_range.first <= height <= stored_range.run.blocks[-1].header.height
         ):
-            stored_range = self._stored = load_stored_range(self._connection, height)
+            stored_range = self._cached_range = load_stored_range(self._connection, height)
         block_range = stored_range.run
         epoch = block_range.certificate.epoch
         epochs = load_epoch_steps(self._connection, epoch, list_proven_epochs(epoch).start)
@@ -147,7 +147,7 @@ class _ProvableBlock:
         """Return the digest of the transaction whose outcome is at this index of the block."""
         return OUTCOME.decode_trusted(self._block.outcomes[index]).digest
 
-    def receipt(self, index: int, body: bytes) -> Receipt:
+    def build_receipt(self, index: int, body: bytes) -> Receipt:
         """Build the receipt for the transaction outcome at this index of the block.
 
         `body` is the signed transaction.

@@ -96,9 +96,13 @@ class BlockWriter:
             raise ConcurrentWriter(state.height)
         cache = self._cache
         self._cache = None  # so that a failed write leaves no stale cache
-        if cache is None or cache.tables.generation != state.number or cache.link != state.link:
+        if (
+            cache is None
+            or cache.tables.generation != state.number
+            or cache.block_hash != state.link
+        ):
             cache = WriterCache(define_generation_tables(state.number))
-            cache.begin(connection)
+            cache.initialize(connection)
         with _gc_disabled():
             blocks = _select_and_write_blocks(connection, cache, blocks)
         connection.execute(
@@ -106,7 +110,7 @@ class BlockWriter:
             .where(GENERATIONS.c.number == state.number)
             .values(height=last_block.header.height, link=last_block.link)
         )
-        cache.link = last_block.link
+        cache.block_hash = last_block.link
         self._cache = cache
         return blocks
 

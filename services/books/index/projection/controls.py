@@ -117,11 +117,11 @@ def write_controls(connection: Connection, tables: Tables, events: Sequence[Cont
         elif isinstance(transaction, RaiseLevel):
             insert_rows(connection, tables.controls.upgrades, [(position, transaction.level)])
         elif isinstance(transaction, LinkCustomer):
-            writer.link(transaction)
+            writer.link_customer(transaction)
         elif isinstance(transaction, Restrict | Seize):
-            writer.restrict(transaction)
+            writer.apply_restriction(transaction)
         else:
-            writer.block(hits)
+            writer.block_screened_amounts(hits)
 
 
 class _ControlWriter:
@@ -174,7 +174,7 @@ class _ControlWriter:
         ]
         insert_rows(self._connection, self._controls.bank_roles, roles)
 
-    def link(self, link: LinkCustomer) -> None:
+    def link_customer(self, link: LinkCustomer) -> None:
         table = self._controls.customers
         bank = self._lookup_bank(self._sender)
         linked_query = select(table.c.account).where(table.c.account.in_(link.holders))
@@ -182,7 +182,7 @@ class _ControlWriter:
         rows = [(account, bank, link.customer, self._position) for account in sorted(new_accounts)]
         insert_rows(self._connection, table, rows)
 
-    def restrict(self, change: Restrict | Seize) -> None:
+    def apply_restriction(self, change: Restrict | Seize) -> None:
         bank = self._lookup_bank(change.holder)
         subject = bytes(change.holder)
         if isinstance(change, Restrict) and change.whole_customer:
@@ -205,7 +205,7 @@ class _ControlWriter:
                 (bank, subject), state, restriction_change, kind_number(change), step
             )
 
-    def block(self, hits: Sequence[ScreeningHit]) -> None:
+    def block_screened_amounts(self, hits: Sequence[ScreeningHit]) -> None:
         """Write the restrictions with which screening hits block amounts of the sender."""
         bank = self._lookup_bank(self._sender)
         state = self._load_restrictions(bank, self._sender)

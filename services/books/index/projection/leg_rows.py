@@ -69,9 +69,9 @@ _SETTLED: Final = int(Status.SETTLED)
 class _FinalOutcome(NamedTuple):
     """The final outcome of a pending payment."""
 
-    at: int
+    position: int
     transaction: Any
-    ended: RawOutcome
+    raw_outcome: RawOutcome
     legs: Sequence[LegEffect]
     is_netted: bool
 
@@ -80,7 +80,7 @@ class BlockRows:
     """Adds the rows of one block's outcomes to a batch. Call it in ledger order."""
 
     def __init__(self, batch: RowBatch, cache: WriterCache, block: Block) -> None:
-        self.sheet, self.cache, self.block = batch, cache, block
+        self.batch, self.cache, self.block = batch, cache, block
         self._quarter = block.header.time_ms // QUARTER_MS
         self._netting_advances: Counter[tuple[int, int]] = Counter()
         """The credits of the current netting pass that have no entry yet, by account and asset."""
@@ -91,7 +91,7 @@ class BlockRows:
         # A transfer gets here only if it did not settle, and then it has no effect.
         if legs and outcome.kind != TRANSFER and outcome.status != Status.REJECTED:
             legs = self._decode_event(position, transaction).legs
-        self.sheet.moves += self._add_leg_rows(position, transaction, outcome, legs)
+        self.batch.moves += self._add_leg_rows(position, transaction, outcome, legs)
         if not legs or isinstance(transaction, Seize):
             self._add_sender_row(position, len(legs), transaction, outcome)
         if outcome.status == _SETTLED:
@@ -99,7 +99,7 @@ class BlockRows:
         elif outcome.status in INTERIM_STATUSES:
             self._add_pending_rows(position, transaction, outcome, legs)
         elif outcome.reason == RejectReason.TERMS_DIFFER.number:
-            self.sheet.pending.add_mismatch(
+            self.batch.pending.add_mismatch(
                 position, transaction, self.block.bodies[position & INDEX_MAX]
             )
         elif sources := find_screening_sources(outcome.findings):
@@ -131,10 +131,12 @@ class BlockRows:
         moves: list[Move] = []
         for outcome in outcomes:
             moves += self._add_leg_rows(
-                outcome.at, outcome.transaction, outcome.ended, outcome.legs
+                outcome.position, outcome.transaction, outcome.raw_outcome, outcome.legs
             )
-        self.sheet.moves += [NettingPass(self._quarter, moves)] if is_netted else moves
-        self.sheet.pending.ends += [(outcome.ended.digest, outcome.at) for outcome in outcomes]
+        self.batch.moves += [NettingPass(self._quarter, moves)] if is_netted else moves
+        self.batch.pending.ends += [
+            (outcome.raw_outcome.digest, outcome.position) for outcome in outcomes
+        ]
         self._netting_advances.clear()
 
     def _decode_event(self, position: int, transaction: Any) -> PaymentEvent:
@@ -142,10 +144,10 @@ class BlockRows:
         return decode_payment_event(transaction, outcome)
 
     def _build_final_outcome(self, position: int, raw_outcome: RawOutcome) -> _FinalOutcome:
-        transaction = self.sheet.pending.transactions[raw_outcome.digest]
+        transaction = self.batch.pending.transactions[raw_outcome.digest]
         event = self._decode_event(position, transaction)
         if event.was_queued:
-            self.sheet.queues.removed[raw_outcome.digest] = self.block.header.height
+            self.batch.queues.removed[raw_outcome.digest] = self.block.header.height
         is_netted = event.was_queued and raw_outcome.status == _SETTLED
         return _FinalOutcome(position, transaction, raw_outcome, event.legs, is_netted)
 
@@ -155,7 +157,7 @@ class BlockRows:
         """Add a payment row and the entries for each leg. Return what counts as interbank flow."""
         if not legs:
             return []
-        batch = self.sheet
+        batch = self.batch
         cache = self.cache
         kind = raw_outcome.kind
         reason = raw_outcome.reason
@@ -212,11 +214,11 @@ class BlockRows:
     def _count_issuance(self, bank: int | None, asset_number: int, change_minor: int) -> None:
         bank = require_present(bank, "money moved in an account without a bank")
         key = self._quarter, bank, asset_number
-        self.sheet.issued[key] = self.sheet.issued.get(key, 0) + change_minor
+        self.batch.issued[key] = self.batch.issued.get(key, 0) + change_minor
 
     def _has_intraday_deadline(self, transaction: Any, digest: bytes) -> bool:
         """Return whether the payer set an intraday deadline. An authorization only expires."""
-        due_ms = self.sheet.pending.began_ms.get(digest, self.block.header.time_ms)
+        due_ms = self.batch.pending.began_ms.get(digest, self.block.header.time_ms)
         if isinstance(transaction, Instruction):
             if transaction.is_authorization:
                 return False
@@ -229,7 +231,7 @@ class BlockRows:
         advance_minor = self._netting_advances.get(entry_key[:2], 0)
         if advance_minor and amount_minor > 0:
             advance_minor = self._netting_advances[entry_key[:2]] = advance_minor - amount_minor
-        append_entry(self.sheet, self.cache, entry_key, counterparty, amount_minor, advance_minor)
+        append_entry(self.batch, self.cache, entry_key, counterparty, amount_minor, advance_minor)
 
     def _add_sender_row(
         self, position: int, leg: int, transaction: Any, raw_outcome: RawOutcome
@@ -244,7 +246,7 @@ class BlockRows:
             subject_id = get_root_account(transaction.chain, transaction.bank)
         subject = accounts[subject_id][0] if subject_id else None
         if raw_outcome.reason:
-            self.sheet.moves.append(
+            self.batch.moves.append(
                 (self._quarter, bank, None, NO_ASSET, 0, raw_outcome.reason, False)
             )
         outcome_fields = (
@@ -254,7 +256,7 @@ class BlockRows:
             raw_outcome.id,
             *id_suffixes([raw_outcome.id, raw_outcome.digest]),
         )
-        self.sheet.payments.append(
+        self.batch.payments.append(
             (
                 position,
                 leg,
@@ -273,18 +275,18 @@ class BlockRows:
     def _record_settled_effects(self, position: int, transaction: Any) -> None:
         """Record what a settled transaction changes apart from balances."""
         if isinstance(transaction, Decide | Resolve):
-            self.sheet.pending.decisions.append((transaction.payment, position))
+            self.batch.pending.decisions.append((transaction.payment, position))
         if isinstance(transaction, Change | ChangePolicy):
             for new_asset in transaction.assets:
                 self.cache.existing_assets[new_asset.code] = self.cache.codes[new_asset.code]
         if isinstance(transaction, ChangePolicy | LinkCustomer | Restrict | Seize | RaiseLevel):
-            self.sheet.controls.append(ControlEvent(position, transaction))
+            self.batch.controls.append(ControlEvent(position, transaction))
         if isinstance(transaction, Attest):
-            self.sheet.attestations += build_attestation_rows(position, transaction)
+            self.batch.attestations += build_attestation_rows(position, transaction)
         if isinstance(transaction, ManageQueue):
-            self.sheet.queues.moves.append((position, transaction))
+            self.batch.queues.moves.append((position, transaction))
         if isinstance(transaction, SetCalendar | ExtendDay):
-            self.sheet.calendars.append(
+            self.batch.calendars.append(
                 CalendarChange(position, self.block.header.time_ms, transaction)
             )
 
@@ -293,7 +295,7 @@ class BlockRows:
     ) -> None:
         """Add the rows for a payment that becomes pending."""
         accounts = self.cache.accounts
-        pending = self.sheet.pending
+        pending = self.batch.pending
         waiting_for = self._decode_event(position, transaction).waiting_for
         state = require_present(waiting_for, "the outcome is final")
         reference = get_payment_reference(transaction) or None
@@ -304,7 +306,7 @@ class BlockRows:
         pending.began_ms[outcome.digest] = self.block.header.time_ms
         if outcome.status == Status.QUEUED:
             _, bank = accounts[outcome.account]
-            self.sheet.queues.add(
+            self.batch.queues.add(
                 position, self.block.header.time_ms, outcome.digest, bank, transaction
             )
         for leg in legs:
@@ -345,6 +347,8 @@ class BlockRows:
             attempt = Attempt(
                 total_minor, len(asset_legs), asset_legs[0].payee or b"", outcome.digest
             )
-            _, balance_minor, _ = self.cache.last[payer, self.cache.existing_assets[asset]]
+            _, balance_minor, _ = self.cache.running_totals[
+                payer, self.cache.existing_assets[asset]
+            ]
             hits.append(ScreeningHit(outcome.kind, asset, attempt, balance_minor, sources))
-        self.sheet.controls.append(ControlEvent(position, transaction, tuple(hits)))
+        self.batch.controls.append(ControlEvent(position, transaction, tuple(hits)))

@@ -23,7 +23,7 @@ LOW_BITS_MASK: Final = 2**63 - 1
 class RowBatch:
     """The rows and updates for one batch of blocks. Values are in table column order."""
 
-    named: set[bytes] = field(default_factory=set)
+    mentioned_accounts: set[bytes] = field(default_factory=set)
     """The accounts that these blocks mention."""
     blocks: list[Row] = field(default_factory=list)
     accounts: dict[bytes, Row] = field(default_factory=dict)
@@ -73,12 +73,12 @@ def append_entry(
     the entry's balance already includes.
     """
     account, asset, position, _side = entry_key
-    entry_number, balance_minor, out_minor = cache.last[account, asset]
+    entry_number, balance_minor, out_minor = cache.running_totals[account, asset]
     entry_number += 1
     balance_minor += received_minor
     if received_minor < 0:
         out_minor -= received_minor
-    cache.last[account, asset] = entry_number, balance_minor, out_minor
+    cache.running_totals[account, asset] = entry_number, balance_minor, out_minor
     # The total outflow can exceed a signed 64-bit column, so it is stored in two parts.
     outflow_parts = out_minor & LOW_BITS_MASK, out_minor >> 63
     reported_minor = min(balance_minor + advance_minor, LOW_BITS_MASK)

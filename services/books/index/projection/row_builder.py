@@ -64,15 +64,15 @@ class _DecodedBlock:
     """
 
     pairs: list[TransactionWithOutcome]
-    sides: set[tuple[bytes, str]]
+    account_assets: set[tuple[bytes, str]]
     """(account, asset code) of every payer and payee."""
-    others: list[TransactionWithOutcome]
+    other_pairs: list[TransactionWithOutcome]
     """The transactions that are not transfers, payments or issuances."""
-    later: list[RawOutcome]
+    deferred_outcomes: list[RawOutcome]
     """Outcomes of pending payments that ended in this block."""
 
     @classmethod
-    def of(cls, block: Block) -> "_DecodedBlock":
+    def from_block(cls, block: Block) -> "_DecodedBlock":
         """Decode a block, and collect the (account, asset code) pairs that it touches."""
         pairs = decode_with_outcomes(block)
         payments: list[Any] = [
@@ -102,13 +102,17 @@ def build_row_batch(
     them.
     """
     batch = RowBatch()
-    decoded_blocks = [_DecodedBlock.of(block) for block in blocks]
-    account_assets = set[tuple[bytes, str]]().union(*(decoded.sides for decoded in decoded_blocks))
-    ended_digests = [outcome.digest for decoded in decoded_blocks for outcome in decoded.later]
+    decoded_blocks = [_DecodedBlock.from_block(block) for block in blocks]
+    account_assets = set[tuple[bytes, str]]().union(
+        *(decoded.account_assets for decoded in decoded_blocks)
+    )
+    ended_digests = [
+        outcome.digest for decoded in decoded_blocks for outcome in decoded.deferred_outcomes
+    ]
     batch.pending.transactions = load_pending_payments(connection, cache.tables, ended_digests)
     for block, decoded in zip(blocks, decoded_blocks, strict=True):
         if block.feed is not None:  # a payee's bank has not seen a held or queued payment begin
-            for outcome in decoded.later:
+            for outcome in decoded.deferred_outcomes:
                 body = block.feed.find_transaction(outcome.index)
                 batch.pending.transactions[outcome.digest] = decode_canonical(body)
     batch.pending.began_ms = load_start_times(connection, cache.tables, ended_digests)
@@ -117,27 +121,27 @@ def build_row_batch(
         for transaction in batch.pending.transactions.values()
         for account_asset in _list_account_assets(transaction)
     )
-    other_pairs = [pair for decoded in decoded_blocks for pair in decoded.others]
+    other_pairs = [pair for decoded in decoded_blocks for pair in decoded.other_pairs]
     parties = {party for pair in other_pairs for party in _list_parties(pair)}
     mentioned_accounts = {account for account, _ in account_assets} | parties
-    batch.named = mentioned_accounts | {
+    batch.mentioned_accounts = mentioned_accounts | {
         transaction.holder for transaction, _ in other_pairs if isinstance(transaction, Restrict)
     }
-    cache.load_accounts(connection, batch.named)
+    cache.load_accounts(connection, batch.mentioned_accounts)
     cache.load_codes(
         connection, {code for _, code in account_assets} | _new_asset_codes(other_pairs)
     )
     for block, decoded in zip(blocks, decoded_blocks, strict=True):
         header = block.header
         batch.blocks.append((header.height, header.time_ms, block.link, len(block.bodies)))
-        if decoded.others or not _have_numbers(cache, decoded.sides):
+        if decoded.other_pairs or not _have_numbers(cache, decoded.account_assets):
             _assign_numbers(batch, cache, block, decoded.pairs)
     cache.load_running_totals(connection, _to_internal_numbers(batch, cache, account_assets))
     for block, decoded in zip(blocks, decoded_blocks, strict=True):
         rows = BlockRows(batch, cache, block)
         _add_transaction_rows(rows, decoded.pairs)
-        if decoded.later:
-            rows.add_deferred_outcomes(decoded.later)
+        if decoded.deferred_outcomes:
+            rows.add_deferred_outcomes(decoded.deferred_outcomes)
     return batch
 
 
@@ -313,8 +317,8 @@ def _add_transaction_rows(rows: BlockRows, pairs: Sequence[TransactionWithOutcom
     Nearly all are settled plain payments. They are handled inline, because a function call per
     entry would be 50% slower.
     """
-    batch, cache, block = rows.sheet, rows.cache, rows.block
-    accounts, asset_numbers, totals = cache.accounts, cache.existing_assets, cache.last
+    batch, cache, block = rows.batch, rows.cache, rows.block
+    accounts, asset_numbers, totals = cache.accounts, cache.existing_assets, cache.running_totals
     add_payment, add_entry = batch.payments.append, batch.entries.append
     add_move = batch.moves.append
     quarter = block.header.time_ms // QUARTER_MS

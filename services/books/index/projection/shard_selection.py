@@ -148,7 +148,7 @@ def _involved_accounts(transaction: Any) -> tuple[bytes, ...]:
 def drop_foreign_rows(rows: RowBatch, cache: WriterCache, banks: frozenset[int]) -> None:
     """Remove the rows that a shard would compute from an incomplete history of another bank."""
     cached_accounts = (
-        cache.accounts[account] for account in rows.named if account in cache.accounts
+        cache.accounts[account] for account in rows.mentioned_accounts if account in cache.accounts
     )
     stored_numbers = {number for number, bank in cached_accounts if bank is None or bank in banks}
     # Both kinds of row start with the account's number.

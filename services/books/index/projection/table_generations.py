@@ -103,7 +103,7 @@ def _write_root_accounts(connection: Connection, tables: Tables, genesis: Genesi
     """Write the banks and their root accounts, in the order of the genesis document."""
     chain = chain_of(genesis_hash(genesis))
     bank_by_root = {account_id(chain, bank.id, ROOT_SERIAL): bank for bank in genesis.participants}
-    preferred_addresses = {
+    preferred_addresses: dict[bytes, bytes] = {
         root: get_preferred_address(root, bank.keys) for root, bank in bank_by_root.items()
     }
     addresses = assign_addresses(connection, tables, preferred_addresses)

@@ -30,11 +30,11 @@ ZERO_TOTALS: Final[RunningTotals] = (0, 0, 0)
 class WriterCache:
     """The account numbers, asset numbers and balances that the block writer caches between batches.
 
-    The cache is valid for one table generation, as of the block with hash `link`.
+    The cache is valid for one table generation, as of the block with hash `block_hash`.
     """
 
     tables: Tables
-    link: bytes = b""
+    block_hash: bytes = b""
     shard: Shard = None
     accounts: dict[bytes, tuple[int, int | None]] = field(default_factory=dict)
     """Maps an account to its internal number and its bank (None if it has not been opened)."""
@@ -46,14 +46,14 @@ class WriterCache:
     next_code_number: int = 0
     serials: dict[int | None, int] = field(default_factory=dict)
     """Maps a bank to the serial number of its newest account."""
-    last: dict[tuple[int, int], RunningTotals] = field(default_factory=dict)
+    running_totals: dict[tuple[int, int], RunningTotals] = field(default_factory=dict)
     """Maps (account, asset) to its latest running totals."""
     holdings: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
     """Maps (bank, asset) to the last 15-minute interval in which its total changed, and that
     total.
     """
 
-    def begin(self, connection: Connection) -> None:
+    def initialize(self, connection: Connection) -> None:
         """Initialize the cache with the data that is never loaded on demand: id counters, account
         serial numbers, assets and each bank's total holdings.
         """
@@ -124,17 +124,17 @@ class WriterCache:
 
     def load_running_totals(self, connection: Connection, pairs: Iterable[tuple[int, int]]) -> None:
         """Load the latest running totals for the (account, asset) pairs that are not cached."""
-        if len(self.last) > CACHED_MAX:
-            self.last.clear()
-        missing_pairs = [pair for pair in pairs if pair not in self.last]
+        if len(self.running_totals) > CACHED_MAX:
+            self.running_totals.clear()
+        missing_pairs = [pair for pair in pairs if pair not in self.running_totals]
         for batch in _iter_batches(missing_pairs):
             rows = connection.execute(_select_last_entries(self.tables, batch))
             for account, asset, number, balance_minor, outflow_low, outflow_high in rows:
                 if number is None:
-                    self.last[account, asset] = ZERO_TOTALS
+                    self.running_totals[account, asset] = ZERO_TOTALS
                 else:
                     outflow_minor = outflow_low + (outflow_high << 63)
-                    self.last[account, asset] = number, balance_minor, outflow_minor
+                    self.running_totals[account, asset] = number, balance_minor, outflow_minor
 
 
 def _iter_batches(items: list[Any]) -> Iterable[list[Any]]:

@@ -114,7 +114,7 @@ class ApprovalActions:
 
     async def get(self, id_text: str) -> ApprovalView:
         """Return an approval by its id or a prefix of it."""
-        return await self.books.ask(get_approval, self.viewer, id_text, self.now_ms)
+        return await self.books.run_query(get_approval, self.viewer, id_text, self.now_ms)
 
     async def prepare(
         self, transaction: Transaction, key: bytes, signature: bytes, payee_credential: str
@@ -125,7 +125,7 @@ class ApprovalActions:
         """
         unsigned_tx = structs.replace(transaction, witnesses=())
         digest = self._validate_transaction(unsigned_tx)
-        bank = await self.books.ask(_require_own_account, self.viewer, unsigned_tx.account)
+        bank = await self.books.run_query(_require_own_account, self.viewer, unsigned_tx.account)
         account_keys = await self._fetch_keys(unsigned_tx.account)
         if account_keys.threshold == 1:
             raise Refused(
@@ -142,7 +142,7 @@ class ApprovalActions:
         )
         step = await self._build_signing_step(StepAction.PREPARED, draft, key, signature)
         approval = await self.books.database.write_durably(self._store_preparation, draft, step)
-        return await self.books.ask(build_view, self.viewer, approval, self.now_ms)
+        return await self.books.run_query(build_view, self.viewer, approval, self.now_ms)
 
     async def approve(self, id_text: str, key: bytes, signature: bytes) -> ApprovalView:
         """Add a signature. Approving again, or after the last signature, changes nothing."""
@@ -173,10 +173,10 @@ class ApprovalActions:
             return view
         if view.state is not ApprovalState.WAITING:
             raise Refused(RejectReason.BAD_FIELD, _NOT_WAITING.get(view.state, _ALREADY_APPROVED))
-        step = Step(StepAction.DECLINED, await self.pseudonym(), self.now_ms, reason=reason)
+        step = Step(StepAction.DECLINED, await self.get_pseudonym(), self.now_ms, reason=reason)
         return await self._append_step(view.stored, step, _require_open)
 
-    async def pseudonym(self) -> str:
+    async def get_pseudonym(self) -> str:
         """Return the user's pseudonym, as it appears in an approval's history."""
         name = get_user_name(self.viewer)
         return await asyncio.to_thread(pseudonymize_subject, self.books.keys, name)
@@ -231,7 +231,7 @@ class ApprovalActions:
             raise Refused(
                 RejectReason.BAD_FIELD, "The signature is invalid, or is for other terms."
             ) from None
-        return Step(action, await self.pseudonym(), self.now_ms, key, normalized_signature)
+        return Step(action, await self.get_pseudonym(), self.now_ms, key, normalized_signature)
 
     def _store_preparation(
         self, connection: Connection, draft: StoredApproval, step: Step
@@ -292,7 +292,7 @@ class ApprovalActions:
             return self._save_step(connection, locked_approval, step)
 
         updated_approval = await self.books.database.write_durably(append)
-        return await self.books.ask(build_view, self.viewer, updated_approval, self.now_ms)
+        return await self.books.run_query(build_view, self.viewer, updated_approval, self.now_ms)
 
     def _save_step(
         self, connection: Connection, approval: StoredApproval, step: Step

@@ -66,7 +66,9 @@ async def offer_approval(
     draft = structs.replace(draft, valid_until_ms=until_ms)
     return page_request.render_page(
         "approval_prepare.html",
-        description=await page_request.ask(describe_for_viewer, draft, page_request.pages.zone),
+        description=await page_request.run_query(
+            describe_for_viewer, draft, page_request.pages.zone
+        ),
         required=signatures_required,
         reference=reference,
         payee_credential="" if request is None else str(request.badge),

@@ -89,8 +89,8 @@ async def review_deal(page_request: PageRequest) -> web.StreamResponse:
         draft = _build_draft(page_request, terms, to_wire_legs(deal, terms), deal, deal.payers[0])
     except Refused as error:
         return await _render_form(page_request, form, error.detail)
-    legs = await page_request.ask(resolve_instruction_legs, draft)
-    committed_side = await page_request.ask(_find_committed_side, deal)
+    legs = await page_request.run_query(resolve_instruction_legs, draft)
+    committed_side = await page_request.run_query(_find_committed_side, deal)
     differences = (
         () if committed_side is None else compare_deal_terms(committed_side.instruction, draft)
     )
@@ -188,7 +188,7 @@ async def _render_commit_page(
 ) -> web.Response:
     """Render the signing page for a commitment, or redirect if the account already committed."""
     ids = (attempt_id(deal, number) for number in range(ATTEMPTS_MAX))
-    payment_id, existing_payment = await page_request.ask(choose_attempt_key, account, ids)
+    payment_id, existing_payment = await page_request.run_query(choose_attempt_key, account, ids)
     if existing_payment is None:
         terms = await load_network_terms(page_request)
         draft = _build_draft(page_request, terms, legs, deal, account, payment_id)
@@ -196,10 +196,10 @@ async def _render_commit_page(
             page_request,
             draft,
             "commit",
-            legs=await page_request.ask(resolve_instruction_legs, draft),
+            legs=await page_request.run_query(resolve_instruction_legs, draft),
             back=back_url,
         )
-    existing_instruction = await page_request.ask(load_signed_instruction, existing_payment)
+    existing_instruction = await page_request.run_query(load_signed_instruction, existing_payment)
     if existing_instruction is None or existing_instruction.instruction.legs != tuple(legs):
         detail = (
             f"This account has already committed other terms under this name (payment "
@@ -219,7 +219,7 @@ def _build_draft(
     account: AccountId,
     payment_id: PaymentId | None = None,
 ) -> Instruction:
-    return build.instruction(
+    return build.build_instruction(
         terms,
         legs,
         account=account,
@@ -258,8 +258,8 @@ async def _parse_deal_form(
             continue
         try:
             amount = normalize_typed_amount(amount, asset, terms.decimals(terms.known_asset(asset)))
-            debtor = await page_request.ask(resolve_payee, payer)
-            creditor = await page_request.ask(resolve_payee, payee)
+            debtor = await page_request.run_query(resolve_payee, payer)
+            creditor = await page_request.run_query(resolve_payee, payee)
             legs.append((AccountId(debtor.account), AccountId(creditor.account), amount, asset))
         except Refused as error:
             raise Refused(error.reason, f"Leg {index + 1}: {error.detail}") from None
@@ -279,7 +279,7 @@ def _count_legs(form: Mapping[str, str]) -> int:
 async def _render_form(
     page_request: PageRequest, form: Mapping[str, str], error_message: str = "", extra_legs: int = 0
 ) -> web.Response:
-    as_of, _, assets = await page_request.ask(load_payment_form_options)
+    as_of, _, assets = await page_request.run_query(load_payment_form_options)
     return page_request.render_page(
         "deal_form.html",
         as_of,

@@ -55,7 +55,7 @@ class _PendingDetails(NamedTuple):
 
     as_of: AsOf
     payment: PendingPayment
-    ending: FinalOutcome | None
+    final_outcome: FinalOutcome | None
     hits: Sequence[object]
 
 
@@ -79,7 +79,7 @@ async def show_pending_page(page_request: PageRequest) -> web.StreamResponse:
             pages.append(replace(page, lines=payments))
         return pages
 
-    open_deals, authorizations = await page_request.ask(load_pages)
+    open_deals, authorizations = await page_request.run_query(load_pages)
     return page_request.render_page(
         "pending.html",
         open_deals.as_of,
@@ -102,7 +102,7 @@ async def prepare_pending_action(page_request: PageRequest) -> web.StreamRespons
     payment = details.payment
     action = form.get("action", "")
     page_url = f"/pending/{payment.digest.hex()}"
-    if details.ending is not None:
+    if details.final_outcome is not None:
         return redirect(page_url)
     try:
         signer = _available_actions(page_request, details).get(action)
@@ -136,7 +136,7 @@ async def _parse_captured_amount(
 def _available_actions(page_request: PageRequest, details: _PendingDetails) -> dict[str, Party]:
     """Return the actions that the user may take, each with the account that must sign it."""
     payment = details.payment
-    if details.ending is not None or not can_submit_transactions(page_request):
+    if details.final_outcome is not None or not can_submit_transactions(page_request):
         return {}
     is_overdue = payment.instruction.settle_by_ms < details.as_of.time_ms
     can_settle = not is_overdue and not details.hits
@@ -161,20 +161,20 @@ def _render_pending_payment(
     amount_text: str | None = None,
 ) -> web.Response:
     payment = details.payment
-    mismatch = None if details.ending else payment.mismatch
+    mismatch = None if details.final_outcome else payment.mismatch
     differences = () if mismatch is None else mismatch.differences
     return page_request.render_page(
         "pending_payment.html",
         details.as_of,
         400 if error_message else 200,
         payment=payment,
-        ending=details.ending,
+        ending=details.final_outcome,
         hits=details.hits,
         actions=_available_actions(page_request, details),
         differences=deals.describe_differences(page_request, payment, differences),
         fault=error_message,
         typed_amount=amount_text,
-        poll=None if details.ending else f"/pending/{payment.digest.hex()}",
+        poll=None if details.final_outcome else f"/pending/{payment.digest.hex()}",
     )
 
 

@@ -29,7 +29,11 @@ from tallystick.services.books.web.browser_signatures import (
 )
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core.instruction_builder import LEVEL, check_leg_count
-from tallystick.wallet.core.payee_credential import PayeeCredential, check_badge, get_issuing_bank
+from tallystick.wallet.core.payee_credential import (
+    PayeeCredential,
+    check_payee_credential,
+    get_issuing_bank,
+)
 from tallystick.wallet.core.payment_request import (
     CAPTURE_S_MAX,
     PaymentRequest,
@@ -63,7 +67,7 @@ async def create_payment_request(page_request: PageRequest) -> web.StreamRespons
         base_request = await _build_base_request(page_request, terms, form)
         payment_request = _add_capture_or_split(base_request, terms, form)
         if payment_request.form > 1:
-            level = await page_request.ask(get_protocol_level)
+            level = await page_request.run_query(get_protocol_level)
             if level < LEVEL:
                 raise _bad_field_error(
                     f"Manual capture and splits require protocol level {LEVEL}, but the network "
@@ -126,7 +130,7 @@ async def _build_base_request(
     """Build a plain payment request. Submitting a recent form again yields the same request."""
     credential = PayeeCredential.read(form.get("badge", ""))
     get_issuing_bank(await page_request.pages.books.load_banks(), credential.bank)
-    check_badge(credential, page_request.now_ms)
+    check_payee_credential(credential, page_request.now_ms)
     days = _parse_days(form.get("days", ""), DAYS_MAX, "a validity period")
     asset = terms.known_asset(form.get("asset", ""))
     now_s = page_request.now_ms // 1_000
@@ -224,7 +228,7 @@ async def _render_request_form(
     error_message: str = "",
     payment_request: PaymentRequest | None = None,
 ) -> web.Response:
-    as_of, _, assets = await page_request.ask(load_payment_form_options)
+    as_of, _, assets = await page_request.run_query(load_payment_form_options)
     origin = f"https://{page_request.request.host}"
     return page_request.render_page(
         "ask.html",

@@ -74,7 +74,7 @@ async def prepare_request_payment(page_request: PageRequest) -> web.StreamRespon
     payer = form.get("payer", "").strip()
     try:
         terms = Terms.of(page_request.pages.books.genesis)
-        terms = terms.with_assets(await page_request.ask(list_asset_codes))
+        terms = terms.with_assets(await page_request.run_query(list_asset_codes))
         displayed_request = await _parse_request(page_request, terms, text)
         request = displayed_request.request
         account = parse_account(payer)
@@ -85,7 +85,9 @@ async def prepare_request_payment(page_request: PageRequest) -> web.StreamRespon
         # click pays once.
         nonce = bytes.fromhex(form.get("occasion", "")) if request.several else b""
         ids = (request.attempt(account, number, nonce) for number in range(ATTEMPTS_MAX))
-        payment_id, existing_payment = await page_request.ask(choose_attempt_key, account, ids)
+        payment_id, existing_payment = await page_request.run_query(
+            choose_attempt_key, account, ids
+        )
         if existing_payment is not None:
             return redirect_to_duplicate(existing_payment.place)
         await _verify_payee(page_request, request)
@@ -132,7 +134,7 @@ def _build_payment(
         )
     is_manual = request.capture == "manual"
     remaining_ms = min(request.until_ms - now_ms, bounds.PENDING_MS_MAX)
-    return instruction_builder.instruction(
+    return instruction_builder.build_instruction(
         terms,
         build_request_legs(request, account, amount_minor),
         account=account,
@@ -156,7 +158,7 @@ def _parse_amount(terms: Terms, form: dict[str, str], asset: str) -> str | None:
 async def _render_request_page(
     page_request: PageRequest, text: str, error_message: str = "", payer: str = ""
 ) -> web.Response:
-    as_of, accounts, assets = await page_request.ask(load_payment_form_options)
+    as_of, accounts, assets = await page_request.run_query(load_payment_form_options)
     verified_request = None
     if text:
         try:

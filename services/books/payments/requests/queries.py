@@ -11,7 +11,7 @@ from typing import Final
 from sqlalchemy import and_, select
 
 from tallystick.network.proofs.pending_records import PendingState
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Line, Page
 from tallystick.services.books.database.visibility import Viewer
@@ -35,7 +35,11 @@ class ProcessingPayment:
 
 
 def list_request_payments(
-    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, commitment: bytes, after: Place | None
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    account: bytes,
+    commitment: bytes,
+    after: LedgerPosition | None,
 ) -> tuple[Page[Line], tuple[ProcessingPayment, ...]]:
     """Return one page of the request's settled payments, oldest first, and its held payments.
 

@@ -16,7 +16,7 @@ from tallystick.services.books.api.dependencies import get_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, read_query_params
 from tallystick.services.books.api.struct_models import derive_model
-from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import Viewer
@@ -87,7 +87,11 @@ async def list_request_payments(request: web.Request) -> web.Response:
 
 
 def _read_request_payments(
-    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, commitment: bytes, after: Place | None
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    account: bytes,
+    commitment: bytes,
+    after: LedgerPosition | None,
 ) -> RequestPayments:
     page, processing_payments = payment_requests.list_request_payments(
         snapshot, viewer, account, commitment, after

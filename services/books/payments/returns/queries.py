@@ -12,7 +12,7 @@ from tallystick.network.proofs.receipts import INTERIM_STATUSES, Status
 from tallystick.network.proofs.uetr_ids import return_ids_of
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import AsOf
@@ -27,7 +27,7 @@ _ID_NOT_CONSUMED: Final = (
 
 
 def fetch_return_totals(
-    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, position: Place
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, position: LedgerPosition
 ) -> tuple[int, int, AsOf]:
     """Return the settled and the pending amount of a payment's returns, in minor units.
 

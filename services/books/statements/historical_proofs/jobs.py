@@ -58,12 +58,12 @@ class ProofJob:
     first: int
     last: int
     reached: int = 0
-    why: str = ""
+    error_message: str = ""
 
     @property
     def is_open(self) -> bool:
         """Whether the job is still pending: neither complete nor failed."""
-        return self.reached < self.last and not self.why
+        return self.reached < self.last and not self.error_message
 
 
 def add_proof_job(connection: Connection, account: bytes, first: int, last: int) -> ProofJob:
@@ -74,12 +74,12 @@ def add_proof_job(connection: Connection, account: bytes, first: int, last: int)
     """
     existing_job = find_proof_job(connection, account, first, last)
     if existing_job is not None:
-        if not existing_job.is_open and existing_job.why:
+        if not existing_job.is_open and existing_job.error_message:
             # Report a failed job once, and remove it so that the next request retries.
             connection.execute(delete(PROOF_JOBS).where(*_job_conditions(existing_job)))
         return existing_job
     if is_following_feed(connection):
-        return ProofJob(account, first, last, why=NOT_ON_FEED_MESSAGE)
+        return ProofJob(account, first, last, error_message=NOT_ON_FEED_MESSAGE)
     pending_count_query = select(func.count()).where(
         PROOF_JOBS.c.reached < PROOF_JOBS.c.last, PROOF_JOBS.c.why.is_(None)
     )

@@ -17,7 +17,7 @@ from tallystick.network.wire.transactions import ManageQueue, Priority, Resolve
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
 from tallystick.services.books.api.dependencies import run_query
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.payments.approvals.preparation import offer_approval
@@ -60,7 +60,7 @@ ACTIONS: Final[Mapping[str, _QueueActionOption]] = {
 async def show_queued_payment_page(page_request: PageRequest) -> web.StreamResponse:
     """Render a queued payment with its actions, or redirect to its final outcome."""
     as_of, payment = await _load_queued_payment(page_request)
-    if isinstance(payment, Place):
+    if isinstance(payment, LedgerPosition):
         return _redirect_to_outcome(page_request, payment)
     is_refresh = "HX-Request" in page_request.request.headers
     staff_signers = () if is_refresh else await list_signers(page_request)
@@ -80,7 +80,7 @@ async def prepare_queue_action(page_request: PageRequest) -> web.StreamResponse:
     """Build the transaction for the chosen action, and render the page on which it is signed."""
     form = await read_bank_form(page_request)
     _, payment = await _load_queued_payment(page_request)
-    if isinstance(payment, Place):
+    if isinstance(payment, LedgerPosition):
         return _redirect_to_outcome(page_request, payment)
     action = ACTIONS.get(form.get("action", ""))
     if action is None:
@@ -119,15 +119,17 @@ def _build_queue_transaction(
     )
 
 
-async def _load_queued_payment(page_request: PageRequest) -> tuple[AsOf, QueuedPayment | Place]:
+async def _load_queued_payment(
+    page_request: PageRequest,
+) -> tuple[AsOf, QueuedPayment | LedgerPosition]:
     """Return the payment in the URL, or the position of its outcome if it has left the queue."""
     try:
         digest = bytes.fromhex(page_request.request.match_info["digest"])
     except ValueError:
         digest = b""
 
-    def read_payment(snapshot: ReadSnapshot) -> tuple[AsOf, QueuedPayment | Place]:
-        result: QueuedPayment | Place | None
+    def read_payment(snapshot: ReadSnapshot) -> tuple[AsOf, QueuedPayment | LedgerPosition]:
+        result: QueuedPayment | LedgerPosition | None
         result = find_queued_payment(snapshot, page_request.viewer, digest)
         if result is None:
             result = find_queue_exit_position(snapshot, page_request.viewer, digest)
@@ -138,7 +140,7 @@ async def _load_queued_payment(page_request: PageRequest) -> tuple[AsOf, QueuedP
     return await run_query(page_request.request, read_payment)
 
 
-def _redirect_to_outcome(page_request: PageRequest, position: Place) -> web.Response:
+def _redirect_to_outcome(page_request: PageRequest, position: LedgerPosition) -> web.Response:
     url = f"/payments/{position}"
     if "HX-Request" in page_request.request.headers:
         return web.Response(headers={"HX-Redirect": url})

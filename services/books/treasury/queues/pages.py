@@ -76,7 +76,7 @@ async def show_queue_page(page_request: PageRequest) -> web.StreamResponse:
     bank = parse_int_param(bank_param, "bank") if bank_param else None
     asset = page_request.query_parameter("asset").upper()
     zone = page_request.pages.zone.info
-    data = await page_request.ask(_load_page_data, bank, asset, zone)
+    data = await page_request.run_query(_load_page_data, bank, asset, zone)
     last_page = max(0, len(data.payments) - 1) // PAGE_SIZE + 1
     requested_page = parse_int_param(page_request.query_parameter("page") or "1", "page")
     page = min(max(1, requested_page), last_page)
@@ -85,7 +85,7 @@ async def show_queue_page(page_request: PageRequest) -> web.StreamResponse:
         "queue.html",
         data.as_of,
         screen=data,
-        payments=await page_request.ask(with_queue_messages, page_payments),
+        payments=await page_request.run_query(with_queue_messages, page_payments),
         page=page,
         last_page=last_page,
         bank_field={"bank": data.liquidity.bank} if page_request.viewer.everything else {},

@@ -19,7 +19,11 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books.database.cursor import Place, decode_position, last_position_in
+from tallystick.services.books.database.cursor import (
+    LedgerPosition,
+    decode_position,
+    last_position_in,
+)
 from tallystick.services.books.database.payment_messages import PaymentMessage
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
@@ -67,7 +71,7 @@ class QueuedPayment:
 
     number: int
     """Its position in the queue, from 1."""
-    place: Place
+    place: LedgerPosition
     """The position of its QUEUED outcome in the ledger."""
     time_ms: int
     digest: bytes
@@ -263,7 +267,9 @@ def find_queued_payment(
     return with_queue_messages(snapshot, viewer, payments)[0]
 
 
-def find_queue_exit_position(snapshot: ReadSnapshot, viewer: Viewer, digest: bytes) -> Place | None:
+def find_queue_exit_position(
+    snapshot: ReadSnapshot, viewer: Viewer, digest: bytes
+) -> LedgerPosition | None:
     """Return the position of a formerly queued payment's final outcome, if its bank is visible."""
     parties = snapshot.tables.pending.parties.c
     row = snapshot.connection.execute(

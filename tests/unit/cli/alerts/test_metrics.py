@@ -15,7 +15,7 @@ from tallystick.cli.alerts.alert_rule import AlertRule
 from tallystick.cli.alerts.prometheus_config import ALERTS
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.node.api.app import HANDLERS
-from tallystick.node.api.dependencies import PARTS
+from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.node.api.metrics import NodeRequestMetrics
 from tallystick.node.api.routes import ROUTES
 from tallystick.node.composition import compose_node
@@ -58,9 +58,9 @@ def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
         config = load_config(folder / "nodes" / "bank-a" / "node.toml")
         composed = compose_node(replace(config, score_service="http://127.0.0.1:1"))
         try:
-            return collect_metric_labels(composed.api.server._runner.app[PARTS].registry)
+            return collect_metric_labels(composed.api.server._runner.app[DEPENDENCIES].registry)
         finally:
-            await composed.parts[0].stop()
+            await composed.components[0].stop()
 
     labels_by_metric = {"up": set[str]()}
     for exported in (collect_metric_labels(registry), asyncio.run(collect_node_metrics())):

@@ -84,9 +84,9 @@ def test_unreadable_node_files_give_warning() -> None:
         if pid == 0:
             os.setresuid(nobody_uid, nobody_uid, nobody_uid)
             findings = [
-                finding for finding in diagnose_node(settings) if finding.about == "node's files"
+                finding for finding in diagnose_node(settings) if finding.subject == "node's files"
             ]
-            os._exit(0 if findings and findings[0].verdict is Verdict.WARNING else 1)
+            os._exit(0 if findings and findings[0].severity is Verdict.WARNING else 1)
         assert os.waitpid(pid, 0)[1] == 0
 
 

@@ -74,7 +74,7 @@ def test_reachable_peer_with_synchronized_clock_passes_check(
     identities: dict[str, Identity],
 ) -> None:
     with run_fake_peer(identities["peer"], identities["me"]) as port:
-        assert diagnose_peer(identities, port).verdict is Verdict.OK
+        assert diagnose_peer(identities, port).severity is Verdict.OK
 
 
 @pytest.mark.control(
@@ -86,20 +86,20 @@ def test_peer_clock_offset_is_an_error(
 ) -> None:
     with run_fake_peer(identities["peer"], identities["me"], clock_offset_s=off_s) as port:
         finding = diagnose_peer(identities, port)
-    assert finding.verdict is Verdict.ERROR
-    assert word in finding.says
+    assert finding.severity is Verdict.ERROR
+    assert word in finding.message
 
 
 def test_peer_that_rejects_our_certificate_is_reported(
     identities: dict[str, Identity],
 ) -> None:
     with run_fake_peer(identities["peer"], identities["stranger"]) as port:
-        assert "does not accept this node's certificate" in diagnose_peer(identities, port).says
+        assert "does not accept this node's certificate" in diagnose_peer(identities, port).message
 
 
 def test_unexpected_peer_certificate_is_reported(identities: dict[str, Identity]) -> None:
     with run_fake_peer(identities["stranger"], identities["me"]) as port:
-        assert "a different certificate" in diagnose_peer(identities, port).says
+        assert "a different certificate" in diagnose_peer(identities, port).message
 
 
 @pytest.mark.parametrize(
@@ -110,5 +110,5 @@ def test_peer_refusal_reason_is_reported(
 ) -> None:
     with run_fake_peer(identities["peer"], identities["me"], status) as port:
         finding = diagnose_peer(identities, port)
-    assert finding.verdict is Verdict.ERROR
-    assert says in finding.says
+    assert finding.severity is Verdict.ERROR
+    assert says in finding.message

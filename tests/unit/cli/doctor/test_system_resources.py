@@ -27,7 +27,7 @@ def diagnose_fake_machine(root: Path, **overrides: str) -> dict[str, Finding]:
     for name, text in {**HEALTHY_FILES, **overrides}.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
-    return {finding.about: finding for finding in diagnose_machine(root)}
+    return {finding.subject: finding for finding in diagnose_machine(root)}
 
 
 def test_healthy_machine_has_no_findings(tmp_path: Path) -> None:
@@ -37,7 +37,7 @@ def test_healthy_machine_has_no_findings(tmp_path: Path) -> None:
         findings["processors"],
         findings["open files"],
     )  # these describe the real machine
-    assert {finding.verdict for finding in findings.values()} == {Verdict.OK}
+    assert {finding.severity for finding in findings.values()} == {Verdict.OK}
 
 
 @pytest.mark.parametrize(
@@ -54,21 +54,21 @@ def test_healthy_machine_has_no_findings(tmp_path: Path) -> None:
 def test_resource_problem_is_reported_with_severity(
     tmp_path: Path, file: str, text: str, about: str, verdict: Verdict
 ) -> None:
-    assert diagnose_fake_machine(tmp_path, **{file: text})[about].verdict is verdict
+    assert diagnose_fake_machine(tmp_path, **{file: text})[about].severity is verdict
 
 
 def test_unreadable_kernel_files_give_warning(tmp_path: Path) -> None:
     for finding in diagnose_machine(tmp_path):
-        if finding.about in ("memory", "swap", "overcommit"):
-            assert finding.verdict is Verdict.WARNING
-            assert "could not be checked" in finding.says
+        if finding.subject in ("memory", "swap", "overcommit"):
+            assert finding.severity is Verdict.WARNING
+            assert "could not be checked" in finding.message
 
 
 @pytest.mark.control("PCI 10.6.1", "`tallystick doctor` reports a clock that is not synchronised")
 def test_unsynchronised_clock_is_an_error() -> None:
-    assert diagnose_clock(lambda: (False, 16_000_000)).verdict is Verdict.ERROR
-    assert diagnose_clock(lambda: (True, 700_000)).verdict is Verdict.ERROR
-    assert diagnose_clock(lambda: (True, 700_000), precision_ms=1_000).verdict is Verdict.OK
+    assert diagnose_clock(lambda: (False, 16_000_000)).severity is Verdict.ERROR
+    assert diagnose_clock(lambda: (True, 700_000)).severity is Verdict.ERROR
+    assert diagnose_clock(lambda: (True, 700_000), precision_ms=1_000).severity is Verdict.OK
 
 
 def test_unreadable_clock_status_gives_warning() -> None:
@@ -76,8 +76,8 @@ def test_unreadable_clock_status_gives_warning() -> None:
         raise PermissionError(1, "Operation not permitted")
 
     finding = diagnose_clock(raise_permission_error)
-    assert finding.verdict is Verdict.WARNING
-    assert "Operation not permitted" in finding.says
+    assert finding.severity is Verdict.WARNING
+    assert "Operation not permitted" in finding.message
 
 
 @pytest.mark.parametrize(
@@ -93,17 +93,17 @@ def test_disk_verdict_depends_on_sync_latency(
     tmp_path: Path, seconds: float, verdict: Verdict
 ) -> None:
     findings = {
-        finding.about: finding
+        finding.subject: finding
         for finding in diagnose_disk(tmp_path, lambda _: [seconds] * WRITE_COUNT)
     }
-    assert findings["synced writes"].verdict is verdict
+    assert findings["synced writes"].severity is verdict
 
 
 def test_disk_check_handles_missing_folder_and_cleans_up(tmp_path: Path) -> None:
-    findings = {finding.about: finding for finding in diagnose_disk(tmp_path / "not" / "yet")}
+    findings = {finding.subject: finding for finding in diagnose_disk(tmp_path / "not" / "yet")}
     assert (
-        "of 32" in findings["synced writes"].says
-        or "implausibly fast" in findings["synced writes"].says
+        "of 32" in findings["synced writes"].message
+        or "implausibly fast" in findings["synced writes"].message
     )
     assert list(tmp_path.iterdir()) == []
 

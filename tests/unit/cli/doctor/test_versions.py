@@ -9,8 +9,8 @@ from tallystick.cli.doctor.findings import Verdict
 
 
 def test_installed_libraries_pass_version_check() -> None:
-    findings = {finding.about: finding for finding in versions.diagnose_software()}
-    assert findings["libraries"].verdict is Verdict.OK
+    findings = {finding.subject: finding for finding in versions.diagnose_software()}
+    assert findings["libraries"].severity is Verdict.OK
 
 
 def test_missing_library_is_reported_with_its_dependency(
@@ -18,14 +18,14 @@ def test_missing_library_is_reported_with_its_dependency(
 ) -> None:
     """Simulate a Python version for which the database library has no wheel."""
     monkeypatch.setitem(sys.modules, "plyvel", None)
-    findings = {finding.about: finding for finding in versions.diagnose_software()}
-    assert findings["libraries"].verdict is Verdict.ERROR
-    assert "libleveldb-dev" in findings["libraries"].do
+    findings = {finding.subject: finding for finding in versions.diagnose_software()}
+    assert findings["libraries"].severity is Verdict.ERROR
+    assert "libleveldb-dev" in findings["libraries"].remedy
 
 
 def test_missing_compiled_functions_give_warning(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(versions, "C_EXTENSIONS", ("tallystick.not_there",))
-    findings = {finding.about: finding for finding in versions.diagnose_software()}
-    assert findings["compiled functions"].verdict is Verdict.WARNING
+    findings = {finding.subject: finding for finding in versions.diagnose_software()}
+    assert findings["compiled functions"].severity is Verdict.WARNING

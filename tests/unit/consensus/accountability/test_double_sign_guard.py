@@ -26,7 +26,7 @@ def new_guard() -> DoubleSignGuard:
 
 def reload_guard(guard: DoubleSignGuard) -> DoubleSignGuard:
     """Return the guard as it would be loaded after a restart."""
-    return DoubleSignGuard(0, guard.record())
+    return DoubleSignGuard(0, guard.encode_next_record())
 
 
 def test_same_statement_can_be_signed_again() -> None:
@@ -57,10 +57,10 @@ def test_conflicting_hash_at_same_position_is_refused(kind: str) -> None:
 def test_refusal_leaves_record_unchanged() -> None:
     guard = new_guard()
     guard.may_commit(V1, H1, A)
-    before = GUARD_RECORD.decode(guard.record())
+    before = GUARD_RECORD.decode(guard.encode_next_record())
     assert not guard.may_commit(V1, H1, B)
     assert not guard.may_commit(V0, H1, A)
-    after = GUARD_RECORD.decode(guard.record())
+    after = GUARD_RECORD.decode(guard.encode_next_record())
     assert (after.slots, after.floor, after.prepared) == (
         before.slots,
         before.floor,
@@ -104,7 +104,7 @@ def test_joining_a_view_prevents_signing_in_earlier_views() -> None:
     assert not guard.may_commit(V1, H1, A)
     assert guard.may_commit(V2, H1, A)
     guard.join_view(V1)
-    assert guard.floor == V2, "a floor never falls"
+    assert guard.min_view == V2, "a floor never falls"
 
 
 def test_guard_signs_one_view_change_and_one_new_view_message_per_view() -> None:
@@ -168,7 +168,7 @@ def test_guard_refuses_to_sign_below_pruned_height() -> None:
     assert not guard.may_commit(V1, H1, A)
     assert not guard.may_commit(V0, H2, C), "the last final height is still held to its link"
     assert guard.may_commit(V0, H2, B)
-    assert len(GUARD_RECORD.decode(guard.record()).slots) == 2
+    assert len(GUARD_RECORD.decode(guard.encode_next_record()).slots) == 2
     guard.prune_below(H1)
     assert not guard.may_commit(V1, H1, A), "a watermark never falls"
 
@@ -183,15 +183,15 @@ def test_view_change_records_survive_pruning() -> None:
 
 def test_sequence_increases_with_each_record() -> None:
     guard = new_guard()
-    sequences = [GUARD_RECORD.decode(guard.record()).sequence for _ in range(3)]
+    sequences = [GUARD_RECORD.decode(guard.encode_next_record()).sequence for _ in range(3)]
     assert sequences == [1, 2, 3]
-    assert DoubleSignGuard(0, guard.record()).sequence == 4
+    assert DoubleSignGuard(0, guard.encode_next_record()).sequence == 4
 
 
 def test_new_epoch_clears_slots_but_keeps_sequence() -> None:
     guard = new_guard()
     guard.may_change_view(V2, A)
-    next_epoch_guard = DoubleSignGuard(1, guard.record())
+    next_epoch_guard = DoubleSignGuard(1, guard.encode_next_record())
     assert next_epoch_guard.may_commit(V0, H1, A)
     assert next_epoch_guard.sequence == 1
 
@@ -201,7 +201,7 @@ def test_malformed_record_is_refused() -> None:
         b"",
         b"\x00",
         b"junk",
-        GUARD_RECORD.encode(GUARD_RECORD.decode(new_guard().record())) + b"\x00",
+        GUARD_RECORD.encode(GUARD_RECORD.decode(new_guard().encode_next_record())) + b"\x00",
     ):
         with pytest.raises(Refused):
             DoubleSignGuard(0, junk)
@@ -258,7 +258,7 @@ def test_guard_refuses_other_recovery_generation_even_in_later_epoch() -> None:
     assert guard.may_commit(old_view, Height(1), link)
 
     guard.enter_generation(1)
-    for frozen in (guard, DoubleSignGuard(1, guard.record())):
+    for frozen in (guard, DoubleSignGuard(1, guard.encode_next_record())):
         assert not frozen.may_commit(old_view, Height(2), link)
         assert frozen.may_have_signed(COMMIT, old_view, Height(2), link)
         assert not frozen.may_have_signed(COMMIT, new_view, Height(2), link)

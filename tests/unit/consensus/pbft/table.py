@@ -21,7 +21,7 @@ from tallystick.consensus.accountability.rollback_detection import (
 from tallystick.consensus.engine_api import (
     Block,
     BlockValidated,
-    Restored,
+    RestoredState,
     SendMessage,
     Setup,
     Timing,
@@ -165,7 +165,7 @@ class PbftCluster:
     def start(self, node: int) -> None:
         validator = self.validators[NodeId(node)]
         disk = validator.disk
-        restored = Restored(
+        restored = RestoredState(
             disk.record, disk.guard, disk.final, disk.height, disk.link, tuple(disk.blocks.values())
         )
         validator.engine = Pbft(

@@ -9,7 +9,7 @@ from msgspec.structs import replace as changed
 
 from tallystick.consensus import engine_api
 from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD, DoubleSignGuard
-from tallystick.consensus.engine_api import Block, Restored, Setup
+from tallystick.consensus.engine_api import Block, RestoredState, Setup
 from tallystick.consensus.pbft import Pbft
 from tallystick.consensus.pbft.messages import (
     Decided,
@@ -78,7 +78,7 @@ class EpochCluster(PbftCluster):
             disk.record = None
             members = {NodeId(member): bytes([member]) * 32 for member in (0, 2, 3, 9)}
             setup = replace(self.setup(validator.node), epoch=Epoch(1), vote_keys=members)
-            restored = Restored(None, disk.guard, disk.final, disk.height, disk.link, ())
+            restored = RestoredState(None, disk.guard, disk.final, disk.height, disk.link, ())
             validator.engine = Pbft(setup, Keys(validator.node), restored, self.now_ms)
             self.connect(node)
 
@@ -233,7 +233,7 @@ def test_guard_rejects_record_from_later_epoch() -> None:
     unused = [guard.is_unused]
     guard.may_commit(View(0), Height(1), Link(bytes(32)))
     assert [*unused, guard.is_unused] == [True, False]
-    record = guard.record()
+    record = guard.encode_next_record()
     assert DoubleSignGuard(4, record).is_unused
     assert not DoubleSignGuard(3, record).is_unused
     with pytest.raises(InvariantError, match="later epoch"):

@@ -26,7 +26,7 @@ def cluster_with_final_block() -> PbftCluster:
 
 def build_hostile_view_changes(cluster: PbftCluster, views: range) -> list[ViewChange]:
     state = cluster.engine(HOSTILE)._state
-    return [sign_view_change(state, View(view), state.high) for view in views]
+    return [sign_view_change(state, View(view), state.high_certificate) for view in views]
 
 
 def record_verifications(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
@@ -53,7 +53,7 @@ def test_view_change_flood_verification_is_rate_limited(
     cluster.now_ms += 1_000
     late_change = build_hostile_view_changes(cluster, range(2_000, 2_001))[0]
     cluster.handle_event(0, message_event(HOSTILE, late_change))
-    assert cluster.engine(0)._state.changes[late_change.signer] == late_change
+    assert cluster.engine(0)._state.view_changes[late_change.signer] == late_change
 
 
 def test_vote_flood_does_not_cause_repeated_quorum_checks(

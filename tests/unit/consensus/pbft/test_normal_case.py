@@ -210,13 +210,13 @@ def test_forged_vote_does_not_block_valid_vote() -> None:
     forged = Vote(Phase.PREPARE, Epoch(0), View(0), Height(1), link, GENESIS, bytes(64))
     for sender in (0, 2):
         cluster.handle_event(1, message_event(sender, forged))
-    assert Height(1) not in cluster.engine(1)._state.prepared
+    assert Height(1) not in cluster.engine(1)._state.prepared_heights
     assert "forged-vote" in cluster.validators[NodeId(1)].traces
     for sender in (0, 2):
         cluster.handle_event(
             1, message_event(sender, build_signed_vote(sender, Phase.PREPARE, 0, 1, link, GENESIS))
         )
-    assert Height(1) in cluster.engine(1)._state.prepared
+    assert Height(1) in cluster.engine(1)._state.prepared_heights
 
 
 def test_second_vote_is_logged_as_double_vote() -> None:
@@ -277,10 +277,10 @@ def test_own_vote_counts_only_after_loopback() -> None:
                 signer, build_signed_vote(signer, Phase.PREPARE, 0, 1, block.link, GENESIS)
             ),
         )
-    assert Height(1) not in cluster.engine(3)._state.prepared
+    assert Height(1) not in cluster.engine(3)._state.prepared_heights
     own_votes = [message for sender, to, message in cluster.wire if sender == to == 3]
     cluster.handle_event(3, engine_api.MessageReceived(NodeId(3), own_votes[0]))
-    assert Height(1) in cluster.engine(3)._state.prepared
+    assert Height(1) in cluster.engine(3)._state.prepared_heights
 
 
 # -- block validation --

@@ -120,7 +120,7 @@ def test_prepared_certificate_raises_index_without_finalizing() -> None:
     cluster.announce_work()
     cluster.deliver(lambda _, __, message: not is_commit(message))
     cluster.drop_messages()
-    high = cluster.engine(1)._state.high
+    high = cluster.engine(1)._state.high_certificate
     assert high is not None
     assert high.phase == Phase.PREPARE
     reader = PbftCluster(4)

@@ -120,7 +120,7 @@ def test_chain_tip_is_highest_certified_block_within_view() -> None:
 
     cluster.deliver(should_deliver)
     assert cluster.heights() == [0, 0, 0, 2]
-    certificates = [cluster.engine(node)._state.high for node in range(3)]
+    certificates = [cluster.engine(node)._state.high_certificate for node in range(3)]
     assert [certificate and certificate.rank for certificate in certificates] == [
         (0, 1),
         (0, 2),
@@ -146,7 +146,7 @@ def test_later_view_outranks_greater_height() -> None:
         return True
 
     cluster.deliver(deliver_in_view_0)
-    stale = cluster.engine(3)._state.high
+    stale = cluster.engine(3)._state.high_certificate
     assert stale is not None
     assert stale.rank == (0, 2)
     cluster.drop_messages()
@@ -272,16 +272,16 @@ def test_view_change_with_invalid_certificate_is_ignored(left: PbftCluster) -> N
     )
     for invalid in (below_quorum, later, foreign, mixed):
         left.handle_event(3, message_event(0, make_view_change(left, 0, 1, invalid)))
-    assert NodeId(0) not in left.engine(3)._state.changes
+    assert NodeId(0) not in left.engine(3)._state.view_changes
     assert left.validators[NodeId(3)].traces.count("forged-view-change") == 4
     valid = make_certificate(Phase.PREPARE, 0, 1, link, GENESIS, (0, 1, 2))
     left.handle_event(3, message_event(0, make_view_change(left, 0, 1, valid)))
-    assert NodeId(0) in left.engine(3)._state.changes
+    assert NodeId(0) in left.engine(3)._state.view_changes
 
 
 def test_view_change_counts_only_from_its_signer(left: PbftCluster) -> None:
     left.handle_event(3, message_event(2, make_view_change(left, 0, 1)))
-    assert not left.engine(3)._state.changes.keys() - {NodeId(3)}
+    assert not left.engine(3)._state.view_changes.keys() - {NodeId(3)}
 
 
 def test_invalid_decided_certificate_is_ignored(left: PbftCluster) -> None:

@@ -23,7 +23,7 @@ def test_timeout_doubles_per_failed_view_up_to_cap() -> None:
     synchronizer = make_synchronizer()
     timeouts = []
     for failed in range(40):
-        synchronizer.failed = failed
+        synchronizer.failed_views = failed
         timeouts.append(synchronizer.timeout_ms)
     assert timeouts[:4] == [TIMEOUT, 2 * TIMEOUT, 4 * TIMEOUT, 8 * TIMEOUT]
     assert set(timeouts[3:]) == {TIMING.view_timeout_ms_max}
@@ -31,9 +31,9 @@ def test_timeout_doubles_per_failed_view_up_to_cap() -> None:
 
 def test_final_block_resets_timeout() -> None:
     synchronizer = make_synchronizer()
-    synchronizer.failed = 3
+    synchronizer.failed_views = 3
     synchronizer.on_block_final(90, has_work=True)
-    assert synchronizer.failed == 0
+    assert synchronizer.failed_views == 0
     assert synchronizer.deadline_ms == 90 + synchronizer.timeout_ms
 
 
@@ -107,7 +107,7 @@ def test_new_view_clears_suspicion_of_leader() -> None:
 
 def test_suspecting_leader_after_failed_view_does_not_shorten_timeout() -> None:
     synchronizer = make_synchronizer()
-    synchronizer.failed = 1
+    synchronizer.failed_views = 1
     synchronizer.on_leader_disconnected(10)
     assert synchronizer.deadline_ms == 2 * TIMEOUT
 

@@ -46,7 +46,8 @@ class Checks:
             for height, link in self.committed.items():
                 if height > final:
                     require(
-                        log.link_at(height) == link, f"leader of {term} lacks committed {height}"
+                        log.block_hash_at(height) == link,
+                        f"leader of {term} lacks committed {height}",
                     )
 
     def on_delivery(self, wire: InFlightMessage) -> None:
@@ -90,13 +91,13 @@ class Checks:
                 self.links_by_position.setdefault(position, entry.block.link) == entry.block.link,
                 "log matching",
             )
-        for height in range(state.final_height + 1, state.commit + 1):
-            link = log.link_at(height)
+        for height in range(state.final_height + 1, state.commit_index + 1):
+            link = log.block_hash_at(height)
             if link is not None:
                 self.record_committed(height, link)
         require(state.final_height == member.height, "engine and ledger stand apart")
         require(log.last_height >= state.final_height, "the log ends below the ledger")
-        order = log.base_height, state.final_height, state.commit, log.last_height
+        order = log.base_height, state.final_height, state.commit_index, log.last_height
         require(list(order) == sorted(order), f"base, final, commit and last height are {order}")
         require(state.verified_height <= log.last_height, "more is verified than the log has")
         require(log.last_term <= state.term, "the log is ahead of the term")
@@ -111,7 +112,9 @@ class Checks:
                     0 <= progress.match < progress.next <= log.last_height + 1, "not match < next"
                 )
                 require(progress.match_at_last_heartbeat <= progress.match, "a match went back")
-                require(progress.commit_sent <= state.commit, "more was told than is committed")
+                require(
+                    progress.commit_sent <= state.commit_index, "more was told than is committed"
+                )
             self._check_match_indexes(member)
 
     def _check_match_indexes(self, member: Member) -> None:
@@ -128,5 +131,7 @@ class Checks:
                 and same_term
                 and progress.match > follower.height
             ):
-                link = state.log.link_at(progress.match)
-                require(follower.state.log.link_at(progress.match) == link, "match is not true")
+                link = state.log.block_hash_at(progress.match)
+                require(
+                    follower.state.log.block_hash_at(progress.match) == link, "match is not true"
+                )

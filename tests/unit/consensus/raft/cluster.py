@@ -34,7 +34,7 @@ from tallystick.consensus.engine_api import (
     PersistGuard,
     PersistRecord,
     ReadIndex,
-    Restored,
+    RestoredState,
     SendMessage,
     Setup,
     Tick,
@@ -127,12 +127,14 @@ class Cluster:
         final = list(disk.final)
         height, link = len(final), final[-1].link if final else GENESIS
         blocks = [block for block in disk.kept.values() if block.height > height]
-        restored = Restored(disk.record, disk.guard, disk.certificate, Height(height), link, blocks)
+        restored = RestoredState(
+            disk.record, disk.guard, disk.certificate, Height(height), link, blocks
+        )
         member = Member(node, self._engine(node, final, restored), disk, final, disk.certificate)
         member.held, member.epoch = {block.link: block for block in blocks}, epoch_after(final)
         return member
 
-    def _engine(self, node: NodeId, final: list[Block], restored: Restored) -> Raft:
+    def _engine(self, node: NodeId, final: list[Block], restored: RestoredState) -> Raft:
         setup = Setup(
             node,
             {member: KEYS[member] for member in self.ids},
@@ -235,7 +237,9 @@ class Cluster:
             step.guard,
         ]
         guard = next((candidate for candidate in reversed(guards) if candidate is not None), None)
-        restored = Restored(None, guard, member.certificate, Height(member.height), member.link, ())
+        restored = RestoredState(
+            None, guard, member.certificate, Height(member.height), member.link, ()
+        )
         member.engine = self._engine(member.node, member.final, restored)
         member.epoch, member.behind, member.hint = epoch_after(member.final), None, None
         member.executed.clear()
@@ -549,11 +553,11 @@ class Cluster:
         """Make `node` time out first and win the election."""
         member = self.members[NodeId(node)]
         for other in self.members.values():
-            other.state.clock.clear_leader_contact()
-        member.state.clock.no_campaign_until_ms = 0
+            other.state.election_timer.clear_leader_contact()
+        member.state.election_timer.no_campaign_until_ms = 0
         for _ in range(3):  # the first pre-vote may only reveal the other nodes' term
             if not member.state.is_leader:
-                member.state.clock.deadline_ms = self.now_ms
+                member.state.election_timer.deadline_ms = self.now_ms
                 self.feed(node, Tick())
                 self.quiesce()
         require(member.state.is_leader, f"{node} did not win: {member.traces[-3:]}")

@@ -63,4 +63,4 @@ def last_append(cluster: Cluster, sender: int, to: int) -> AppendEntries:
 
 
 def link_at(cluster: Cluster, node: int, height: int) -> bytes | None:
-    return cluster.members[cluster.ids[node]].state.log.link_at(height)
+    return cluster.members[cluster.ids[node]].state.log.block_hash_at(height)

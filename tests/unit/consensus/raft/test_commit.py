@@ -74,7 +74,7 @@ def test_entry_from_older_term_is_not_committed_by_counting_replicas() -> None:
     deliver_messages(cluster, AppendAck, sender=1)
     progress = leader.state.progress
     assert [progress[cluster.ids[node]].match for node in (1, 2)] == [2, 2]
-    assert leader.state.commit == 1, "an entry of an older term counted"
+    assert leader.state.commit_index == 1, "an entry of an older term counted"
     assert not find_messages(cluster, Countersignature)
     # Node 4 can indeed still overwrite the block.
     cluster.drop_messages()
@@ -96,7 +96,7 @@ def _elect_without_replicating(cluster: Cluster, node: int) -> None:
     for _ in range(50):
         if not validator.state.is_leader and not cluster.wires and not validator.steps:
             # The first pre-vote may only reveal the other nodes' term.
-            validator.state.clock.deadline_ms = cluster.now_ms
+            validator.state.election_timer.deadline_ms = cluster.now_ms
             cluster.tick()
         drop_matching(
             cluster, lambda wire: isinstance(wire.message, AppendEntries) and wire.sender == node
@@ -122,8 +122,8 @@ def test_log_still_commits_after_repeated_leader_crashes() -> None:
         node = (turn + 1) % 3
         cluster.drop_messages()
         for validator in cluster.members.values():
-            validator.state.clock.clear_leader_contact()
-            validator.state.clock.no_campaign_until_ms = 0
+            validator.state.election_timer.clear_leader_contact()
+            validator.state.election_timer.no_campaign_until_ms = 0
         _elect_without_replicating(cluster, node)
         cluster.tick(60)
         for _ in range(3):
@@ -165,7 +165,7 @@ def test_match_index_ignores_reject_hints_and_never_decreases() -> None:
             inject_message(cluster, 0, node, nack)
     matches_after = {peer: progress.match for peer, progress in leader.progress.items()}
     assert matches_after == matches_before, "a hint moved match"
-    assert leader.commit == 1
+    assert leader.commit_index == 1
     inject_message(
         cluster, 0, 1, AppendAck(leader.setup.epoch, leader.term, Height(0), 1, Height(0))
     )
@@ -179,7 +179,7 @@ def test_ack_of_unsent_entries_is_ignored() -> None:
         cluster, 0, 1, AppendAck(leader.setup.epoch, leader.term, Height(99), 1, Height(0))
     )
     assert leader.progress[cluster.ids[1]].match == 1
-    assert leader.commit == 1
+    assert leader.commit_index == 1
 
 
 def test_stale_append_does_not_truncate_committed_entries() -> None:
@@ -199,14 +199,14 @@ def test_stale_append_does_not_truncate_committed_entries() -> None:
         cluster.tick(20)
     follower = cluster.members[cluster.ids[1]].state
     last_height = follower.log.last_height
-    assert follower.commit >= 2
+    assert follower.commit_index >= 2
     assert follower.final_height == 1
-    links = [follower.log.link_at(height) for height in range(1, last_height + 1)]
+    links = [follower.log.block_hash_at(height) for height in range(1, last_height + 1)]
     epoch, term = follower.setup.epoch, follower.term
     stale_append = AppendEntries(epoch, term, Height(1), View(1), (), Height(1), 1)
     inject_message(cluster, 1, 0, stale_append)
     inject_message(cluster, 1, 0, AppendEntries(epoch, term, Height(0), View(0), (), Height(0), 1))
-    assert [follower.log.link_at(height) for height in range(1, last_height + 1)] == links
+    assert [follower.log.block_hash_at(height) for height in range(1, last_height + 1)] == links
     # A leader whose next index is too low resends everything, which changes nothing.
     progress = cluster.members[cluster.ids[0]].state.progress[cluster.ids[1]]
     progress.next, progress.probing, progress.paused = 2, True, False
@@ -215,7 +215,7 @@ def test_stale_append_does_not_truncate_committed_entries() -> None:
     resent_append = last_append(cluster, 0, 1)
     assert resent_append.prev_height == 1
     deliver_messages(cluster, AppendEntries, to=1)
-    assert [follower.log.link_at(height) for height in range(1, last_height + 1)] == links
+    assert [follower.log.block_hash_at(height) for height in range(1, last_height + 1)] == links
     assert not cluster.members[cluster.ids[1]].alarms
 
 
@@ -264,7 +264,7 @@ def test_ack_covers_only_entries_of_its_append() -> None:
     )
     assert follower.state.log.last_height == 3
     assert follower.state.verified_height == 1
-    assert follower.state.commit == 1, "the commit index went past the append"
+    assert follower.state.commit_index == 1, "the commit index went past the append"
     promise_batches = [step.messages for step in follower.steps]
     ack_batches = [
         acks for acks in (_decode_acks(promises) for promises in promise_batches) if acks
@@ -319,7 +319,9 @@ def _commit_by_counting(state: RaftState) -> None:
     if state.is_leader:
         matches = {peer: progress.match for peer, progress in state.progress.items()}
         matches[state.me] = state.own_match
-        state.commit = max(state.commit, Height(state.configuration.committed_index(matches)))
+        state.commit_index = max(
+            state.commit_index, Height(state.configuration.committed_index(matches))
+        )
 
 
 def test_figure_8_scenario_detects_commit_by_counting_replicas(

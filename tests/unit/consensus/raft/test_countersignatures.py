@@ -52,7 +52,7 @@ def test_countersignature_waits_for_fsync() -> None:
     cluster.sync(0)
     for wire in find_messages(cluster, AppendAck):
         cluster.deliver(wire)
-    assert cluster.members[cluster.ids[0]].state.commit == 2
+    assert cluster.members[cluster.ids[0]].state.commit_index == 2
     assert not find_messages(cluster, Countersignature, sender=0)
     cluster.sync(0)
     assert find_messages(cluster, Countersignature, sender=0)
@@ -250,9 +250,9 @@ def test_mutant_that_countersigns_on_append_is_detected(
     original = countersignatures.sign_committed_entries
 
     def sign_before_commit(state: RaftState, now_ms: int) -> None:
-        commit, state.commit = state.commit, state.log.last_height
+        commit, state.commit_index = state.commit_index, state.log.last_height
         original(state, now_ms)
-        state.commit = commit
+        state.commit_index = commit
 
     monkeypatch.setattr(countersignatures, "sign_committed_entries", sign_before_commit)
     with pytest.raises(
@@ -270,5 +270,5 @@ def test_follower_fetches_final_block_it_cannot_execute() -> None:
     cluster = cluster_led_by(0)
     cluster.validate = lambda node, request: None if node == 2 else ValidationResult.AGREE
     cluster.add_work(0)
-    cluster.run_for(4 * cluster.members[cluster.ids[0]].state.clock.heartbeat_ms)
+    cluster.run_for(4 * cluster.members[cluster.ids[0]].state.election_timer.heartbeat_ms)
     assert cluster.heights() == [2, 2, 2]

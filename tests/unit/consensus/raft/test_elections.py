@@ -84,7 +84,7 @@ def test_node_votes_once_per_term_across_crash() -> None:
     """
     cluster = Cluster(3)
     for node in (1, 2):
-        cluster.members[cluster.ids[node]].state.clock.deadline_ms = 0
+        cluster.members[cluster.ids[node]].state.election_timer.deadline_ms = 0
     epoch = cluster.members[cluster.ids[0]].state.setup.epoch
     vote_request = RequestVote(epoch, View(5), False, View(0), Height(0), Height(0), False)
     inject_message(cluster, 0, 1, vote_request)
@@ -276,7 +276,7 @@ def test_simultaneous_pre_votes_do_not_split_vote() -> None:
     cluster = cluster_led_by(0, members=4)
     cluster.crash(0)
     for node in (1, 2, 3):
-        cluster.members[cluster.ids[node]].state.clock.deadline_ms = cluster.now_ms
+        cluster.members[cluster.ids[node]].state.election_timer.deadline_ms = cluster.now_ms
     cluster.tick()
     cluster.quiesce()
     assert cluster.leader == 1
@@ -286,7 +286,7 @@ def test_simultaneous_pre_votes_do_not_split_vote() -> None:
 def test_leader_is_elected_after_preferred_candidate_crashes() -> None:
     cluster = cluster_led_by(0, members=3)
     cluster.crash(0)
-    cluster.members[cluster.ids[1]].state.clock.deadline_ms = cluster.now_ms
+    cluster.members[cluster.ids[1]].state.election_timer.deadline_ms = cluster.now_ms
     cluster.tick()
     deliver_messages(cluster, RequestVote)
     cluster.crash(1)

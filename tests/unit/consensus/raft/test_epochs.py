@@ -142,7 +142,7 @@ def test_log_rejects_entries_above_closing_block() -> None:
     with pytest.raises(InvariantError, match="can be carried over"):
         log.carry_over_last_entry(View(1))
     assert log.carry_over_last_entry(View(3)) == Entry(View(3), closing_block, carried=True)
-    assert (log.last_term, log.last_link, log.last_height) == (3, closing_block.link, 1)
+    assert (log.last_term, log.last_hash, log.last_height) == (3, closing_block.link, 1)
 
 
 # -- the leader crashes at each step --
@@ -168,14 +168,14 @@ def crash_after_local_commit(cluster: Cluster) -> None:
     cluster.sync(0)
     deliver_messages(cluster, AppendEntries, 0)
     deliver_messages(cluster, AppendAck, to=0)
-    assert get_state(cluster, 0).commit == 2
+    assert get_state(cluster, 0).commit_index == 2
     cluster.crash(0)
 
 
 def crash_after_one_follower_commits(cluster: Cluster) -> None:
     commit_on_leader(cluster)
     deliver_messages(cluster, AppendEntries, 0, 1)
-    assert get_state(cluster, 1).commit == 2
+    assert get_state(cluster, 1).commit_index == 2
     cluster.crash(0, 9)
 
 
@@ -232,9 +232,9 @@ def test_closing_block_from_old_term_is_not_committed_by_counting_replicas() -> 
     cluster = cluster_with_closing_block()
     crash_after_full_replication(cluster)
     cluster.drop_messages()
-    cluster.members[NodeId(1)].state.clock.clear_leader_contact()
-    cluster.members[NodeId(2)].state.clock.clear_leader_contact()
-    get_state(cluster, 1).clock.deadline_ms = cluster.now_ms
+    cluster.members[NodeId(1)].state.election_timer.clear_leader_contact()
+    cluster.members[NodeId(2)].state.election_timer.clear_leader_contact()
+    get_state(cluster, 1).election_timer.deadline_ms = cluster.now_ms
     cluster.tick()
     for message_type in (RequestVote, RequestVoteReply, RequestVote):
         cluster.sync(1)
@@ -246,18 +246,18 @@ def test_closing_block_from_old_term_is_not_committed_by_counting_replicas() -> 
     assert appends
     assert all(isinstance(append, AppendEntries) and append.prev_height == 1 for append in appends)
     cluster.sync(1)
-    assert get_state(cluster, 1).commit == 1
+    assert get_state(cluster, 1).commit_index == 1
     # A stale empty append at the old entry's position has no effect, because the terms must match.
     deliver_messages(cluster, AppendEntries, 1, 2)
     assert get_last_entry(cluster, 2) == (get_state(cluster, 1).term, 2, True)
     deliver_messages(cluster, AppendAck, 2, 1)
-    assert get_state(cluster, 1).commit == 2
+    assert get_state(cluster, 1).commit_index == 2
 
 
 def test_committed_closing_block_survives_leader_change() -> None:
     cluster = cluster_with_closing_block()
     crash_after_one_follower_commits(cluster)
-    closing_link = get_state(cluster, 1).log.last_link
+    closing_link = get_state(cluster, 1).log.last_hash
     cluster.drop_messages()
     cluster.elect(2)
     assert min(cluster.heights()[1:]) >= 2
@@ -375,7 +375,10 @@ def test_cluster_converges_after_partition_at_epoch_boundary() -> None:
 
 
 def make_next_epoch_engine(
-    node: int, validator_count: int, epoch: int = 1, restored: engine_api.Restored | None = None
+    node: int,
+    validator_count: int,
+    epoch: int = 1,
+    restored: engine_api.RestoredState | None = None,
 ) -> Raft:
     cluster = cluster_with_closing_block()
     cluster.quiesce()
@@ -384,7 +387,7 @@ def make_next_epoch_engine(
         NodeId(node_id): (bytes([node_id]) * 32 if node_id > 8 else KEYS[NodeId(node_id)])
         for node_id in range(validator_count)
     }
-    restored_state = restored or engine_api.Restored(
+    restored_state = restored or engine_api.RestoredState(
         None, None, validator.certificate, Height(2), validator.link, ()
     )
     setup = engine_api.Setup(

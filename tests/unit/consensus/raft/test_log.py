@@ -15,14 +15,14 @@ from tests.unit.consensus.raft.owner import GENESIS, make_block
 def make_log(*terms: int) -> RaftLog:
     log = RaftLog(Height(0), View(0), GENESIS)
     for nonce, term in enumerate(terms):
-        log.append(Entry(View(term), make_block(log.last_height + 1, log.last_link, 0, nonce)))
+        log.append(Entry(View(term), make_block(log.last_height + 1, log.last_hash, 0, nonce)))
     return log
 
 
 def test_log_reports_terms_and_last_entry() -> None:
     log = make_log(1, 1, 3)
     assert [log.term_at(height) for height in range(5)] == [0, 1, 1, 3, None]
-    assert (log.last_height, log.last_term, log.last_link) == (3, 3, log.link_at(3))
+    assert (log.last_height, log.last_term, log.last_hash) == (3, 3, log.block_hash_at(3))
     assert (log.find_last_height_by_term(View(2), 9), log.find_last_height_by_term(View(0), 3)) == (
         2,
         0,
@@ -32,19 +32,19 @@ def test_log_reports_terms_and_last_entry() -> None:
 def test_append_rejects_wrong_height_parent_or_term() -> None:
     log = make_log(2)
     with pytest.raises(InvariantError, match="does not follow"):
-        log.append(Entry(View(2), make_block(3, log.last_link, 0, 9)))
+        log.append(Entry(View(2), make_block(3, log.last_hash, 0, 9)))
     with pytest.raises(InvariantError, match="does not follow"):
         log.append(Entry(View(2), make_block(2, GENESIS, 0, 9)))
     with pytest.raises(InvariantError, match="term is lower"):
-        log.append(Entry(View(1), make_block(2, log.last_link, 0, 9)))
+        log.append(Entry(View(1), make_block(2, log.last_hash, 0, 9)))
 
 
 def test_compaction_keeps_later_entries_and_limits_truncation() -> None:
     log = make_log(1, 1, 2, 2)
-    links = [log.link_at(height) for height in range(5)]
+    links = [log.block_hash_at(height) for height in range(5)]
     log.compact_to(2)
-    assert (log.base_height, log.base_term, log.base_link) == (2, 1, links[2])
-    assert [log.link_at(height) for height in range(1, 5)] == [None, *links[2:]]
+    assert (log.base_height, log.base_term, log.base_hash) == (2, 1, links[2])
+    assert [log.block_hash_at(height) for height in range(1, 5)] == [None, *links[2:]]
     assert log.term_at(1) is None
     with pytest.raises(InvariantError, match="compacted"):
         log.truncate_from(Height(2))
@@ -55,12 +55,12 @@ def test_compaction_keeps_later_entries_and_limits_truncation() -> None:
 
 def test_rebased_log_keeps_only_matching_tail() -> None:
     log = make_log(1, 1, 2)
-    matching_link = log.link_at(2)
+    matching_link = log.block_hash_at(2)
     assert matching_link is not None
     log.reset_to(Height(2), View(1), matching_link)
     assert log.last_height == 3
     log.reset_to(Height(2), View(5), Link(bytes(32)))
-    assert (log.last_height, log.last_term, log.last_link) == (2, 5, bytes(32))
+    assert (log.last_height, log.last_term, log.last_hash) == (2, 5, bytes(32))
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_timeout_doubles_up_to_cap_and_resets_on_progress() -> None:
     election_clock = make_clock()
     spans = []
     for failure_count in range(4):
-        election_clock.failed = failure_count
+        election_clock.failed_elections = failure_count
         spans.append(election_clock.timeout_max_ms)
     assert spans == [400, 400, 800, 1_000]
     election_clock.reset_backoff()

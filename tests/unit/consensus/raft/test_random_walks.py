@@ -55,7 +55,9 @@ def _any_log_may_lead(state: RaftState, request: object) -> bool:
 
 
 def _trust_commit_index(state: RaftState) -> None:
-    state.commit = Height(max(state.commit, min(state.leader_commit, state.log.last_height)))
+    state.commit_index = Height(
+        max(state.commit_index, min(state.leader_commit, state.log.last_height))
+    )
 
 
 def _acknowledge_whole_log(state: RaftState, match: Height, round_: int) -> None:
@@ -70,7 +72,7 @@ def _serve_read_unconfirmed(state: RaftState, requester: NodeId, token: int, now
     infinite lease.
     """
     if requester == state.me:
-        state.effects.append(IndexKnown(token, state.commit))
+        state.effects.append(IndexKnown(token, state.commit_index))
 
 
 @pytest.mark.parametrize(

@@ -101,7 +101,7 @@ def test_paused_former_leader_serves_no_stale_read() -> None:
     cluster.partition({0}, {1, 2})
     cluster.drop_messages()
     for node in (1, 2):
-        cluster.members[cluster.ids[node]].state.clock.clear_leader_contact()
+        cluster.members[cluster.ids[node]].state.election_timer.clear_leader_contact()
     # Node 0 is paused. It receives no ticks and still considers itself the leader.
     for _ in range(400):
         cluster.now_ms += 5
@@ -127,9 +127,9 @@ def test_leader_refuses_reads_before_commit_in_own_term() -> None:
     cluster = cluster_led_by(0)
     cluster.crash(0)
     for validator in (cluster.members[cluster.ids[1]], cluster.members[cluster.ids[2]]):
-        validator.state.clock.clear_leader_contact()
+        validator.state.election_timer.clear_leader_contact()
     leader = cluster.members[cluster.ids[1]]
-    leader.state.clock.deadline_ms = cluster.now_ms
+    leader.state.election_timer.deadline_ms = cluster.now_ms
     cluster.tick()
     for _ in range(10):
         drop_matching(cluster, lambda wire: isinstance(wire.message, AppendEntries))

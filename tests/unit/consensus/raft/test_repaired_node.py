@@ -77,7 +77,7 @@ def test_follower_behind_compaction_is_probed_once_per_heartbeat(
         cluster.quiesce()
     progress = leader.progress[cluster.ids[2]]
     assert progress.match < leader.log.base_height
-    assert cluster.members[cluster.ids[2]].state.incoming[-1].block.height >= 3
+    assert cluster.members[cluster.ids[2]].state.queued_entries[-1].block.height >= 3
     deliver, probe_times = cluster.deliver, []
 
     def record_and_deliver(wire: InFlightMessage, keep: bool = False) -> None:
@@ -87,5 +87,5 @@ def test_follower_behind_compaction_is_probed_once_per_heartbeat(
 
     monkeypatch.setattr(cluster, "deliver", record_and_deliver)
     heartbeats = 10
-    cluster.run_for(heartbeats * leader.clock.heartbeat_ms)
+    cluster.run_for(heartbeats * leader.election_timer.heartbeat_ms)
     assert heartbeats // 2 <= len(probe_times) <= 3 * heartbeats

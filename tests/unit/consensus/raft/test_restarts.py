@@ -43,9 +43,9 @@ def test_leader_counts_itself_only_after_fsync() -> None:
     for wire in find_messages(cluster, AppendAck, sender=1):
         cluster.deliver(wire)
     state = cluster.members[cluster.ids[0]].state
-    assert (state.own_match, state.commit) == (1, 1)
+    assert (state.own_match, state.commit_index) == (1, 1)
     cluster.sync(0)
-    assert (state.own_match, state.commit) == (2, 2)
+    assert (state.own_match, state.commit_index) == (2, 2)
 
 
 @pytest.mark.parametrize("synced", range(4))
@@ -241,7 +241,7 @@ def test_catch_up_during_truncation_drops_tail_and_replacement(
     cluster.restart(0)
     cluster.validate = lambda node, request: None if node == 0 else ValidationResult.AGREE
     validator = cluster.members[cluster.ids[0]]
-    while not validator.state.incoming:
+    while not validator.state.queued_entries:
         cluster.tick(5)
         cluster.sync(1)
         for wire in list(cluster.wires):
@@ -255,14 +255,14 @@ def test_catch_up_during_truncation_drops_tail_and_replacement(
     assert certificate is not None
     cluster.feed(0, _make_received_event(1, Decided(certificate)))
     assert cluster.catch_up(0, 1)
-    assert not validator.state.incoming
-    assert validator.state.log.last_link == certificate.link
+    assert not validator.state.queued_entries
+    assert validator.state.log.last_hash == certificate.link
     cluster.crash(0, synced and len(validator.steps))
     cluster.validate = lambda node, request: ValidationResult.AGREE
     cluster.restart(0)
     restarted_state = cluster.members[cluster.ids[0]].state
     if synced:
-        assert (restarted_state.log.last_height, restarted_state.log.last_link) == (
+        assert (restarted_state.log.last_height, restarted_state.log.last_hash) == (
             certificate.height,
             certificate.link,
         )

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from typer.testing import CliRunner
 
 from tallystick.cli.bootstrap.commands import network_app
-from tallystick.consensus.engine_api import Restored
+from tallystick.consensus.engine_api import RestoredState
 from tallystick.consensus.pbft import Pbft
 from tallystick.consensus.raft import Raft
 from tallystick.network.proofs.quorum_certificates import (
@@ -55,7 +55,7 @@ def test_member_set_from_genesis_uses_its_engine() -> None:
 def test_engine_name_selects_engine_class() -> None:
     member = Cluster(1).members[NodeId(0)]
     setup, crypto = member.state.setup, member.state.crypto
-    empty_state = Restored(None, None, None, Height(0), setup.genesis_link, ())
+    empty_state = RestoredState(None, None, None, Height(0), setup.genesis_link, ())
     assert isinstance(create_engine("pbft", setup, crypto, empty_state, 0), Pbft)
     assert isinstance(create_engine("raft", setup, crypto, empty_state, 0), Raft)
 

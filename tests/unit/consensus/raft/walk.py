@@ -114,8 +114,8 @@ def apply_action(cluster: Cluster, rng: Random, action: str) -> None:
         case "expire" if member.up:
             # All nodes lose the leader at the same time, and this node times out first.
             for other in cluster.members.values():
-                other.state.clock.clear_leader_contact()
-            member.state.clock.deadline_ms = cluster.now_ms
+                other.state.election_timer.clear_leader_contact()
+            member.state.election_timer.deadline_ms = cluster.now_ms
             cluster.tick()
         case "read" if member.up:
             cluster.read(node)
@@ -180,6 +180,6 @@ def check_recovery(cluster: Cluster) -> WalkResult:
 def describe_cluster(cluster: Cluster) -> str:
     return "; ".join(
         f"{node}: {member.engine.status()} log={member.state.log.last_height}"
-        f" commit={member.state.commit} behind={member.behind is not None} {member.alarms}"
+        f" commit={member.state.commit_index} behind={member.behind is not None} {member.alarms}"
         for node, member in cluster.members.items()
     )

@@ -162,7 +162,7 @@ def assert_matches_schema(
     if schema_type.tag == f"{XS}simpleType":
         assert isinstance(definition, FieldFormat), path
         probes = [*PROBES, *build_extra_probes(schema_type)]
-        our_results = [definition.misfit(probe) is None for probe in probes]
+        our_results = [definition.find_schema_error(probe) is None for probe in probes]
         mismatches = [
             probe
             for probe, our_result, schema_result in zip(

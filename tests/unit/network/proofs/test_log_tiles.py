@@ -90,7 +90,7 @@ def test_incremental_export_contains_all_new_tiles(size: int, before: int) -> No
     size.
     """
     before = min(before, size)
-    exported_tiles = {tile for tile in iter_tiles(before) if tile.full}
+    exported_tiles = {tile for tile in iter_tiles(before) if tile.is_full}
     assert set(iter_tiles(size)) <= exported_tiles | set(iter_tiles(size, before))
     for tile in exported_tiles & set(iter_tiles(size)):
         assert tile.build_content(FULL, LINKS) == tile.build_content(

@@ -23,7 +23,7 @@ from tallystick.network.wire.transactions.controls import LimitRow, Period, Rest
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.node.api.app import HANDLERS
 from tallystick.node.api.cpu_throttle import CpuThrottle
-from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS, Network
+from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, Network
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.maintenance.prune.archive import Archive
@@ -73,7 +73,7 @@ class ApiCaller:
         parts = SimpleNamespace(
             node=node, network=network, waits=lambda *_: False, confidential=False
         )
-        request.app = {PARTS: parts, CPU_THROTTLE: CpuThrottle()}
+        request.app = {DEPENDENCIES: parts, CPU_THROTTLE: CpuThrottle()}
         request.match_info = {
             "account": query.pop("of", self.harness.customer.hex()),
             "id": id_.hex(),

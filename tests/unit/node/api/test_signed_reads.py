@@ -14,7 +14,7 @@ from tallystick.node.api import status_handlers
 from tallystick.node.api.app import HANDLERS
 from tallystick.node.api.block_feed import LONG_POLLS
 from tallystick.node.api.cpu_throttle import CpuThrottle
-from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS, Network
+from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, Network
 from tallystick.node.core.sync import recent_writes
 from tallystick.node.core.sync.recent_writes import RECENT_MS, RecentWrites
 from tallystick.server.auth.tokens import Principal, Scope
@@ -49,7 +49,7 @@ def build_request(network, principal, query="", **path) -> FakeRequest:
         read_signer=SimpleNamespace(sign_statement=lambda statement: SIGNATURE),
     )
     request = FakeRequest({PRINCIPAL: principal})
-    request.app = {PARTS: parts, LONG_POLLS: set(), CPU_THROTTLE: CpuThrottle()}
+    request.app = {DEPENDENCIES: parts, LONG_POLLS: set(), CPU_THROTTLE: CpuThrottle()}
     request.match_info, request.query, request.headers = path, URL(f"/?{query}").query, {}
     return request
 
@@ -132,7 +132,9 @@ async def test_rejected_duplicate_of_another_bank_is_reported_as_unknown(network
 
 async def test_halt_reason_and_metrics_are_hidden_from_a_bank(network):
     request = build_request(network, Principal("", frozenset({Scope.READ_METRICS}), BANK))
-    request.app[PARTS].node.status = lambda: SimpleNamespace(halted="balance 12345 is negative")
+    request.app[DEPENDENCIES].node.status = lambda: SimpleNamespace(
+        halted="balance 12345 is negative"
+    )
     with pytest.raises(Refused, match="halted: its operator can find the reason"):
         await status_handlers.get_liveness(request)
     with pytest.raises(Refused, match="belongs to no bank"):

@@ -292,7 +292,7 @@ def test_new_node_joins_pruned_network_and_serves_every_epoch_change(
 
     store, fetcher = run_join(network, FakeSnapshotSources(network, _1=forge_page))
 
-    assert set(fetcher.dropped) == {1}
+    assert set(fetcher.dropped_peers) == {1}
     joined = Ledger(network.genesis, store)
     assert joined.state.root == network.ledger.state.root
     for ledger in (joined, network.ledger):

@@ -51,7 +51,7 @@ def test_later_certificates_are_untrusted_without_epoch_row(cluster: EpochNetwor
     del rows[EPOCH_1_KEY]
     findings = verify_rows(cluster, rows, Depth.HEADERS).findings
     assert findings[0].key == EPOCH_1_KEY
-    assert any("the validator set of epoch 1 is unknown" in finding.what for finding in findings)
+    assert any("the validator set of epoch 1 is unknown" in finding.message for finding in findings)
 
 
 def test_rebuild_crosses_epoch_change_with_any_block_missing(cluster: EpochNetwork) -> None:

@@ -88,7 +88,7 @@ def test_repair_stays_encrypted_and_keeps_keyring_with_old_ledger(
     open_store(directory, [KEY]).close()  # reopening flushes the log to a table file
     table_file = max((directory / "ledger").glob("*.ldb"))
     flip_bits(table_file, table_file.stat().st_size // 2)
-    target = RepairTarget(directory, cluster.genesis, member=False, keys=[KEY])
+    target = RepairTarget(directory, cluster.genesis, is_validator=False, keys=[KEY])
     result = asyncio.run(
         repair(target, FakePeer(cluster).request_blocks, check_vote=cluster.keys.verify)
     )

@@ -21,7 +21,7 @@ class FakeMachine:
         for _ in range(for_ms // 10):
             self.wall_ms += 10
             self.steady_ms += 10
-            self.clock.steady_ms()
+            self.clock.monotonic_ms()
 
 
 def test_clock_returns_unix_milliseconds() -> None:
@@ -33,9 +33,9 @@ def test_monotonic_clock_ignores_wall_clock_jumps() -> None:
     machine = FakeMachine()
     for by_ms in (600_000, -1_200_000):
         machine.wall_ms += by_ms
-        before_ms = machine.clock.steady_ms()
+        before_ms = machine.clock.monotonic_ms()
         machine.advance(3 * HOLD_MS)
-        assert machine.clock.steady_ms() == before_ms + 3 * HOLD_MS
+        assert machine.clock.monotonic_ms() == before_ms + 3 * HOLD_MS
 
 
 def test_clock_jump_is_adopted_only_if_it_persists() -> None:

@@ -15,7 +15,7 @@ from tallystick.node.core.events import BadBody, BodyVerdict
 from tallystick.node.runtime.signature_workers import (
     HANDOFF_MIN,
     OffloadingVerifiers,
-    process_verifiers,
+    create_process_verifiers,
 )
 
 
@@ -35,7 +35,7 @@ async def get_checker_pid(verifiers: OffloadingVerifiers, count: int) -> int:
 
 async def test_large_jobs_use_workers_and_fall_back_to_inline_execution() -> None:
     verifiers = OffloadingVerifiers(
-        PidReportingChecker(), process_verifiers(PidReportingChecker, 1)
+        PidReportingChecker(), create_process_verifiers(PidReportingChecker, 1)
     )
     try:
         assert (
@@ -61,8 +61,8 @@ async def test_large_jobs_use_workers_and_fall_back_to_inline_execution() -> Non
 def test_workers_exit_when_node_is_killed() -> None:
     program = (
         "import asyncio, os\n"
-        "from tallystick.node.runtime.signature_workers import process_verifiers\n"
-        "workers = process_verifiers(object, 1)\n"
+        "from tallystick.node.runtime.signature_workers import create_process_verifiers\n"
+        "workers = create_process_verifiers(object, 1)\n"
         "asyncio.run(workers.start())\n"
         "os.kill(os.getpid(), 9)\n"
     )

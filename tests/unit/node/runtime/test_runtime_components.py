@@ -35,8 +35,8 @@ from tallystick.node.runtime.signature_workers import (
     InlineVerifiers,
     PoolVerifiers,
     Verifiers,
+    create_process_verifiers,
     create_thread_verifiers,
-    process_verifiers,
 )
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.vote_signer import FileVoteSigner, write_vote_key
@@ -146,7 +146,7 @@ def _make_verifiers(kind: str) -> Verifiers:
         case "threads":
             return create_thread_verifiers(LengthChecker(), 2)
         case _:
-            return process_verifiers(LengthChecker, 1)
+            return create_process_verifiers(LengthChecker, 1)
 
 
 @pytest.mark.parametrize("kind", ["inline", "threads", "processes"])
@@ -181,7 +181,7 @@ async def test_inline_verifier_yields_to_event_loop_between_chunks() -> None:
 
 
 async def test_dead_verifier_process_raises_operational_error() -> None:
-    verifiers = process_verifiers(_CrashingChecker, 1)
+    verifiers = create_process_verifiers(_CrashingChecker, 1)
     with pytest.raises(OperationalError, match="verifier process died"):
         await verifiers.check(*_make_bodies(1))
     await verifiers.close()
@@ -197,7 +197,7 @@ class _CrashingChecker:
     "make",
     [
         lambda n: create_thread_verifiers(LengthChecker(), n),
-        lambda n: process_verifiers(LengthChecker, n),
+        lambda n: create_process_verifiers(LengthChecker, n),
     ],
 )
 def test_worker_count_is_limited(make: Callable[[int], PoolVerifiers]) -> None:

@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 
 async def store_approval(site: Installation, number: int) -> StoredApproval:
     async with site.running() as books:
-        now_ms = await books.ask(lambda snapshot: snapshot.as_of.time_ms)
+        now_ms = await books.run_query(lambda snapshot: snapshot.as_of.time_ms)
         digest = bytes([number]) * 32
         envelope = build_envelope(Terms.of(books.genesis), site.erika.account, digest, now_ms, None)
         raw = encode(Transfer(*envelope, site.max.account, "USD", 100))
@@ -38,7 +38,7 @@ async def store_approval(site: Installation, number: int) -> StoredApproval:
 
 async def read_open_approvals(site: Installation) -> list[StoredApproval]:
     async with site.running() as books:
-        page = await books.ask(list_approvals, BANK_VIEWER, True, None, 0)
+        page = await books.run_query(list_approvals, BANK_VIEWER, True, None, 0)
         return [view.stored for view in page.approvals]
 
 

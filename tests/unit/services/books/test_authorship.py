@@ -45,9 +45,9 @@ async def authored_records(request, database, vault, monkeypatch):
         await prepare_databases(books)
 
     async def list_authors():
-        entries = await books.ask(payee_directory.list_payees, CLERK, None, 10, ended=True)
+        entries = await books.run_query(payee_directory.list_payees, CLERK, None, 10, ended=True)
         (note,) = await database.read(notes.list_notes, vault, CLERK, account, None)
-        alert = await books.ask(require_fraud_alert, CLERK, position)
+        alert = await books.run_query(require_fraud_alert, CLERK, position)
         entry_authors = [
             name for listed in entries for name in (listed.entry.author, listed.entry.ended_by)
         ]

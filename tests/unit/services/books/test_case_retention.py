@@ -48,7 +48,7 @@ async def open_investigation(books):
     await books.database.write_durably(raise_alerts, [STORY.make_fan_in_alert()])
     await books.database.write_durably(STORY.store_sanctions_hit, books.keys, STORY.mule.account)
     await file_alerts(books, NOW)
-    hit = (await books.ask(load_case_file, ANNA, 1)).alerts[0].id
+    hit = (await books.run_query(load_case_file, ANNA, 1)).alerts[0].id
     await change_case(books, ANNA, 1, CaseChange(CaseAction.CONFIRM_HIT, "Same.", alert=hit), NOW)
 
 
@@ -88,7 +88,7 @@ async def test_erasure_waits_for_decision_and_retention_period(books, vault):
     _, certified = await erase_subject(books, KINDS, mule, wait_s=0)
     assert "cases" not in certified
     with pytest.raises(Refused, match="no case 1"):
-        await books.ask(load_case_file, ANNA, 1)
+        await books.run_query(load_case_file, ANNA, 1)
     assert (await books.database.read(verify_log, vault, ALDER)).error is None
     assert await open_case(books, ANNA, STORY.other.account, "Numbers are not reused.", NOW) == 2
 
@@ -102,7 +102,7 @@ async def test_erasing_counterparty_or_officer_keeps_case(books, vault):
         assert not any(secret in stored for secret in (LISTED_NAME, "anna", CLOSE.text))
     for name in (LISTED_NAME, "user:anna.keller"):
         await erase_subject(books, KINDS, await find_subject(books, name), wait_s=0)
-    case = await books.ask(load_case_file, ANNA, 1)
+    case = await books.run_query(load_case_file, ANNA, 1)
     assert [alert.source for alert in case.alerts] == ["rule"]
     assert (case.history[-1].author, case.history[-1].text) == ("(erased)", CLOSE.text)
     assert (await books.database.read(verify_log, vault, ALDER)).error is None
@@ -117,7 +117,7 @@ async def test_case_follows_account_when_subjects_are_separated(books, vault):
     await erase_subject(
         books, KINDS, await find_subject(books, STORY.other.account.hex()), wait_s=0
     )
-    assert (await books.ask(load_case_file, ANNA, 1)).history[0].text == "A victim called."
+    assert (await books.run_query(load_case_file, ANNA, 1)).history[0].text == "A victim called."
 
 
 @pytest.mark.slow
@@ -125,14 +125,14 @@ async def test_restore_recovers_cases_and_audit_log_head_reveals_lost_entries(ur
     site = Installation(url, tmp_path)
     async with site.running() as books:
         await open_case(books, ANNA, site.erika.account, "A victim called.", NOW)
-        before = await books.ask(load_case_file, ANNA, 1)
+        before = await books.run_query(load_case_file, ANNA, 1)
     backup = site.back_up()
     async with site.running() as books:
         await change_case(books, ANNA, 1, CLOSE, NOW)
         head = (await books.database.read(verify_log, books.keys, ALDER)).head
     await site.restore(backup)
     async with site.running() as books:
-        assert await books.ask(load_case_file, ANNA, 1) == before
+        assert await books.run_query(load_case_file, ANNA, 1) == before
         assert (await books.database.read(verify_log, books.keys, ALDER)).error is None
         assert (await books.database.read(verify_log, books.keys, ALDER, head)).error is not None
         await books.database.write_durably(

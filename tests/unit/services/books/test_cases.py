@@ -50,7 +50,7 @@ async def raise_and_file(books, *alerts):
 
 
 async def list_case_numbers(books, officer=ANNA, now_ms=NOW, **query):
-    page = await books.ask(list_cases, officer, CaseQuery(**query), now_ms)
+    page = await books.run_query(list_cases, officer, CaseQuery(**query), now_ms)
     return [case.number for case in page.cases]
 
 
@@ -72,16 +72,16 @@ async def test_alerts_are_filed_once_per_bank_and_customer(books, monkeypatch):
         [1, 2],
         [1],
     )
-    assert len((await books.ask(load_case_file, ANNA, 1)).alerts) == 2
+    assert len((await books.run_query(load_case_file, ANNA, 1)).alerts) == 2
     with pytest.raises(Refused, match="no case 2"):
-        await books.ask(load_case_file, BIRCH_OFFICER, 2)
+        await books.run_query(load_case_file, BIRCH_OFFICER, 2)
     with pytest.raises(Refused, match="no case 2"):
         await change_case(books, BIRCH_OFFICER, 2, CLOSE, NOW)
 
     await change_case(books, ANNA, 1, CLOSE, NOW)
     monkeypatch.setattr(filing, "CASE_ALERTS_MAX", 2)
     await raise_and_file(books, *map(STORY.make_fan_in_alert, (2, 3, 4)))
-    later_case = await books.ask(load_case_file, ANNA, 4)
+    later_case = await books.run_query(load_case_file, ANNA, 4)
     assert [(case.number, case.alerts) for case in later_case.other_cases] == [(3, 2), (1, 2)]
     assert len(later_case.earlier_alerts) == 4
 
@@ -98,7 +98,8 @@ async def test_accounts_of_one_customer_share_case(books, monkeypatch):
     )
     assert (
         tuple(
-            account.party.account for account in (await books.ask(load_case_file, ANNA, 1)).accounts
+            account.party.account
+            for account in (await books.run_query(load_case_file, ANNA, 1)).accounts
         )
         == accounts
     )
@@ -113,7 +114,7 @@ async def test_unreviewed_high_scores_raise_alerts_for_payer_bank(database, vaul
     assert (await file_alerts(books, NOW), await file_alerts(books, NOW)) == (6, 0)
     alerts = {
         case_alert.payment.place: case_alert
-        for case_alert in (await books.ask(load_case_file, ANNA, 1)).alerts
+        for case_alert in (await books.run_query(load_case_file, ANNA, 1)).alerts
     }
     assert set(alerts) == set(map(story.get_position, ("abroad", "at home", "let go", "waits")))
     assert MANY_PAYERS in alerts[story.get_position("at home")].details.reasons
@@ -123,7 +124,7 @@ async def test_unreviewed_high_scores_raise_alerts_for_payer_bank(database, vaul
 
 async def test_money_flow_sums_only_settled_payments(books):
     await raise_and_file(books, STORY.make_fan_in_alert(0))
-    (flow,) = (await books.ask(load_case_file, ANNA, 1)).flow.assets
+    (flow,) = (await books.run_query(load_case_file, ANNA, 1)).flow.assets
     assert [(counterparty.total_minor, counterparty.payments) for counterparty in flow.sent] == [
         (3_000_00, 1)
     ]
@@ -152,7 +153,7 @@ async def test_history_records_changes_and_refuses_invalid_ones(books):
         await change_case(books, ANNA, 1, CLOSE, NOW)
     await change_case(books, ANNA, 1, CaseChange(Do.REOPEN, "A victim called."), NOW)
     assert await open_case(books, ANNA, STORY.mule.account, "x" * TEXT_MAX, NOW) == 1
-    case = await books.ask(load_case_file, ANNA, 1)
+    case = await books.run_query(load_case_file, ANNA, 1)
     assert (case.summary.owner, case.summary.outcome) == ("bo.lind", None)
     assert [(event.kind, event.author, event.text) for event in case.history[3:]] == [
         ("decided", "anna.keller", CLOSE.text),
@@ -164,7 +165,7 @@ async def test_history_records_changes_and_refuses_invalid_ones(books):
 async def test_sanctions_hit_shortens_deadline_and_blocks_closing(books, vault):
     hit = await books.database.write_durably(STORY.store_sanctions_hit, vault, STORY.mule.account)
     await file_alerts(books, NOW)
-    case = await books.ask(load_case_file, ANNA, 1)
+    case = await books.run_query(load_case_file, ANNA, 1)
     hit_alert = case.alerts[0]
     assert (hit_alert.details.screened_name, hit_alert.payment.hold_outcome.digest) == (
         LISTED_NAME,
@@ -187,7 +188,9 @@ async def test_case_list_filters_and_paginates(books, vault):
     for state, expected in (("open", [3, 1, 2]), ("all", [3, 2, 1])):
         case_numbers, cursor = [], ""
         while cursor is not None:
-            page = await books.ask(list_cases, ANNA, CaseQuery(state, cursor=cursor, limit=1), NOW)
+            page = await books.run_query(
+                list_cases, ANNA, CaseQuery(state, cursor=cursor, limit=1), NOW
+            )
             case_numbers, cursor = [*case_numbers, page.cases[0].number], page.next
         assert (case_numbers, page.total) == (expected, 3)
     assert await list_case_numbers(books, owner="bo.lind") == [2]
@@ -200,9 +203,9 @@ async def test_case_list_filters_and_paginates(books, vault):
 @pytest.mark.slow
 async def test_rebuild_keeps_cases(books):
     await change_case(books, ANNA, 1, CLOSE, NOW)
-    before = await books.ask(load_case_file, ANNA, 1)
+    before = await books.run_query(load_case_file, ANNA, 1)
     await rebuild_tables(books.database, books.genesis, lambda *_: None, grace_s=0)
-    assert await books.ask(load_case_file, ANNA, 1) == before
+    assert await books.run_query(load_case_file, ANNA, 1) == before
 
 
 async def test_log_verification_detects_tampering(books, vault):
@@ -248,7 +251,7 @@ async def test_supervisor_sees_review_statistics_per_bank(database, vault):
         case_number = await open_case(books, ANNA, story.alice.account, "Unusual.", opened_ms)
         if case_number == 1:
             await change_case(books, ANNA, 1, CLOSE, now_ms)
-    (alder,) = await books.ask(compute_review_statistics, SUPERVISOR, now_ms)
+    (alder,) = await books.run_query(compute_review_statistics, SUPERVISOR, now_ms)
     assert (alder.holds, alder.holds_decided, alder.holds_expired) == (1, 3, 1)
     times = {block.header.height: block.header.time_ms for block in story.town.blocks}
     wait_times = sorted(
@@ -258,7 +261,7 @@ async def test_supervisor_sees_review_statistics_per_bank(database, vault):
     assert alder.hold_median_ms == wait_times[1]
     assert (alder.cases, alder.cases_overdue, alder.cases_closed) == (1, 1, 1)
     assert alder.case_median_ms == 5_000
-    assert await books.ask(compute_review_statistics, ANNA.viewer, now_ms) == ()
+    assert await books.run_query(compute_review_statistics, ANNA.viewer, now_ms) == ()
 
 
 @pytest.mark.parametrize(

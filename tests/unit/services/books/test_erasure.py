@@ -14,7 +14,7 @@ from tallystick.cli.personal_data.report import format_subject_data, subject_dat
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.cache.local_cache import QueryCache
 from tallystick.services.books.database.connections import open_database
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.store import notes, payment_references
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.queries import PaymentQuery, history, list_payments
@@ -47,7 +47,7 @@ async def bank(database, vault):
     account.
     """
     books, erika, max_ = await build_books_with_two_customers(database, vault)
-    books.memory = QueryCache(shared=FakeSharedCache())
+    books.cache = QueryCache(shared=FakeSharedCache())
     return books, erika, max_
 
 
@@ -80,8 +80,8 @@ async def test_erasure_removes_all_data_of_subject_and_keeps_other_subjects(
         PaymentQuery(id="Mustermann, Miete"),
         PaymentQuery(id="rückzahlung an erika"),
     ):
-        assert (await books.ask(list_payments, BANK_VIEWER, query)).lines
-    await books.ask(history, BANK_VIEWER, erika.account, PaymentQuery())
+        assert (await books.run_query(list_payments, BANK_VIEWER, query)).lines
+    await books.run_query(history, BANK_VIEWER, erika.account, PaymentQuery())
     tokens = vault.search_tokens("mustermann, miete", "reference")
     assert find_traces(*(path.read_bytes() for path in tmp_path.iterdir())) == []
 
@@ -100,7 +100,7 @@ async def test_erasure_removes_all_data_of_subject_and_keeps_other_subjects(
         assert vault.search_persons(identifier) == []
     references = [
         line.reference
-        for line in (await books.ask(list_payments, BANK_VIEWER, PaymentQuery())).lines
+        for line in (await books.run_query(list_payments, BANK_VIEWER, PaymentQuery())).lines
     ]
     assert [reference for reference in references if reference] == ["Gebühr Max"]
     assert [
@@ -109,23 +109,23 @@ async def test_erasure_removes_all_data_of_subject_and_keeps_other_subjects(
             notes.list_notes, vault, BANK_VIEWER, max_.account, None
         )
     ] == ["Max rief an"]
-    page = await books.ask(list_payments, BANK_VIEWER, PaymentQuery(id="gebühr max"))
+    page = await books.run_query(list_payments, BANK_VIEWER, PaymentQuery(id="gebühr max"))
     assert len(page.lines) == 1, "others are still found under the new secret"
     assert vault.search_tokens("mustermann, miete", "reference") != tokens
 
     files = [path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()]
     assert len(files) >= 2
     assert find_traces(*files) == []
-    assert books.memory._entries
+    assert books.cache._entries
     published = await BooksSource(books.database, books.genesis, TOPIC).read_events_after(
-        Place(0, 0), 100
+        LedgerPosition(0, 0), 100
     )
     headers = common_headers(format_event_source(1, "books"))
     messages = [encode_event(event, headers).value for event in published.events]
     assert len(messages) > 5
     assert find_traces(*messages) == []
     logs = "".join(capfd.readouterr())
-    cached = json.dumps([repr(books.memory._entries), repr(books.memory._shared.values), logs])
+    cached = json.dumps([repr(books.cache._entries), repr(books.cache._shared.values), logs])
     assert find_traces(cached.encode()) == []
 
 

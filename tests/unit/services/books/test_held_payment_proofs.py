@@ -66,11 +66,11 @@ async def test_statement_proof_must_include_held_payments(database: Database) ->
         assert verdict.ok, verdict
         listed_entries = [entry for block in proven_statement.blocks for entry in block.entries]
         assert len(listed_entries) == entry_count
-        totals = await books.ask(
+        totals = await books.run_query(
             fetch_statement_totals, bank, holder.account, heights[0] + 1, heights[-1]
         )
         period = StatementPeriod(heights[0] + 1, heights[-1])
-        turnovers = await books.ask(fetch_period_turnovers, holder.account, period, totals)
+        turnovers = await books.run_query(fetch_period_turnovers, holder.account, period, totals)
         for books_totals, proven_totals in zip(
             totals, compute_asset_totals(proven_statement), strict=True
         ):

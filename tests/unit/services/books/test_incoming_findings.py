@@ -79,7 +79,7 @@ class FakeLogNodes:
 
 
 async def list_findings(books, viewer=SUPERVISOR):
-    return await books.ask(list_incoming_findings, viewer, ControlQuery())
+    return await books.run_query(list_incoming_findings, viewer, ControlQuery())
 
 
 def test_node_serves_findings_log_in_pages_of_limited_size(monkeypatch):

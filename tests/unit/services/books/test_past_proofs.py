@@ -40,7 +40,7 @@ async def test_past_period_is_proven_by_replaying_blocks(database: Database) -> 
     assert verification.ok, verification
     begin, end = (proven.records[index].block.header.height for index in (0, -1))
     assert (begin, end) == (4, last_height)
-    indexed_totals = await books.ask(fetch_statement_totals, BANK, account, 5, last_height)
+    indexed_totals = await books.run_query(fetch_statement_totals, BANK, account, 5, last_height)
     assert {total.asset: total.closing_minor for total in compute_asset_totals(proven)} == {
         total.asset.code: total.closing_minor for total in indexed_totals
     }
@@ -92,7 +92,7 @@ async def test_divergent_replay_fails_proof_job(
         await generate_proofs(database, town.genesis)
     failed_job = await database.read(find_proof_job, alice.account, 1, 2)
     assert failed_job is not None
-    assert "block 1 with this release does not reproduce" in failed_job.why
+    assert "block 1 with this release does not reproduce" in failed_job.error_message
     results = [await database.write_durably(add_proof_job, alice.account, 1, 2) for _ in range(2)]
     assert [job.is_open for job in results] == [False, True], "it is told once, then tried again"
 

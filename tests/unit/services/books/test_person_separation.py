@@ -44,7 +44,7 @@ class Clerk:
         assert result.added == 1
 
     async def remove(self, name):
-        (match,) = await self.books.ask(payee_directory.match_payees, BANK_VIEWER, [name])
+        (match,) = await self.books.run_query(payee_directory.match_payees, BANK_VIEWER, [name])
         await payee_directory.remove_payee(
             self.books, BANK_VIEWER, match.payees[0].entry.id, next(self._clock)
         )

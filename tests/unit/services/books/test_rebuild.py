@@ -68,9 +68,9 @@ async def test_rebuild_keeps_rows_and_drops_old_tables(database: Database) -> No
     await database.write(initialize_books, ledger.genesis)
     await database.write(index_ranges, BlockWriter(), verify_ranges(ledger))
     books = Books(database, ledger.genesis)
-    rows_before = await books.ask(read_all_rows)
+    rows_before = await books.run_query(read_all_rows)
     await rebuild_tables(database, ledger.genesis, ignore_progress, grace_s=0)
-    assert await books.ask(read_all_rows) == rows_before
+    assert await books.run_query(read_all_rows) == rows_before
     assert await database.read(read_generations) == [(2, "current")]
     names = await database.read(lambda connection: inspect(connection).get_table_names())
     assert [name for name in names if name.endswith("_1")] == []
@@ -114,10 +114,10 @@ async def test_follower_keeps_writing_during_rebuild(
     await follower_task
     assert progress
     books = Books(database, ledger.genesis)
-    rows_after = await books.ask(read_all_rows)
+    rows_after = await books.run_query(read_all_rows)
     assert len(rows_after["blocks"]) == len(ledger.blocks) + 1
     await rebuild_tables(database, ledger.genesis, ignore_progress, grace_s=0)
-    assert await books.ask(read_all_rows) == rows_after
+    assert await books.run_query(read_all_rows) == rows_after
 
 
 async def test_killed_rebuild_resumes_and_cleans_up(
@@ -128,7 +128,7 @@ async def test_killed_rebuild_resumes_and_cleans_up(
     await database.write(initialize_books, ledger.genesis)
     await database.write(index_ranges, BlockWriter(), verify_ranges(ledger))
     books = Books(database, ledger.genesis)
-    rows_before, killed_heights = await books.ask(read_all_rows), []
+    rows_before, killed_heights = await books.run_query(read_all_rows), []
 
     def kill(height: int, goal: int) -> None:
         killed_heights.append(height)
@@ -137,10 +137,10 @@ async def test_killed_rebuild_resumes_and_cleans_up(
     for _ in range(2):
         with pytest.raises(Killed):
             await rebuild_tables(database, ledger.genesis, kill, grace_s=0)
-        assert await books.ask(read_all_rows) == rows_before
+        assert await books.run_query(read_all_rows) == rows_before
     assert killed_heights[1] > killed_heights[0] > 0, "the second one began anew"
     await rebuild_tables(database, ledger.genesis, ignore_progress, grace_s=0)
-    assert await books.ask(read_all_rows) == rows_before
+    assert await books.run_query(read_all_rows) == rows_before
     assert await database.read(read_generations) == [(2, "current")]
 
 

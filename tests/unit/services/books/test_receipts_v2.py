@@ -11,7 +11,7 @@ from tallystick.network.proofs.receipts import Receipt2, Status
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import get_payment
 from tallystick.services.books.queries.receipt_redaction import fetch_visible_receipt
@@ -30,7 +30,7 @@ from tests.books.runs import iter_encoded_ranges
 BANKS = {"payer's": Viewer("a", participant=ALDER), "payee's": Viewer("b", participant=BIRCH)}
 
 
-def make_level_2_ledger() -> tuple[FakeLedger, Place]:
+def make_level_2_ledger() -> tuple[FakeLedger, LedgerPosition]:
     """Return a level 2 ledger and the position of a payment that nearly reached a limit."""
     ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
     alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
@@ -39,7 +39,7 @@ def make_level_2_ledger() -> tuple[FakeLedger, Place]:
     (outcome, _) = ledger.seal(
         ledger.make_transfer(alice, bob, CAP_MINOR), ledger.make_transfer(alice, bob, CAP_MINOR + 1)
     )
-    return ledger, Place(outcome.height, outcome.index)
+    return ledger, LedgerPosition(outcome.height, outcome.index)
 
 
 async def test_only_payers_bank_sees_findings(
@@ -47,7 +47,9 @@ async def test_only_payers_bank_sees_findings(
 ) -> None:
     ledger, position = make_level_2_ledger()
     books = await load_books(database, ledger)
-    payer, payee = [await books.ask(get_payment, viewer, position) for viewer in BANKS.values()]
+    payer, payee = [
+        await books.run_query(get_payment, viewer, position) for viewer in BANKS.values()
+    ]
     assert [(finding.rule, finding.observed_minor) for finding in payer.findings] == [
         (1, CAP_MINOR),
         (4, CAP_MINOR),
@@ -63,8 +65,8 @@ async def test_both_banks_get_valid_receipts_but_only_one_sees_findings(
     books = await load_books(database, ledger)
     has_findings = {}
     for name, viewer in BANKS.items():
-        entry = await books.ask(get_payment, viewer, position)
-        receipt = await books.ask(fetch_visible_receipt, viewer, entry)
+        entry = await books.run_query(get_payment, viewer, position)
+        receipt = await books.run_query(fetch_visible_receipt, viewer, entry)
         assert isinstance(receipt, Receipt2)
         assert Verifier(ledger.genesis).receipt(receipt).ok
         has_findings[name] = receipt.findings is not None

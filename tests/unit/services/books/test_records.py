@@ -8,7 +8,7 @@ from sqlalchemy import Connection
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.database.connections import SqliteDatabase
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.index.block_store.block_ranges import load_blocks_from, store_ranges
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder, build_receipt_at
 from tallystick.services.books.index.projection.table_generations import initialize_books
@@ -35,7 +35,7 @@ async def test_every_stored_receipt_verifies(tmp_path: Path) -> None:
         receipts, verifier, count = ReceiptBuilder(connection), Verifier(ledger.genesis), 0
         for block in ledger.blocks:
             for index, raw in enumerate(block.bodies):
-                receipt = receipts.at(Place(block.header.height, index))
+                receipt = receipts.build_receipt(LedgerPosition(block.header.height, index))
                 assert receipt.transaction == raw
                 verdict = verifier.receipt(receipt)
                 assert verdict.ok, verdict
@@ -55,9 +55,9 @@ async def test_blocks_round_trip_from_any_height(tmp_path: Path) -> None:
     assert read_blocks == ledger.blocks
     assert await database.read(load_blocks_from, 30) == tuple(ledger.blocks[29:64])
     with pytest.raises(Refused, match="no transaction at index 9"):
-        await database.read(build_receipt_at, Place(5, 9))
+        await database.read(build_receipt_at, LedgerPosition(5, 9))
     with pytest.raises(Refused, match="does not have block 999"):
-        await database.read(build_receipt_at, Place(999, 0))
+        await database.read(build_receipt_at, LedgerPosition(999, 0))
     await database.close()
 
 
@@ -87,6 +87,6 @@ async def test_blocks_sharing_one_certificate_have_valid_receipts(tmp_path: Path
         [checker.verify_next_range(data) for data in iter_encoded_ranges(fake_ledger, 2)],
     )
     for height in (2, 3, 4):
-        receipt = await database.read(build_receipt_at, Place(height, 0))
+        receipt = await database.read(build_receipt_at, LedgerPosition(height, 0))
         assert Verifier(fake_ledger.genesis).receipt(receipt).ok
     await database.close()

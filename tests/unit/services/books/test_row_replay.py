@@ -34,7 +34,7 @@ async def test_proposed_rules_are_replayed_on_top_of_active_rules(database, vaul
     async def replay_rule(table: str, bank: int | None, first: int = 1, of: str = "tier = 2"):
         entries = read_entries(f"[[{table}]]\n{of}\n{RULE}".encode())
         name = None if bank is None else str(bank)
-        return await books.ask(
+        return await books.run_query(
             lambda snapshot: replay_rows(snapshot, BooksHistory(snapshot), entries, name, first)
         )
 

@@ -184,7 +184,7 @@ async def test_replay_shows_payment_references(
             replay_result_to_json(result, new_limits, ledger.genesis, references), 20
         )
 
-    result, lines = await books.ask(run_replay)
+    result, lines = await books.run_query(run_replay)
     text = "\n".join(lines)
     assert "Rent, January" in text
     assert "refused: CAP_PER_PAYMENT" in text

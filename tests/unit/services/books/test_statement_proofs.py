@@ -57,7 +57,7 @@ async def test_proven_statement_verifies_and_matches_books(
         assert verdict.ok, verdict
         begin, end = (proof.records[index].block.header.height for index in (0, -1))
         assert begin < first <= last <= end
-        totals = await books.ask(fetch_statement_totals, BANK, account, begin + 1, end)
+        totals = await books.run_query(fetch_statement_totals, BANK, account, begin + 1, end)
         books_totals = {
             row.asset.code: (row.opening_minor, row.in_minor, row.out_minor, row.closing_minor)
             for row in totals

@@ -20,7 +20,7 @@ from tallystick.services.books.api import schemas
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
 from tallystick.services.books.api.serializers import json_text, serialize_payment
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.database.visibility import Viewer
@@ -46,7 +46,7 @@ from tests.books.ledgers import (
 from tests.unit.services.iso.statements import WRITER, parse_page
 
 SUPERVISOR = Viewer("supervisor", everything=True)
-START = Place(0, 0)
+START = LedgerPosition(0, 0)
 FIRST, SECOND, THIRD = 1_00, 20_00, 3_00
 UNKNOWN_VALUES = {
     "status": {"status": 200, "reason": 60_000},
@@ -64,11 +64,11 @@ class Scenario:
     town: FakeLedger
     alice: AccountHolder
     bob: AccountHolder
-    place: Place
+    place: LedgerPosition
     """The position of the second payment."""
 
     async def rewrite_row(self, table: str = "payments", **columns: object) -> None:
-        sql_table = await self.books.ask(lambda snapshot: getattr(snapshot.tables, table))
+        sql_table = await self.books.run_query(lambda snapshot: getattr(snapshot.tables, table))
         statement = (
             update(sql_table).where(sql_table.c.position == self.place.position).values(**columns)
         )
@@ -80,7 +80,9 @@ class Scenario:
 
     async def build_report(self) -> list[ReportFile]:
         now = datetime.fromtimestamp(self.town.blocks[-1].header.time_ms / 1000, UTC)
-        files = self.reporter.day(INTRADAY_REPORT, self.bob.account, now.date(), now)
+        files = self.reporter.generate_daily_reports(
+            INTRADAY_REPORT, self.bob.account, now.date(), now
+        )
         return [file async for file in files]
 
 
@@ -94,7 +96,9 @@ async def scenario(database: Database) -> Scenario:
         for amount in (FIRST, SECOND, THIRD)
     )
     books = await load_books(database, ledger)
-    return Scenario(database, books, ledger, alice, bob, Place(second.height, second.index))
+    return Scenario(
+        database, books, ledger, alice, bob, LedgerPosition(second.height, second.index)
+    )
 
 
 @pytest.fixture(params=UNKNOWN_VALUES)
@@ -115,13 +119,13 @@ def assert_entry_skipped(scene: Scenario, entries: Sequence[dict[str, Any]]) -> 
 
 async def read_relay_entries(scene: Scenario) -> list[dict[str, Any]]:
     event_filter = event_reader.EventFilter(None, for_bank=True)
-    page = await scene.books.ask(event_reader.read_events_after, event_filter, START, 100)
+    page = await scene.books.run_query(event_reader.read_events_after, event_filter, START, 100)
     assert page.is_caught_up
     return [msgspec.to_builtins(event.entry) for event in page.events]
 
 
 async def read_stream_entries(scene: Scenario, account: bytes | None) -> list[dict[str, Any]]:
-    page = await scene.books.ask(
+    page = await scene.books.run_query(
         encode_event_page, StreamSubscription(SUPERVISOR, account, receipts=True), START
     )
     lines = page.text.decode().splitlines()
@@ -149,14 +153,14 @@ async def test_webhooks_continue_past_unknown_entry(unknown_entry: Scenario) -> 
 
 async def test_lookup_shows_unknown_status(unknown_entry: Scenario) -> None:
     document = serialize_payment(
-        await unknown_entry.books.ask(get_payment, SUPERVISOR, unknown_entry.place)
+        await unknown_entry.books.run_query(get_payment, SUPERVISOR, unknown_entry.place)
     )
     assert schemas.Payment.model_validate_json(json_text(document)).status == "unknown"
     assert "Do not send the payment again" in document.advice
 
 
 async def test_statements_continue_past_unknown_entry(unknown_entry: Scenario) -> None:
-    page = await unknown_entry.books.ask(
+    page = await unknown_entry.books.run_query(
         history, SUPERVISOR, unknown_entry.bob.account, PaymentQuery(newest_first=False)
     )
 
@@ -172,7 +176,7 @@ async def test_statements_continue_past_unknown_entry(unknown_entry: Scenario) -
 
 
 async def test_fraud_service_skips_unknown_entry(unknown_entry: Scenario) -> None:
-    page = await unknown_entry.books.ask(fetch_payments_after, BEFORE_ALL, 100)
+    page = await unknown_entry.books.run_query(fetch_payments_after, BEFORE_ALL, 100)
     assert [item.amount_minor for item in page.payments] == [FIRST, THIRD]
     assert page.is_caught_up
 
@@ -185,17 +189,17 @@ async def test_web3_has_no_event_or_receipt_for_unknown_entry(unknown_entry: Sce
             unknown_entry.place.height
         )
 
-    assert await unknown_entry.books.ask(read_web3_data) == ([100_00, FIRST, THIRD], [])
+    assert await unknown_entry.books.run_query(read_web3_data) == ([100_00, FIRST, THIRD], [])
 
 
 async def test_camt054_notifier_skips_unknown_entry(unknown_entry: Scenario) -> None:
     files: list[ReportFile] = []
 
     class Outbox:
-        async def position(self) -> Place:
+        async def position(self) -> LedgerPosition:
             return START
 
-        async def publish(self, new_files: Sequence[ReportFile], _: Place) -> None:
+        async def publish(self, new_files: Sequence[ReportFile], _: LedgerPosition) -> None:
             files.extend(new_files)
 
     assert await Notifier(unknown_entry.reporter, Outbox()).step()

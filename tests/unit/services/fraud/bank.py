@@ -15,7 +15,7 @@ from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewLimit, NewRole
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.fraud_tables import NOTICES, Reason
 from tallystick.services.books.index.projection.block_writer import BlockWriter
@@ -85,7 +85,7 @@ class FraudHarness:
             self.town.make_holdable_payment(self.alice, self.bob, amount_minor)
             for amount_minor in amounts_minor
         ]
-        self.town.seal(*await self.answers.scores(transactions, self.town.now_ms))
+        self.town.seal(*await self.answers.score_payments(transactions, self.town.now_ms))
         self.town.now_ms += later_ms
         return self.town.seal(*transactions)
 
@@ -103,7 +103,7 @@ class FraudHarness:
 
 
 def outcome_position(outcome: Outcome) -> int:
-    return Place(outcome.height, outcome.index).position
+    return LedgerPosition(outcome.height, outcome.index).position
 
 
 @asynccontextmanager

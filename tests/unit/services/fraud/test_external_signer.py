@@ -47,12 +47,12 @@ async def test_external_signer_signs_each_score_once_outside_event_loop(bank):
     payment = ledger.make_holdable_payment(bank.alice, bank.bob, 20_00)
     hsm.is_present = False
     with pytest.raises(OperationalError, match="the token is not present"):
-        await bank.answers.scores([payment], ledger.now_ms)
+        await bank.answers.score_payments([payment], ledger.now_ms)
     assert "the token is not present" in await find_problem(bank, hsm.signer)
 
     hsm.is_present = True
-    (score,) = await bank.answers.scores([payment], ledger.now_ms)
-    assert await bank.answers.scores([payment], ledger.now_ms) == [score]
+    (score,) = await bank.answers.score_payments([payment], ledger.now_ms)
+    assert await bank.answers.score_payments([payment], ledger.now_ms) == [score]
     assert len(hsm.threads) == 1
     assert threading.current_thread() not in hsm.threads
     assert [outcome.status for outcome in ledger.seal(score, payment)] == [Status.SETTLED] * 2

@@ -63,7 +63,7 @@ async def test_supervisor_label_overrides_bank_label_which_overrides_decision(ba
         (disputed_position, SUPERVISOR, True),
         (disputed_position, ALDER, False),
     )
-    labels = await bank.books.ask(read_alert_labels)
+    labels = await bank.books.run_query(read_alert_labels)
     assert labels.is_fraud == {
         outcome_position(denied): True,
         outcome_position(released): False,
@@ -91,7 +91,7 @@ async def test_labels_from_one_bank_are_capped_at_total_of_other_banks(bank, mon
         *((index, ALDER, False) for index in range(50)),
         *((index, BIRCH, True) for index in range(50, 53)),
     )
-    labels = await bank.books.ask(read_alert_labels)
+    labels = await bank.books.run_query(read_alert_labels)
     assert sorted(labels.is_fraud) == [47, 48, 49, 50, 51, 52]
     assert labels.unknown >= set(range(47))
 

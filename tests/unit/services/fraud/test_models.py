@@ -98,7 +98,7 @@ def test_rapid_payments_at_limit_score_high_with_reason(days, payee) -> None:
     scored = scorer.process_payments(burst)[-1]
     assert scored.score >= 7_500
     assert "5 payments at or just below the per-payment limit within 24 hours" in [
-        reason.text for reason in scored.reasons()
+        reason.text for reason in scored.explain()
     ]
 
 

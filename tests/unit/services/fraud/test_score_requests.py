@@ -60,7 +60,7 @@ async def test_node_scores_over_http_and_holds_unscored_payment(bank):
             raw: AssessmentNeed(bank.town.purse.digest(decode(raw)), 60_000) for raw in bodies
         },
         find_attestation_error=lambda _: "",
-        assesses=lambda: False,
+        accepts_assessments=lambda: False,
     )
     await bank.start()
     async with TestServer(FraudHttpServer(bank.stream.progress, bank.answers, "").app()) as server:
@@ -80,7 +80,7 @@ async def test_node_scores_over_http_and_holds_unscored_payment(bank):
 
 async def test_attestation_names_payment_and_model_and_is_reused(bank):
     raw = bank.town.make_holdable_payment(bank.alice, bank.bob, 21_00)
-    (encoded,) = await bank.answers.scores([raw], bank.town.now_ms)
+    (encoded,) = await bank.answers.score_payments([raw], bank.town.now_ms)
     attestation = decode(encoded)
     assert (attestation.account, attestation.id) == (
         bank.attester.account,
@@ -88,14 +88,14 @@ async def test_attestation_names_payment_and_model_and_is_reused(bank):
     )
     assert (attestation.subject, attestation.basis) == (Subject.SCORE, strict_model().digest)
     assert attestation.value < HIGH_SCORE
-    assert await bank.answers.scores([raw, raw], bank.town.now_ms + 1_000) == [encoded]
+    assert await bank.answers.score_payments([raw, raw], bank.town.now_ms + 1_000) == [encoded]
 
 
 async def test_attestation_for_other_payment_is_ignored(bank):
     scored_payment, other_payment = (
         bank.town.make_holdable_payment(bank.alice, bank.bob, minor) for minor in (7_00, 8_00)
     )
-    (attestation,) = await bank.answers.scores([scored_payment], bank.town.now_ms)
+    (attestation,) = await bank.answers.score_payments([scored_payment], bank.town.now_ms)
     statuses = [outcome.status for outcome in bank.town.seal(attestation, other_payment)]
     assert statuses == [Status.SETTLED, Status.HELD]
 
@@ -119,7 +119,7 @@ async def test_burst_of_in_flight_payments_is_held_before_indexing(bank):
 async def test_forged_payments_get_no_score_and_affect_no_others(bank):
     signed = decode(bank.town.make_holdable_payment(bank.alice, bank.bob, 21_00))
     forged = [replace(signed, id=bytes([index]) * 32, amount_minor=CAP_MINOR) for index in range(4)]
-    assert await bank.answers.scores([*map(encode, forged)], bank.town.now_ms) == []
+    assert await bank.answers.score_payments([*map(encode, forged)], bank.town.now_ms) == []
     assert (await bank.pay(CAP_MINOR))[0].status == Status.SETTLED
 
 
@@ -131,12 +131,12 @@ def test_in_flight_payments_use_bounded_memory():
             ObservedPayment(0, 1, b"payer", payee, "USD", 5, PaymentResult.WAITS, digest_end=index)
         )
     assert (features.sent_day, features.new_payees_day) == (99, 99)
-    assert [len(payer.part) for payer in in_flight._payers.values()] == [1]
+    assert [len(payer.history) for payer in in_flight._payers.values()] == [1]
 
 
 async def test_held_payment_alert_shows_attested_score(bank):
     raw = bank.town.make_holdable_payment(bank.alice, bank.bob, CAP_MINOR + 1)
-    (attestation,) = await bank.answers.scores([raw], bank.town.now_ms)
+    (attestation,) = await bank.answers.score_payments([raw], bank.town.now_ms)
     bank.town.seal(
         attestation, *(bank.town.make_transfer(bank.alice, bank.bob, CAP_MINOR) for _ in range(3))
     )
@@ -148,9 +148,9 @@ async def test_held_payment_alert_shows_attested_score(bank):
 async def test_unindexed_payer_gets_no_score(bank):
     newcomer = bank.town.open(ALDER)
     raw = bank.town.make_holdable_payment(newcomer, bank.bob, 1_00)
-    assert await bank.answers.scores([raw], bank.town.now_ms) == []
+    assert await bank.answers.score_payments([raw], bank.town.now_ms) == []
     await bank.catch_up()
-    assert len(await bank.answers.scores([raw], bank.town.now_ms)) == 1
+    assert len(await bank.answers.score_payments([raw], bank.town.now_ms)) == 1
 
 
 async def test_tier_change_updates_limit_used_for_scoring(bank):
@@ -158,7 +158,7 @@ async def test_tier_change_updates_limit_used_for_scoring(bank):
         (outcome,) = await bank.pay(21_00)
         await bank.index_new_blocks()
         (observed,) = (
-            await bank.books.ask(fetch_payments_after, outcome_position(outcome) - 1, 1)
+            await bank.books.run_query(fetch_payments_after, outcome_position(outcome) - 1, 1)
         ).payments
         return bank.answers.mark_ordered(observed).payment.limit_minor
 
@@ -178,15 +178,15 @@ async def test_clock_skew_does_not_invalidate_score(bank, monkeypatch, off_ms):
     """
     monkeypatch.setattr("time.time_ns", lambda: (bank.town.now_ms + 365 * 86_400_000) * 10**6)
     raw = bank.town.make_holdable_payment(bank.alice, bank.bob, 21_00)
-    (attestation,) = await bank.answers.scores([raw], bank.town.now_ms + off_ms)
+    (attestation,) = await bank.answers.score_payments([raw], bank.town.now_ms + off_ms)
     assert decode(attestation).valid_until_ms == bank.town.now_ms + SCORE_VALIDITY_MS
     assert [outcome.status for outcome in bank.town.seal(attestation, raw)] == [Status.SETTLED] * 2
 
 
 async def test_fast_node_clock_does_not_affect_later_scores(bank):
     raw = bank.town.make_holdable_payment(bank.alice, bank.bob, 21_00)
-    await bank.answers.scores([raw], bank.town.now_ms + 365 * 86_400_000)
-    (attestation,) = await bank.answers.scores([raw], bank.town.now_ms)
+    await bank.answers.score_payments([raw], bank.town.now_ms + 365 * 86_400_000)
+    (attestation,) = await bank.answers.score_payments([raw], bank.town.now_ms)
     assert [outcome.status for outcome in bank.town.seal(attestation, raw)] == [Status.SETTLED] * 2
     assert (await bank.pay(*[CAP_MINOR] * 4))[-1].status == Status.HELD
 

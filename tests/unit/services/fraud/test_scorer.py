@@ -34,7 +34,7 @@ def reposition_payments(scorer, payments):
     """Return these payments one second apart, positioned after everything that the scorer has
     seen.
     """
-    position, time_ms = scorer.memory.position, scorer.memory.time_ms
+    position, time_ms = scorer.history.position, scorer.history.time_ms
     return [
         replace(
             payment, position=position + offset, time_ms=time_ms + 1_000 * offset, digest_end=offset
@@ -83,7 +83,7 @@ def test_scores_are_unaffected_by_restarts(counts):
 def test_probing_payments_affect_only_scores_of_their_payer():
     scorer = warmed_scorer(strict_model())
     in_flight, prober_payment, other_payment = (
-        InFlightPayments(scorer.memory, 300_000),
+        InFlightPayments(scorer.history, 300_000),
         sample_payments()[-1],
         sample_payments()[-40],
     )
@@ -99,13 +99,13 @@ def test_probing_payments_affect_only_scores_of_their_payer():
     assert [item.features.just_below_day for item in scores] == list(range(1, 11))
     assert min(item.score for item in scores[3:]) >= HIGH
     (unrelated,) = reposition_payments(scorer, [other_payment])
-    assert in_flight.compute_features(unrelated) == scorer.memory.compute_features(unrelated)
+    assert in_flight.compute_features(unrelated) == scorer.history.compute_features(unrelated)
     assert scorer.dump() == warmed_state()
 
 
 def test_in_flight_features_match_streamed_features():
     scorer = warmed_scorer(small_model())
-    in_flight = InFlightPayments(scorer.memory, 300_000)
+    in_flight = InFlightPayments(scorer.history, 300_000)
     payments = reposition_payments(
         scorer,
         [
@@ -124,10 +124,10 @@ def test_in_flight_features_match_streamed_features():
 
 def test_unordered_in_flight_payment_expires():
     scorer = warmed_scorer(small_model())
-    in_flight = InFlightPayments(scorer.memory, 1_500)
+    in_flight = InFlightPayments(scorer.history, 1_500)
     first, _, third = reposition_payments(scorer, [sample_payments()[-1]] * 3)
     in_flight.compute_features(first)
-    assert in_flight.compute_features(third) == scorer.memory.compute_features(third)
+    assert in_flight.compute_features(third) == scorer.history.compute_features(third)
 
 
 def test_data_poisoning_affects_only_online_model_of_same_bank():
@@ -161,7 +161,7 @@ def test_data_poisoning_affects_only_online_model_of_same_bank():
 
 def test_online_learning_is_rate_limited():
     trees = warmed_scorer(None).trees[0]
-    features = warmed_scorer(None).memory.compute_features(sample_payments()[-1])
+    features = warmed_scorer(None).history.compute_features(sample_payments()[-1])
     flooded = OnlineTrees.from_bytes(trees.dump())
     for index in range(5_000):
         flooded.learn(features, 10**13)
@@ -174,7 +174,7 @@ def test_high_scores_are_rare_and_have_reasons():
     scores = PaymentScorer(small_model()).process_payments(sample_payments())
     high = [scored for scored in scores if scored.score >= HIGH]
     assert 0 < len(high) < len(scores) // 20
-    assert all(scored.reasons() for scored in high)
+    assert all(scored.explain() for scored in high)
 
 
 def test_shadow_model_does_not_affect_scores():
@@ -185,21 +185,21 @@ def test_shadow_model_does_not_affect_scores():
     )
     active = PaymentScorer(small_model())
     active.process_payments(sample_payments())
-    assert with_shadow.shadow_anomaly_rate.per_mille == active.odd.per_mille > 0
+    assert with_shadow.shadow_anomaly_rate.per_mille == active.anomaly_rate.per_mille > 0
 
 
 def test_drift_is_reported_only_when_distribution_shifts():
     scorer = PaymentScorer(small_model())
     scorer.process_payments(sample_payments()[: DRIFT_SAMPLE_MIN - 1])
-    assert (scorer.odd.per_mille, scorer.drifted()) == (0, ())
+    assert (scorer.anomaly_rate.per_mille, scorer.list_drifted_features()) == (0, ())
     scorer.process_payments(sample_payments()[DRIFT_SAMPLE_MIN - 1 :])
-    assert (scorer.odd.is_drift, scorer.drifted()) == (False, ())
+    assert (scorer.anomaly_rate.is_drift, scorer.list_drifted_features()) == (False, ())
     larger_payments = [
         replace(payment, amount_minor=PERSON_LIMIT_MINOR)
         for payment in sample_payments()[-DRIFT_SAMPLE_SIZE:]
     ]
     scorer.process_payments(reposition_payments(scorer, larger_payments))
-    assert scorer.odd.is_drift
-    assert "amount_of_limit" in [drift.feature for drift in scorer.drifted()]
+    assert scorer.anomaly_rate.is_drift
+    assert "amount_of_limit" in [drift.feature for drift in scorer.list_drifted_features()]
     scorer.set_models(None, None)
-    assert (scorer.odd.is_drift, scorer.drifted()) == (False, ())
+    assert (scorer.anomaly_rate.is_drift, scorer.list_drifted_features()) == (False, ())

@@ -59,7 +59,7 @@ async def test_changed_customer_file_applies_to_scores_and_replay(bank, tmp_path
     customers, scorer = tmp_path / "c.csv", bank.stream.scorer
     customers.write_text("account,kind\n")
     config = write_and_load_config(tmp_path, "customers = 'c.csv'\n[thresholds]\nUSD = 100")
-    source = SettingsSource(config, bank.books, bank.stream._record)
+    source = SettingsSource(config, bank.books, bank.stream._results)
     scorer.settings = source.log
     await bank.catch_up()
     assert scorer._recent_features[-1].payee_kind == CustomerKind.UNKNOWN
@@ -83,7 +83,7 @@ async def test_service_rebuilds_v1_state_for_v2_model(bank, tmp_path, monkeypatc
     approvers, network = ModelApprovers(tmp_path), genesis_hash(bank.town.genesis)
     approvers.record_decision("approved", approvers.made("card"), "ben")
     await bank.catch_up()
-    bank.stream.scorer.memory.version = 1
+    bank.stream.scorer.history.version = 1
     save_state(approvers.config.state, network, bank.stream.scorer)
     ready = asyncio.Event()
     service_task = asyncio.create_task(
@@ -95,4 +95,4 @@ async def test_service_rebuilds_v1_state_for_v2_model(bank, tmp_path, monkeypatc
     with pytest.raises(asyncio.CancelledError):
         await service_task
     until = await bank.books.database.read(read_recorded_position)
-    assert load_state(approvers.config.state, network, until).memory.version == 2
+    assert load_state(approvers.config.state, network, until).history.version == 2

@@ -269,7 +269,7 @@ async def test_service_saves_state_on_shutdown(bank, tmp_path, monkeypatch):
         await task
     until = await bank.books.database.read(read_recorded_position)
     assert (
-        load_state(config.state, genesis_hash(bank.town.genesis), until).memory.position
+        load_state(config.state, genesis_hash(bank.town.genesis), until).history.position
         == until
         > 0
     )

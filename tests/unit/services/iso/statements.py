@@ -76,6 +76,8 @@ def fetch_pages(
 
     async def generate_files() -> list[ReportFile]:
         reporter = Reporter(filled.books, account.bank, WRITER, ZONE, **options)
-        return [file async for file in reporter.day(name, account.account, day, NOW)]
+        return [
+            file async for file in reporter.generate_daily_reports(name, account.account, day, NOW)
+        ]
 
     return [parse_page(file) for file in filled.run(generate_files())]

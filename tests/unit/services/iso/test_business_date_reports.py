@@ -10,7 +10,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.network.wire.transactions.queues import BusinessDay, SetCalendar, date_to_number
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.queries.periods import local_date
 from tallystick.services.iso.account_reports import Reporter
 from tallystick.services.iso.notifications import Notifier
@@ -90,7 +90,11 @@ def test_queued_payment_is_pending_only_for_payer(filled):
 
 def test_notification_has_business_date(filled, tmp_path):
     reporter = Reporter(filled.books, BIRCH, WRITER, ZONE)
-    filled.run(Notifier(reporter, FolderOutbox(tmp_path / "out"), begin=Place(0, 0)).run(once=True))
+    filled.run(
+        Notifier(reporter, FolderOutbox(tmp_path / "out"), begin=LedgerPosition(0, 0)).run(
+            once=True
+        )
+    )
     roots = [etree.parse(file) for file in (tmp_path / "out").glob("*.xml")]
     dates = {root.findtext(".//{*}Ccy"): root.findtext(".//{*}ValDt/{*}Dt") for root in roots}
     assert dates == {"EUR": TODAY.isoformat(), "USD": NEXT.isoformat()}

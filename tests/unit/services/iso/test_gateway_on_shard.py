@@ -10,7 +10,7 @@ from tallystick.network.iso20022.camt_writer import STATEMENT
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.database.connections import open_database
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 from tallystick.services.iso.interbank.message_proofs import prove
@@ -29,12 +29,12 @@ __all__ = ["town"]
 class _FakeOutbox:
     def __init__(self) -> None:
         self.files: list[ReportFile] = []
-        self._position = Place(0, 0)
+        self._position = LedgerPosition(0, 0)
 
-    async def position(self) -> Place:
+    async def position(self) -> LedgerPosition:
         return self._position
 
-    async def publish(self, files: Any, until: Place) -> None:
+    async def publish(self, files: Any, until: LedgerPosition) -> None:
         self.files, self._position = [*self.files, *files], until
 
 
@@ -84,7 +84,9 @@ async def test_reports_and_notifications_match_unsharded_service(
         await Notifier(reporter, outbox).run(once=True)
         requests = [(kind, account) for kind in KINDS.values() for account in _list_accounts(bank)]
         return outbox.files, [
-            file for request in requests async for file in reporter.day(*request, None, NOW)
+            file
+            for request in requests
+            async for file in reporter.generate_daily_reports(*request, None, NOW)
         ]
 
     full, shard = [await generate_files(books) for books in full_and_shard]
@@ -94,7 +96,7 @@ async def test_reports_and_notifications_match_unsharded_service(
     full_and_shard[1].network = make_sharded_network_file(shared_mixed_scenario())
     with pytest.raises(Refused, match=r"https://north\.invalid"):
         await anext(
-            Reporter(full_and_shard[1], CEDAR, WRITER, ZONE).day(
+            Reporter(full_and_shard[1], CEDAR, WRITER, ZONE).generate_daily_reports(
                 STATEMENT, _list_accounts(CEDAR)[0], None, NOW
             )
         )
@@ -118,7 +120,7 @@ async def test_duplicate_checks_and_returns_find_same_payments(
             payment for payment in payments if bank in (payment.payer_bank, payment.payee_bank)
         ]
 
-    full, shard = [await books.ask(find_payments) for books in full_and_shard]
+    full, shard = [await books.run_query(find_payments) for books in full_and_shard]
     assert shard == full
     assert len({use.status for use in full[0] if use}) >= 3
     assert any(payment.payer_bank != bank for payment in full[1])
@@ -144,6 +146,6 @@ async def test_gateways_on_different_shards_deliver_and_prove_message(
         for hub in gateways:
             await hub.index_and_deliver()
         assert [len(hub.received_files()) for hub in gateways] == [0, 1]
-        sent, received = [await hub.books.ask(prove, hub.vault, [id_]) for hub in gateways]
+        sent, received = [await hub.books.run_query(prove, hub.vault, [id_]) for hub in gateways]
         assert sent == received
-        assert await gateways[1].books.ask(lambda snapshot: snapshot.shard) == {BIRCH}
+        assert await gateways[1].books.run_query(lambda snapshot: snapshot.shard) == {BIRCH}

@@ -5,7 +5,7 @@ from pathlib import Path
 from lxml import etree
 
 from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT, NOTIFICATION
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 from tallystick.services.iso.notifications import Notifier
 from tallystick.services.iso.outbox import FolderOutbox
@@ -98,7 +98,7 @@ def test_each_split_leg_has_own_notification(filled, tmp_path: Path):
     alice = shared_settlement_scenario().alice
     reporter = Reporter(filled.books, ALDER, WRITER, ZONE)
     notifier = Notifier(
-        reporter, FolderOutbox(tmp_path / "out"), frozenset({alice.account}), Place(0, 0)
+        reporter, FolderOutbox(tmp_path / "out"), frozenset({alice.account}), LedgerPosition(0, 0)
     )
     filled.run(notifier.run(once=True))
     files = [

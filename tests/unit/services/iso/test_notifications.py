@@ -15,7 +15,7 @@ from lxml import etree
 
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.time_zones import UTC
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 from tallystick.services.iso.interbank.atomic_folder import STAGING_DIR, AtomicFolder
@@ -25,7 +25,7 @@ from tests.books.ledgers import ALDER, FakeLedger
 from tests.books.lively import build_statement_scenario
 from tests.unit.services.books.queries.conftest import PopulatedBooks
 
-START_POSITION = Place(0, 0)
+START_POSITION = LedgerPosition(0, 0)
 
 
 def town() -> FakeLedger:
@@ -50,7 +50,7 @@ class FolderConsumer:
             file.unlink()
 
 
-def make_batches() -> list[tuple[list[ReportFile], Place]]:
+def make_batches() -> list[tuple[list[ReportFile], LedgerPosition]]:
     """Return three batches: one with several notifications, one with none, and one with a single
     one.
     """
@@ -59,9 +59,9 @@ def make_batches() -> list[tuple[list[ReportFile], Place]]:
         return ReportFile(f"054-{height}-{index}-abcdef", b"whole")
 
     return [
-        ([make_file(9, 1), make_file(9, 2), make_file(10, 0)], Place(10, 7)),
-        ([], Place(12, 0)),
-        ([make_file(13, 0)], Place(13, 0)),
+        ([make_file(9, 1), make_file(9, 2), make_file(10, 0)], LedgerPosition(10, 7)),
+        ([], LedgerPosition(12, 0)),
+        ([make_file(13, 0)], LedgerPosition(13, 0)),
     ]
 
 
@@ -125,7 +125,7 @@ def test_removing_folder_while_stopped_loses_no_notification(tmp_path: Path, rem
     for crash_step in range(14):
         folder = tmp_path / str(crash_step) / "booked"
         reader = FolderConsumer(folder)
-        asyncio.run(FolderOutbox(folder).publish((), Place(8, 0)))
+        asyncio.run(FolderOutbox(folder).publish((), LedgerPosition(8, 0)))
         with suppress(SimulatedCrash):
             folder_factory = partial(CrashingFolder, death=crash_step, reader=reader)
             asyncio.run(write_batches(FolderOutbox(folder, folder_factory)))
@@ -142,9 +142,9 @@ def test_legacy_position_file_is_migrated_at_startup(tmp_path: Path) -> None:
     folder = tmp_path / "booked"
     (folder / STAGING_DIR).mkdir(parents=True)
     (folder / POSITION_FILE).write_text("10-7\n")
-    assert asyncio.run(FolderOutbox(folder).position()) == Place(10, 7)
+    assert asyncio.run(FolderOutbox(folder).position()) == LedgerPosition(10, 7)
     shutil.rmtree(folder)
-    assert asyncio.run(FolderOutbox(folder).position()) == Place(10, 7)
+    assert asyncio.run(FolderOutbox(folder).position()) == LedgerPosition(10, 7)
 
 
 def test_uncommitted_staged_file_is_deleted_at_startup(tmp_path: Path) -> None:
@@ -164,7 +164,7 @@ def test_unusable_folder_gives_clear_error(tmp_path: Path) -> None:
 
 
 def make_notifier(
-    populated: PopulatedBooks, folder: Path, begin: Place | None = START_POSITION
+    populated: PopulatedBooks, folder: Path, begin: LedgerPosition | None = START_POSITION
 ) -> Notifier:
     reporter = Reporter(populated.books, ALDER, RespondingBank("BANKDEFF", None, None, None), UTC)
     return Notifier(reporter, FolderOutbox(folder), begin=begin)

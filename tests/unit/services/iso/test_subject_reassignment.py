@@ -36,7 +36,8 @@ async def test_separating_data_subjects_reassigns_messages_by_account(tmp_path):
             books, [GATEWAY_RECORDS], *vault.search_persons(IBAN), {iban_mark(IBAN)}
         )
         other_subject, subject = (
-            DataSubject(*vault.same(*vault.search_persons(iban))) for iban in (OTHER_IBAN, IBAN)
+            DataSubject(*vault.get_ids_and_identifiers(*vault.search_persons(iban)))
+            for iban in (OTHER_IBAN, IBAN)
         )
         other_messages, subject_messages = [
             await database.read(_message_types, vault, person)

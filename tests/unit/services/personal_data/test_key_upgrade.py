@@ -56,8 +56,8 @@ def test_upgrade_preserves_decryption_and_lookup(old_vault):
     for query in ("DE89 3704 0044 0532 0130 00", "5320130", "ab" * 20, "E. Mustermann"):
         assert upgraded.search_persons(query) == [ERIKA]
     assert upgraded.search_persons("Max Muster") == [MAX]
-    assert upgraded.same(ERIKA)[0] == (ERIKA, ERIKA_ACCOUNT)
-    assert len(upgraded.same(ERIKA)[1]) == 5
+    assert upgraded.get_ids_and_identifiers(ERIKA)[0] == (ERIKA, ERIKA_ACCOUNT)
+    assert len(upgraded.get_ids_and_identifiers(ERIKA)[1]) == 5
     assert (upgraded.get_legal_hold(ERIKA), upgraded.get_legal_hold(MAX)) == (
         ("Amtsgericht", 7),
         None,

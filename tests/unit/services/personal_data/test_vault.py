@@ -118,7 +118,10 @@ def test_merged_people_keep_old_records_readable(vault, open_another_vault):
     merged = open_another_vault().get_or_create_person("iban:DE1", "account:aa")
     assert merged in {by_iban, by_account}
     assert {vault.find_person("iban:DE1"), vault.find_person("account:aa")} == {merged}
-    assert vault.same(merged) == (tuple(sorted([by_iban, by_account])), ("account:aa", "iban:DE1"))
+    assert vault.get_ids_and_identifiers(merged) == (
+        tuple(sorted([by_iban, by_account])),
+        ("account:aa", "iban:DE1"),
+    )
     assert vault.open([by_iban], ciphertexts[0], "m") == b"one"
     assert vault.open([by_account], ciphertexts[1], "m") == b"two"
 

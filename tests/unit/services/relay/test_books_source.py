@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.connections import Database, open_database
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.network_check import WrongNetwork
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.relay.books_source import BooksSource
@@ -22,7 +22,7 @@ async def test_missing_database_file_is_not_created(tmp_path: Path) -> None:
     database = open_database(f"sqlite:///{file}")
     with pytest.raises(OperationalError, match="has not been initialized"):
         await BooksSource(database, make_test_genesis(), ALL_EVENTS).read_events_after(
-            Place(0, 0), 10
+            LedgerPosition(0, 0), 10
         )
     assert not file.exists()
     await database.close()
@@ -33,9 +33,9 @@ async def test_source_works_once_books_are_initialized(database: Database) -> No
     source = BooksSource(database, ledger.genesis, ALL_EVENTS)
     await database.write(lambda connection: None)
     with pytest.raises(OperationalError, match="has not been initialized"):
-        await source.read_events_after(Place(0, 0), 10)
+        await source.read_events_after(LedgerPosition(0, 0), 10)
     await load_books(database, ledger)
-    assert (await source.read_events_after(Place(0, 0), 1_000)).events
+    assert (await source.read_events_after(LedgerPosition(0, 0), 1_000)).events
 
 
 async def test_books_of_another_network_are_refused(database: Database) -> None:
@@ -44,5 +44,5 @@ async def test_books_of_another_network_are_refused(database: Database) -> None:
 
     with pytest.raises(WrongNetwork, match="belongs to another network"):
         await BooksSource(database, replace(genesis, name="another"), ALL_EVENTS).read_events_after(
-            Place(0, 0), 10
+            LedgerPosition(0, 0), 10
         )

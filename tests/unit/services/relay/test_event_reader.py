@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from tallystick.services.books.api.serializers import serialize_line
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import AML_REJECTION_REASONS, Viewer
 from tallystick.services.books.queries import PaymentQuery as Question
 from tallystick.services.books.queries import list_entries
@@ -29,7 +29,7 @@ def read_all_events(
     run_query: RunQuery, event_filter: EventFilter, payments_max: int = 50
 ) -> list[Event]:
     events: list[Event] = []
-    position = Place(0, 0)
+    position = LedgerPosition(0, 0)
     while True:
         batch = run_query(read_events_after, event_filter, position, payments_max)
         events += batch.events
@@ -42,7 +42,7 @@ def read_api_lines(run_query: RunQuery, viewer: Viewer) -> list[dict[str, object
     """Return all lines as the event stream serializes them, without the fields that relay events
     omit.
     """
-    documents, query = [], Question(after=Place(0, 0), newest_first=False, limit=200)
+    documents, query = [], Question(after=LedgerPosition(0, 0), newest_first=False, limit=200)
     while query is not None:
         page = run_query(list_entries, viewer, query)
         for line in page.lines:
@@ -97,5 +97,5 @@ def test_customer_topic_hides_rule_reasons(ask: RunQuery) -> None:
 
 def test_cursor_past_indexed_height_reports_current_height(ask: RunQuery) -> None:
     height = ask(lambda snapshot: snapshot.as_of.height)
-    batch = ask(read_events_after, ALL_EVENTS, Place(height + 5, 0), 10)
+    batch = ask(read_events_after, ALL_EVENTS, LedgerPosition(height + 5, 0), 10)
     assert (batch.events, batch.until.height, batch.as_of.height) == ((), height, height)

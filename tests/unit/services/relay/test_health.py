@@ -3,7 +3,7 @@
 import aiohttp
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.relay.health import RelayHttpServer
 from tallystick.services.relay.publisher import RelayStatus
@@ -12,7 +12,7 @@ from tallystick.testing import free_base_port
 
 async def test_waiting_relay_reports_not_ready_status_and_its_lag() -> None:
     progress = RelayStatus(
-        blocked_reason="Kafka cannot be reached", published=Place(7, 3), published_ms=7_000
+        blocked_reason="Kafka cannot be reached", published=LedgerPosition(7, 3), published_ms=7_000
     )
     heights = iter((9, 12, 12))
 

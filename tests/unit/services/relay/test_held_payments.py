@@ -4,7 +4,7 @@ settlement to the payee's.
 
 from tallystick.services.books.api.events import read_events_after as streamed
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tests.books.ledgers import ALDER, BIRCH, load_books
@@ -37,8 +37,8 @@ async def test_relay_and_stream_report_same_events_for_held_payment(database: Da
 
     for holder, bank, expected in ((scenario.alice, ALDER, STEPS), (scenario.bob, BIRCH, PAID)):
         for for_bank in (True, False):
-            batch = await books.ask(
-                read_events_after, EventFilter(bank, for_bank), Place(0, 0), 100
+            batch = await books.run_query(
+                read_events_after, EventFilter(bank, for_bank), LedgerPosition(0, 0), 100
             )
             entries = [event.entry for event in batch.events]
             assert (
@@ -47,7 +47,9 @@ async def test_relay_and_stream_report_same_events_for_held_payment(database: Da
             )
             accounts = frozenset() if for_bank else frozenset({holder.account})
             viewer = Viewer("listener", participant=bank, accounts=accounts)
-            page = await books.ask(streamed, viewer, holder.account, Place(0, 0), 100)
+            page = await books.run_query(
+                streamed, viewer, holder.account, LedgerPosition(0, 0), 100
+            )
             streamed_steps = [
                 (line.id.hex(), line.status.name.lower(), line.reason and line.reason.code)
                 for line in page.lines

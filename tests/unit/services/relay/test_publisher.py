@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.cursor import INDEX_MAX, Place
+from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.relay.checkpoint import Position, RelayIdentity, TopicState
 from tallystick.services.relay.cloud_events import Entry, Event, Message
@@ -95,7 +95,7 @@ class FakeSource:
     failing_reads: int = 0
     """The number of reads that fail before one succeeds."""
 
-    async def read_events_after(self, place: Place, payments_max: int) -> EventBatch:
+    async def read_events_after(self, place: LedgerPosition, payments_max: int) -> EventBatch:
         if self.failing_reads:
             self.failing_reads -= 1
             raise OperationalError("the database cannot be reached")
@@ -103,19 +103,19 @@ class FakeSource:
         pending = [
             event
             for event in ledger_events()
-            if place < _event_position(event) <= Place(self.height, INDEX_MAX)
+            if place < _event_position(event) <= LedgerPosition(self.height, INDEX_MAX)
         ]
         if len(pending) <= 2 * payments_max:
-            return EventBatch(pending, Place(self.height, INDEX_MAX), self.height, as_of)
+            return EventBatch(pending, LedgerPosition(self.height, INDEX_MAX), self.height, as_of)
         batch = pending[: 2 * payments_max]
         return EventBatch(
             batch, _event_position(batch[-1]), _event_position(batch[-1]).height, as_of
         )
 
 
-def _event_position(event: Event) -> Place:
+def _event_position(event: Event) -> LedgerPosition:
     height, _, index = event.entry.place.partition("-")
-    return Place(int(height), int(index))
+    return LedgerPosition(int(height), int(index))
 
 
 def make_relay(kafka: FakeKafka, **settings: Any) -> Relay:
@@ -146,7 +146,7 @@ async def test_each_event_is_committed_once_despite_failures(seed: int) -> None:
     assert kafka.ids == EVENT_IDS
     assert kafka.position is not None
     assert (kafka.position.place, kafka.position.events) == (
-        Place(BLOCKS, INDEX_MAX),
+        LedgerPosition(BLOCKS, INDEX_MAX),
         len(EVENT_IDS),
     )
 

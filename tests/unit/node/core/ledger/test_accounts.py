@@ -36,8 +36,8 @@ def test_evicted_account_is_reloaded_from_storage(monkeypatch: pytest.MonkeyPatc
     )
     accounts.update(by_id)
     first_id = bytes(20)
-    assert first_id not in accounts._changed
-    assert len(accounts._changed) <= 16
+    assert first_id not in accounts._changed_once
+    assert len(accounts._changed_once) <= 16
     assert accounts.get(first_id) == by_id[first_id]
 
 

@@ -63,7 +63,7 @@ def test_duplicate_transaction_is_counted_once() -> None:
     pending = build_pending()
     assert pool.add(pending)
     assert not pool.add(pending)
-    assert (len(pool), pool.proposable_count, pool.orderable_count, pool.arrived) == (
+    assert (len(pool), pool.proposable_count, pool.orderable_count, pool.arrival_count) == (
         1,
         1,
         1,
@@ -127,20 +127,20 @@ def test_block_includes_one_transaction_per_digest() -> None:
     )
     pool.remove([genuine.body_id])
     assert pool.find_duplicates(used_ids) == {genuine.digest: [forged.body_id]}
-    assert pool.waits(genuine.key)
+    assert pool.has_key(genuine.key)
     assert len(pool.select_for_block(10, 10_000)) == 1
     pool.remove([forged.body_id])
     assert pool.find_duplicates(used_ids) == {}
-    assert not pool.waits(genuine.key)
+    assert not pool.has_key(genuine.key)
 
 
 def test_returned_transactions_keep_arrival_order() -> None:
     pool = build_pool(0, 1, 0)
-    before = pool.oldest(10, 10)
+    before = pool.list_oldest(10, 10)
     pool.select_for_block(2, 10_000)
     pool.requeue_proposed()
     assert pool.proposable_count == 3
-    assert pool.oldest(10, 10) == before
+    assert pool.list_oldest(10, 10) == before
     assert len(pool.select_for_block(3, 10_000)) == 3
 
 
@@ -322,7 +322,7 @@ def test_bulk_add_matches_individual_adds() -> None:
         transaction.body.body_id for transaction in batch[:3]
     ]
     assert [transaction.number for transaction in batch[:3]] == [1, 2, 3]
-    assert (len(pool), pool.arrived, pool.proposable_count, pool.orderable_count) == (
+    assert (len(pool), pool.arrival_count, pool.proposable_count, pool.orderable_count) == (
         3,
         3,
         1,
@@ -338,18 +338,18 @@ def test_early_transaction_is_forwarded_last() -> None:
     pool.add(PendingTransaction(early, 0, ME, b""), latest_deadline_ms=0)
     for transaction in due:
         pool.add(PendingTransaction(transaction, 0, ME, b""))
-    assert pool.oldest(9, 2) == ([transaction.raw for transaction in due[:2]], 3)
-    assert pool.oldest(3, 9) == ([*(transaction.raw for transaction in due[:2]), early.raw], 3)
-    assert pool.oldest(9, 4) == ([*(transaction.raw for transaction in due), early.raw], 9)
+    assert pool.list_oldest(9, 2) == ([transaction.raw for transaction in due[:2]], 3)
+    assert pool.list_oldest(3, 9) == ([*(transaction.raw for transaction in due[:2]), early.raw], 3)
+    assert pool.list_oldest(9, 4) == ([*(transaction.raw for transaction in due), early.raw], 9)
     pool.promote_eligible(early.transaction.valid_until_ms)
-    assert pool.oldest(9, 4) == ([*(transaction.raw for transaction in due), early.raw], 5)
+    assert pool.list_oldest(9, 4) == ([*(transaction.raw for transaction in due), early.raw], 5)
 
 
 def test_capacity_check_requires_minimum_free_space() -> None:
     replica = ReplicaNetwork(members=4, running=(0,)).get_replica(0)
-    replica.pool._count_by_entry_node[replica.me] = OWN_WAITING_MAX - FREE_CAPACITY_MIN
+    replica.pool._count_by_entry_node[replica.node_id] = OWN_WAITING_MAX - FREE_CAPACITY_MIN
     assert replica.has_capacity
-    replica.pool._count_by_entry_node[replica.me] += 1
+    replica.pool._count_by_entry_node[replica.node_id] += 1
     assert not replica.has_capacity
 
 

@@ -88,9 +88,9 @@ def test_copy_signed_with_wrong_key_does_not_hide_pending_payment() -> None:
     draft = network.transfer()
     key = draft.account + draft.id
     network.submit(1, network.sign(draft, 0), wait=Wait.RECEIVED)
-    assert network.get_replica(1).pool.waits(key)
+    assert network.get_replica(1).pool.has_key(key)
     assert network.submit_one(1, network.sign(draft, 2)).state == "refused"
-    assert network.get_replica(1).pool.waits(key)
+    assert network.get_replica(1).pool.has_key(key)
 
 
 def test_final_payment_is_no_longer_pending() -> None:
@@ -98,5 +98,5 @@ def test_final_payment_is_no_longer_pending() -> None:
     draft = network.transfer()
     network.submit(1, network.sign(draft, 0))
     assert not any(
-        network.get_replica(node).pool.waits(draft.account + draft.id) for node in range(4)
+        network.get_replica(node).pool.has_key(draft.account + draft.id) for node in range(4)
     )

@@ -139,7 +139,7 @@ def make_overdue_pool(
     for number, body in enumerate(make_checked_bodies(banks * each)):
         pool.add(PendingTransaction(body, number % banks, NodeId(0), b""))
     for _ in range(2):
-        fairness.record_resend(pool.arrived)
+        fairness.record_resend(pool.arrival_count)
     return pool, fairness
 
 
@@ -152,8 +152,10 @@ def test_censorship_is_reported_only_beyond_block_limit() -> None:
 def test_serving_only_newer_transactions_counts_as_censorship() -> None:
     pool, fairness = make_overdue_pool(1)
     for _ in range(5 * UNFAIR_BLOCKS_MAX):
-        assert fairness.count_unfair_block({0: pool.arrived}) is None
-    results = [fairness.count_unfair_block({0: pool.arrived + 1}) for _ in range(UNFAIR_BLOCKS_MAX)]
+        assert fairness.count_unfair_block({0: pool.arrival_count}) is None
+    results = [
+        fairness.count_unfair_block({0: pool.arrival_count + 1}) for _ in range(UNFAIR_BLOCKS_MAX)
+    ]
     assert results[-1] == 0
 
 
@@ -180,7 +182,7 @@ def test_new_view_resets_censorship_count() -> None:
     fairness.on_view_entered()
     assert fairness.latest_arrivals_by_bank(()) is None
     for _ in range(2):
-        fairness.record_resend(pool.arrived)
+        fairness.record_resend(pool.arrival_count)
     results = [fairness.count_unfair_block({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX + 1)]
     assert results == [None] * UNFAIR_BLOCKS_MAX + [0]
 

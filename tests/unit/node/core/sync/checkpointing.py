@@ -31,5 +31,5 @@ def with_checkpoint_keys(genesis: Genesis) -> Genesis:
 def make_signing_replica(*args: object) -> Replica:
     """Return a replica that signs checkpoints."""
     replica = Replica(*args)  # type: ignore[arg-type]
-    replica.checkpoints.signer = KEYS[replica.me]
+    replica.checkpoints.signer = KEYS[replica.node_id]
     return replica

@@ -112,7 +112,7 @@ def test_late_third_signature_share_completes_checkpoint() -> None:
 
     def make_replica(*parts: object) -> Replica:
         replica = make_signing_replica(*parts)
-        if replica.me in silent:
+        if replica.node_id in silent:
             replica.checkpoints.signer = None
         return replica
 
@@ -138,7 +138,7 @@ def sign_share(cluster: ReplicaNetwork, node: int, height: int, secret: int | No
 def test_invalid_share_is_reported_once_and_others_still_count() -> None:
     def make_replica(*parts: object) -> Replica:
         replica = make_signing_replica(*parts)
-        if replica.me != 0:
+        if replica.node_id != 0:
             replica.checkpoints.signer = None
         return replica
 
@@ -263,7 +263,7 @@ def test_catching_up_node_signs_only_latest_checkpoint() -> None:
 def test_rounds_without_quorum_are_limited() -> None:
     def make_replica(*parts: object) -> Replica:
         replica = make_signing_replica(*parts)
-        if replica.me != 0:
+        if replica.node_id != 0:
             replica.checkpoints.signer = None
         return replica
 

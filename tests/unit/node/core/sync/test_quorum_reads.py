@@ -207,7 +207,7 @@ def test_follower_cannot_transfer_leadership(make_cluster: Callable[[], ReplicaN
     cluster.deliver_event((leader + 1) % 4, HandOver())
     assert current_leader(cluster) == leader
     assert cluster.get_node((leader + 1) % 4).find_traces("transfer-refused")
-    cluster.deliver_event(leader, HandOver(cluster.get_replica(leader).me))
+    cluster.deliver_event(leader, HandOver(cluster.get_replica(leader).node_id))
     assert cluster.get_replica(leader).is_leader
 
 

@@ -68,13 +68,13 @@ def test_missing_transactions_are_not_attributed_to_snapshot_join(
         **{key: rows[key] for key in select_table(rows, schema.BLOCK)},
     }
     findings = verify_rows(lab, stripped_rows, Depth.MERKLE).findings
-    assert {finding.what for finding in findings} == {"some of its transactions are missing"}
+    assert {finding.message for finding in findings} == {"some of its transactions are missing"}
     for key, value in select_table(rows, schema.BLOCK).items():
         record = BLOCK_RECORD.decode(value)
         if any(record.bodies):
             blank = replace(record, bodies=(b"",) * len(record.bodies))
             findings = verify_rows(lab, {**rows, key: _encode(blank)}, Depth.MERKLE).findings
-            assert [finding.what for finding in findings] == [
+            assert [finding.message for finding in findings] == [
                 "a transaction that used no id is missing"
             ]
             break
@@ -97,7 +97,7 @@ def test_corrupt_joined_ledger_is_repaired_from_peers(
 ) -> None:
     key = max(select_table(rows, schema.BLOCK))
     folder = write_database(tmp_path, {**rows, key: flip_byte(rows[key], 40)})
-    node = RepairTarget(folder, lab.genesis, member=False)
+    node = RepairTarget(folder, lab.genesis, is_validator=False)
     with pytest.raises(OperationalError, match=r"BELOW_SNAPSHOT.*--from-snapshot"):
         asyncio.run(repair(node, None, check_vote=lab.keys.verify))
     result = asyncio.run(repair(node, FakePeer(lab).request_blocks, check_vote=lab.keys.verify))
@@ -145,7 +145,7 @@ def test_spare_joins_with_empty_disk_and_votes(engine: str) -> None:
     assert all(box.halted is None for box in network.nodes.values())
 
     store, fetcher = run_join(network, FakeSnapshotSources(network, (0, 2, SPARE)))
-    assert fetcher.dropped == {}
+    assert fetcher.dropped_peers == {}
     assert_matches_executed_ledger(network, store)
     report = verify_rows(network, store.snapshot(), Depth.MERKLE)
     assert report.findings == ()
@@ -171,9 +171,9 @@ def test_source_that_sends_forged_validator_set_is_dropped() -> None:
         sources.tamperers[NodeId(peer)] = drop_last_validator  # type: ignore[assignment]
     store, fetcher = run_join(network, sources)
     assert_matches_executed_ledger(network, store)
-    assert set(fetcher.dropped) <= {NodeId(2), NodeId(3)}
-    assert fetcher.dropped
+    assert set(fetcher.dropped_peers) <= {NodeId(2), NodeId(3)}
+    assert fetcher.dropped_peers
     assert all(
         "the validator set does not match the digest in the block" in reason
-        for reason in fetcher.dropped.values()
+        for reason in fetcher.dropped_peers.values()
     )

@@ -104,7 +104,7 @@ def test_source_that_sends_forged_pruning_boundary_is_dropped(lab: ReplicaNetwor
 
         sources = FakeSnapshotSources(lab, (0, 1, 2), _1=send_forged_boundary)
         store, attempt = run_join(lab, sources)
-        assert set(attempt.dropped) == {1}
+        assert set(attempt.dropped_peers) == {1}
         assert verify_rows(lab, store.snapshot(), Depth.MERKLE).findings == ()
 
 

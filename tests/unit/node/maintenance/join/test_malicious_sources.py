@@ -126,7 +126,7 @@ def test_malicious_source_is_dropped_and_join_succeeds(lab: ReplicaNetwork, lie:
     for turn in range(3):  # vary which validator is tried first
         store, fetcher = run_join(lab, FakeSnapshotSources(lab, m0=TAMPERERS[lie]), turn)
         assert_matches_executed_ledger(lab, store)
-        dropped |= fetcher.dropped
+        dropped |= fetcher.dropped_peers
     assert set(dropped) == {NodeId(0)}
     assert dropped[NodeId(0)].split(":")[0] in RejectReason.__members__
 
@@ -173,7 +173,7 @@ def test_silent_validator_does_not_block_join(lab: ReplicaNetwork, silence: str)
         sources = FakeSnapshotSources(lab, m0=UNRESPONSIVE_MODES[silence])
         store, fetcher = run_join(lab, sources, turn)
         assert_matches_executed_ledger(lab, store)
-        assert fetcher.dropped == {}
+        assert fetcher.dropped_peers == {}
         requests = [request for peer, request in sources.requests if peer == 0]
         assert len(requests) <= RETRY_WAIT_MS_MAX // PAUSE_MS_MIN + 3
 
@@ -294,7 +294,7 @@ def test_any_corruption_of_certificate_is_refused(lab: ReplicaNetwork) -> None:
             raise Refused(RejectReason.MALFORMED, "not a state's beginning")
         builder = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
         builder.import_outlines(outlines)
-        builder.check(message.certificate)
+        builder.verify_certificate(message.certificate)
         builder.begin_state_download(message.certificate, 0)
 
     assert first_chunk is not None

@@ -69,7 +69,7 @@ def test_joined_ledger_matches_executed_ledger_except_for_transactions(lab: Repl
     sources = FakeSnapshotSources(lab)
     store, attempt = run_join(lab, sources)
     assert_matches_executed_ledger(lab, store)
-    assert attempt.dropped == {}
+    assert attempt.dropped_peers == {}
     assert (
         len({peer for peer, request in sources.requests if isinstance(request, OutlinesRequest)})
         == 3
@@ -172,7 +172,7 @@ def test_snapshot_is_requested_again_after_source_discards_it(lab: ReplicaNetwor
     sources.tamperers[NodeId(0)] = release_state
     store, attempt = run_join(lab, sources)
     assert_matches_executed_ledger(lab, store)
-    assert attempt.dropped == {}
+    assert attempt.dropped_peers == {}
     assert released_count == 3
 
 
@@ -213,7 +213,7 @@ def test_power_failure_while_discarding_state_does_not_penalize_source(
         store = MemoryStore(crashing_store.snapshot())
         attempt = build_fetcher(lab, store, sources)
         asyncio.run(attempt.run())
-        assert attempt.dropped == {}
+        assert attempt.dropped_peers == {}
         assert_matches_executed_ledger(lab, store)
 
 

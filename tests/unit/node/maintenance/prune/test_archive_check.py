@@ -67,7 +67,7 @@ def test_damaged_files_and_gaps_are_reported(
     assert all(any(str(files[index].path) in error for error in file_errors) for index in (1, 4))
     gaps = [error for error in report.errors if "not in any readable file" in error]
     assert len(gaps) == 2 - (len(files) == 5)
-    assert report.first == files[0].first
+    assert report.first == files[0].first_height
 
 
 def test_gap_between_ledger_and_archive_is_reported(lab: ReplicaNetwork, tmp_path: Path) -> None:
@@ -77,7 +77,7 @@ def test_gap_between_ledger_and_archive_is_reported(lab: ReplicaNetwork, tmp_pat
     newest_file.path.unlink()
     report = run_archive_check(lab, archive, store)
     [gap] = report.errors
-    assert str(newest_file.last) in gap
+    assert str(newest_file.last_height) in gap
     assert "not in any readable file" in gap
     assert report.first == 0
 
@@ -99,7 +99,10 @@ def test_certificate_in_later_archive_file_is_accepted(lab: ReplicaNetwork, tmp_
     archive, (store, _) = Archive(tmp_path), run_join(lab, FakeSnapshotSources(lab))
     prune(store, lab.genesis, archive)
     *_, third, _, lowest = archive.list_files()
-    assert parse_archive_rows(lowest, archive.rows(lowest))[1][-1].certificate.height >= third.first
+    assert (
+        parse_archive_rows(lowest, archive.read_rows(lowest))[1][-1].certificate.height
+        >= third.first_height
+    )
     report = run_archive_check(lab, archive, store)
     assert (report.first, report.errors) == (1, ())
     assert run_archive_check(lab, archive, None).errors == ()

@@ -26,7 +26,7 @@ from tallystick.node.core.ports import Pairs
 from tallystick.node.maintenance.prune import online_pruner, pruner
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.online_pruner import PendingDeletions, Pruner, make_archiver
-from tallystick.node.maintenance.prune.pruner import next_prunable_range, prune
+from tallystick.node.maintenance.prune.pruner import find_prunable_range, prune
 from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.memory_store import MemoryStore
@@ -143,10 +143,10 @@ def test_id_lookup_is_skipped_unless_reuse_is_possible(lab: ReplicaNetwork) -> N
     block = ledger.block(1)
     assert block is not None
     assert not ledger.state.ids.may_be_reused(block.header.time_ms)
-    fast_range = next_prunable_range(store, lab.genesis, 0, ledger.state.ids.may_be_reused)
+    fast_range = find_prunable_range(store, lab.genesis, 0, ledger.state.ids.may_be_reused)
     assert fast_range is not None
     assert any(key.startswith(schema.TAKEN) for pairs in fast_range.steps for key in pairs)
-    assert fast_range == next_prunable_range(store, lab.genesis)
+    assert fast_range == find_prunable_range(store, lab.genesis)
     lab.crash(0)
     lab.start(0)
     assert lab.get_replica(0).ledger.state.ids.may_be_reused(block.header.time_ms)
@@ -156,7 +156,7 @@ def test_id_reused_during_pruning_stays_reserved(tmp_path: Path) -> None:
     network, original = network_with_old_payment()
     ranges = []
     scratch_store = MemoryStore(read_stored_rows(network))
-    while (block_range := next_prunable_range(scratch_store, network.genesis)) is not None:
+    while (block_range := find_prunable_range(scratch_store, network.genesis)) is not None:
         ranges.append(block_range)
         scratch_store.write(block_range.steps)
     reused = replace(original, valid_until_ms=network.now_ms + 5_000)
@@ -199,7 +199,7 @@ def test_id_reused_in_non_final_block_stays_reserved() -> None:
     network.cut = set()
     assert earlier_certificate is not None
     network.deliver_consensus(leader, lagging, Decided(earlier_certificate))
-    block_range = next_prunable_range(
+    block_range = find_prunable_range(
         network.get_node(lagging).store, network.genesis, 0, ledger.state.ids.may_be_reused
     )
     assert block_range is not None

@@ -356,7 +356,7 @@ def test_overlapping_archive_files_restore_fully(
         assert prune(first_store, lab.genesis, archive).first == newest + 1
     rebuilt = MemoryStore(read_stored_rows(lab))
     prune(rebuilt, lab.genesis, archive)
-    assert [(file.first, file.last > 2) for file in archive.list_files()] == [
+    assert [(file.first_height, file.last_height > 2) for file in archive.list_files()] == [
         (2, False),
         (1, True),
         (1, False),
@@ -414,6 +414,6 @@ def test_pruned_ledger_compares_equal_to_full_ledger(lab: ReplicaNetwork, tmp_pa
     assert horizon is not None
     forged_boundary = HORIZON.encode(replace(horizon, header=replace(horizon.header, proposer=3)))
     diverged = StoredLedger("d", MemoryStore({**store.snapshot(), schema.HORIZON: forged_boundary}))
-    assert compare(full_ledger, diverged, lab.genesis).sentence.startswith(
+    assert compare(full_ledger, diverged, lab.genesis).message.startswith(
         "the ledgers diverge at or below block"
     )

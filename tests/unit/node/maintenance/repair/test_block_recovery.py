@@ -131,7 +131,7 @@ def test_repair_leaves_no_gap_between_pruned_ledger_and_archive(
     }[lost]()
     directory = write_database(tmp_path / "data", damaged_rows)
     result = run_repair(cluster, directory, archive, FakeSnapshotSources(cluster))
-    assert (result.rebuilt, result.without, result.unarchived_heights) == (True, (), ())
+    assert (result.rebuilt, result.outline_heights, result.unarchived_heights) == (True, (), ())
     assert result.height == last_height
     repaired_rows = read_rows(directory)
     if lost != "horizon":
@@ -158,7 +158,7 @@ def test_only_unavailable_block_is_stored_without_transactions(
         archive,
         FakeSnapshotSources(cluster, _0=silent_responder, _1=silent_responder, _2=silent_responder),
     )
-    assert result.without == (last_height - 1,)
+    assert result.outline_heights == (last_height - 1,)
     repaired_rows = read_rows(directory)
     assert first_complete_height(MemoryStore(repaired_rows)) == last_height
     store, restored = restore_archived_blocks(cluster, repaired_rows, archive)
@@ -203,14 +203,14 @@ def test_unpruned_node_keeps_history_after_peers_prune(tmp_path: Path) -> None:
     result = run_repair(
         cluster, directory, None, FakeSnapshotSources(cluster, (1, 2, 3)), snapshot=True
     )
-    assert (result.without, result.unarchived_heights) == ((), ())
+    assert (result.outline_heights, result.unarchived_heights) == ((), ())
     assert verify_rows(cluster, read_rows(directory), Depth.EXECUTE).findings == ()
 
     gap_directory = write_database(tmp_path / "hole", drop_blocks(full_rows, 4))
     result = run_repair(
         cluster, gap_directory, None, FakeSnapshotSources(cluster, (1, 2, 3)), snapshot=True
     )
-    assert result.without == ()
+    assert result.outline_heights == ()
     assert result.unarchived_heights == tuple(
         height for height in range(1, first_height) if height != 4
     )
@@ -274,12 +274,12 @@ def test_restore_reports_every_gap_and_unreadable_file(
     missing_file.path.unlink()
     corrupt_file.path.write_bytes(corrupt_file.path.read_bytes()[:-9])
     store, result = restore_archived_blocks(cluster, rows, archive)
-    assert result.first == files[0].first == missing_file.last + 1
+    assert result.first == files[0].first_height == missing_file.last_height + 1
     assert verify_rows(cluster, store.snapshot(), Depth.MERKLE).findings == ()
     damage_message, gap_message = result.missing_ranges
     assert str(corrupt_file.path) in damage_message
     assert (
-        f"blocks {older_file.last + 1} to {missing_file.last} are not in any readable file"
+        f"blocks {older_file.last_height + 1} to {missing_file.last_height} are not in any readable file"
         in gap_message
     )
 
@@ -307,7 +307,7 @@ def test_flipped_database_bit_loses_no_block(cluster: ReplicaNetwork, tmp_path: 
             assert find_unfinished_operation(directory) is None
             continue
         rebuilt_count += result.rebuilt
-        assert (result.without, result.unarchived_heights) == ((), ())
+        assert (result.outline_heights, result.unarchived_heights) == ((), ())
         assert_history_complete(cluster, read_rows(directory), archive)
     assert rebuilt_count > 12
 
@@ -342,7 +342,7 @@ def test_no_block_is_lost_with_one_malicious_validator(
         archive,
         FakeSnapshotSources(cluster, **{f"_{liar}": respond_maliciously}),
     )
-    assert result.without == ()
+    assert result.outline_heights == ()
     assert_history_complete(cluster, read_rows(directory), archive)
 
 

@@ -311,7 +311,7 @@ def test_flipped_bit_in_log_is_reported_as_damage(
         LevelStore(tmp_path)
     with pytest.raises(VoteRecordLost, match="cannot open the database"):
         run_repair(lab, tmp_path, FakePeer(lab).request_blocks)
-    observer = RepairTarget(tmp_path, lab.genesis, member=False)
+    observer = RepairTarget(tmp_path, lab.genesis, is_validator=False)
     result = asyncio.run(repair(observer, FakePeer(lab).request_blocks, check_vote=lab.keys.verify))
     assert (result.rebuilt, result.height) == (True, 0)  # it resyncs from genesis
 

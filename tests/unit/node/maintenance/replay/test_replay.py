@@ -461,7 +461,7 @@ def test_last_segment_is_scheduled_first_and_others_by_size(
     )
 
     def measure_segment_bytes(replayed: Segment) -> int:
-        heights = range(replayed.first_height, replayed.last + 1)
+        heights = range(replayed.first_height, replayed.last_height + 1)
         return sum(len(sources.rows[schema.height_key(schema.BLOCK, height)]) for height in heights)
 
     expected = [final_segment, *sorted(other_segments, key=measure_segment_bytes, reverse=True)]

@@ -59,7 +59,7 @@ def test_identical_and_lagging_ledgers_compare_as_same(cluster: ReplicaNetwork) 
     assert compare_rows(cluster, rows, rows).kind == "same"
     difference = compare_rows(cluster, build_rows_at_height(cluster, 4), rows)
     assert (difference.kind, difference.height) == ("same", 4)
-    assert difference.sentence == "the same chain up to block 4; A has 4 blocks and B 7"
+    assert difference.message == "the same chain up to block 4; A has 4 blocks and B 7"
 
 
 def test_other_network_is_reported_as_genesis_difference(cluster: ReplicaNetwork) -> None:
@@ -75,7 +75,7 @@ def test_comparison_reports_first_differing_key_on_same_chain(cluster: ReplicaNe
     )
     assert (difference.kind, difference.height) == ("rows", 7)
     assert [key for key, _, _ in difference.keys] == [key]
-    assert key[1:].hex() in difference.sentence
+    assert key[1:].hex() in difference.message
 
 
 def build_diverged_rows(
@@ -110,7 +110,7 @@ def test_result_divergence_reports_transaction_and_key(
     first_key, value_a, value_b = difference.keys[0]
     assert first_key[:1] == schema.ACCOUNT
     assert value_a != value_b
-    assert "own execution agrees with A" in difference.sentence
+    assert "own execution agrees with A" in difference.message
     # Comparing with the longer, complete ledger still identifies the block and the transaction.
     longer_difference = compare_rows(cluster, other_rows, read_stored_rows(cluster))
     assert (

@@ -211,7 +211,7 @@ def test_block_without_valid_certificate_is_reported(
     changed_rows = replace_block_record(rows, 4, change(read_block_record(rows, 4)))
     report = verify_rows(cluster, changed_rows, Depth.HEADERS)
     assert any(
-        what in finding.what and finding.height == 4 and finding.table == "blocks"
+        what in finding.message and finding.height == 4 and finding.table == "blocks"
         for finding in report.findings
     ), report.findings
     assert report.exit_code == EXIT_DAMAGED
@@ -235,7 +235,7 @@ def test_certified_block_with_different_result_is_reported_as_divergence(
     assert report.exit_code == EXIT_DIVERGED
     [finding] = report.findings
     assert finding.height == 3
-    assert "re-execution differs from transaction 0 on" in finding.what
+    assert "re-execution differs from transaction 0 on" in finding.message
 
 
 def test_findings_over_limit_are_only_counted(
@@ -244,7 +244,7 @@ def test_findings_over_limit_are_only_counted(
     monkeypatch.setattr(findings, "FINDINGS_MAX", 3)
     unknown_rows = {b"Z%d" % number: b"" for number in range(9)}
     report = verify_rows(cluster, {**rows, **unknown_rows}, Depth.RECORDS)
-    assert (len(report.findings), report.left_out) == (3, 6)
+    assert (len(report.findings), report.omitted_count) == (3, 6)
 
 
 def test_certificate_of_later_block_is_accepted_only_when_valid(
@@ -262,7 +262,7 @@ def test_certificate_of_later_block_is_accepted_only_when_valid(
     report = verify_rows(cluster, invalid_rows, Depth.HEADERS)
     [finding] = report.findings
     assert finding.height == 4
-    assert "its certificate is invalid" in finding.what
+    assert "its certificate is invalid" in finding.message
     future_certificate = replace(later_certificate, height=99, link=Link(bytes(32)))
     report = verify_rows(
         cluster,
@@ -271,7 +271,7 @@ def test_certificate_of_later_block_is_accepted_only_when_valid(
         ),
         Depth.HEADERS,
     )
-    assert "above the last final block" in report.findings[0].what
+    assert "above the last final block" in report.findings[0].message
 
 
 def test_block_verifies_with_alternative_certificate_of_its_child(

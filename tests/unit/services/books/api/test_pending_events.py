@@ -9,7 +9,7 @@ import pytest
 
 from tallystick.cli.account.history import _format_pending_event
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.pending_events import EVENT_KINDS
 from tallystick.services.books.webhooks import subscriptions
@@ -85,7 +85,9 @@ def test_webhook_gets_extra_events_only_if_selected(stage, most):
 
 def test_kafka_publishes_extra_events_only_if_selected(stage):
     def published_types(selection: EventFilter) -> dict[bytes, str]:
-        batch = stage.run(stage.books.ask(read_events_after, selection, Place(0, 0), 1_000))
+        batch = stage.run(
+            stage.books.run_query(read_events_after, selection, LedgerPosition(0, 0), 1_000)
+        )
         headers = [dict(encode_event(event, common_headers("s")).headers) for event in batch.events]
         assert len({header["ce_id"] for header in headers}) == len(headers)
         return {header["ce_id"]: header["ce_type"].decode() for header in headers}

@@ -18,8 +18,8 @@ async def test_fast_serializers_match_model_output(
         await load_books(database, build_everyday_scenario().town),
         Viewer("supervisor", everything=True),
     )
-    lines = (await books.ask(list_entries, viewer, PaymentQuery(limit=200))).lines
-    payment_lines = (await books.ask(list_payments, viewer, PaymentQuery(limit=200))).lines
+    lines = (await books.run_query(list_entries, viewer, PaymentQuery(limit=200))).lines
+    payment_lines = (await books.run_query(list_payments, viewer, PaymentQuery(limit=200))).lines
     await database.close()
     assert any(line.findings for line in lines)
     for text in [json_text(serialize_line(line)) for line in lines]:

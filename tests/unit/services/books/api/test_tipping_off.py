@@ -13,7 +13,7 @@ from tallystick.services.books.api import schemas
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
 from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.compliance.controls import schemas as control_schemas
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.pending import routes as pending
 from tallystick.services.books.queries.pending_events import EVENT_KINDS
@@ -33,7 +33,7 @@ from tests.books.stage import BooksHarness
 CONFIDENTIAL = ("77777", "screening", "restriction", '"restrict"', "link_customer", CUSTOMER.hex())
 CONTROL_OUTCOMES = ("rows", "linked", "assessed", "ordered", "unendorsed", "flagged")
 ALL_KINDS = frozenset(EVENT_KINDS)
-START = Place(0, 0)
+START = LedgerPosition(0, 0)
 
 
 @pytest.fixture(scope="module")
@@ -70,7 +70,7 @@ def collect_visible_text(harness, made, token, viewer, holder) -> str:
     replies = [harness.get(path, token) for path in paths]
     assert {item.status for item in replies} <= {200, 403, 404}
     stream = harness.run(
-        harness.books.ask(
+        harness.books.run_query(
             encode_event_page, StreamSubscription(viewer, None, False, ALL_KINDS), START
         )
     )
@@ -111,7 +111,7 @@ def test_account_controls_are_visible_only_to_its_bank(stage, scenario):
 def test_kafka_topics_hide_confidential_data(stage):
     def read_topic(bank, for_bank):
         batch = stage.run(
-            stage.books.ask(read_events_after, EventFilter(bank, for_bank), START, 1_000)
+            stage.books.run_query(read_events_after, EventFilter(bank, for_bank), START, 1_000)
         )
         return msgspec.json.encode([event.entry for event in batch.events]).decode()
 

@@ -10,7 +10,7 @@ from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cache.local_cache import QueryCache
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.store.migration_runner import migrate
@@ -42,8 +42,10 @@ def generate_queries(height: int) -> Iterator[PaymentQuery]:
     for newest_first in (True, False):
         page = {"limit": 3 if newest_first else 20, "newest_first": newest_first}
         yield PaymentQuery(**page)
-        yield PaymentQuery(**page, before=Place(10, 2))
-        yield PaymentQuery(**page, after=Place(10, 2), before=Place(height + 1, 0))
+        yield PaymentQuery(**page, before=LedgerPosition(10, 2))
+        yield PaymentQuery(
+            **page, after=LedgerPosition(10, 2), before=LedgerPosition(height + 1, 0)
+        )
         yield PaymentQuery(**page, amount_min=250_00)
     yield PaymentQuery(limit=20, status=Status.REJECTED)
     yield PaymentQuery(asset="EUR", limit=5)
@@ -53,7 +55,7 @@ def generate_queries(height: int) -> Iterator[PaymentQuery]:
 
 async def query_or_reason(books: Books, query: Callable[..., Any], *args: Any) -> Any:
     try:
-        return await books.ask(query, *args)
+        return await books.run_query(query, *args)
     except Refused as error:
         return error.reason
 
@@ -128,7 +130,7 @@ async def test_cache_reflects_late_account_opening_and_new_reference(
 
     async def query_and_compare() -> list[Any]:
         closed_queries = (
-            PaymentQuery(before=Place(known_height, 9)),
+            PaymentQuery(before=LedgerPosition(known_height, 9)),
             PaymentQuery(to_ms=town.blocks[known_height - 1].header.time_ms),
         )
         queries = [
@@ -172,8 +174,10 @@ async def test_newly_added_asset_appears_in_cached_earlier_periods(
         (town.blocks[known_height:], ["EUR", "USD"]),
     ):
         await database.write(writer.write, blocks)
-        balance_rows = await cached.ask(read_balances, VIEWERS[0], alice.account, early_height)
-        totals = await cached.ask(
+        balance_rows = await cached.run_query(
+            read_balances, VIEWERS[0], alice.account, early_height
+        )
+        totals = await cached.run_query(
             fetch_statement_totals, VIEWERS[0], alice.account, 1, early_height
         )
         assert (

@@ -41,4 +41,4 @@ async def test_queries_never_scan_large_tables(database: Database, viewer: str) 
         getattr(LedgerReads(snapshot, selected_viewer, DigestCache()), name)(*arguments)
 
     for name, query in QUERIES.items():
-        assert await books.ask(find_full_scans, run_read, query) == [], name
+        assert await books.run_query(find_full_scans, run_read, query) == [], name

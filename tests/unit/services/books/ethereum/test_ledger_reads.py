@@ -43,7 +43,7 @@ async def books(database: Database, day: EverydayScenario) -> Books:
 
 
 async def read_ledger(books: Books, viewer: Viewer, method: str, *args: object) -> Any:
-    return await books.ask(
+    return await books.run_query(
         lambda snapshot: getattr(LedgerReads(snapshot, viewer, DigestCache()), method)(*args)
     )
 

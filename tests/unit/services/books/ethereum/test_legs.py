@@ -59,7 +59,7 @@ class RpcHarness:
         self.proven = ProvenReads(wallet, self, owners, AssetRegistry(genesis))
 
     async def call_method(self, method: str, params: Any, **_: Any) -> Any:
-        return self.forged.get(method) or await self._books.ask(
+        return self.forged.get(method) or await self._books.run_query(
             lambda snapshot: self._methods.dispatch(
                 LedgerReads(snapshot, self._viewer, DigestCache()), method, params
             )

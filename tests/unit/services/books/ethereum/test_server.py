@@ -49,7 +49,7 @@ def door(harness: BooksHarness) -> Iterator[RawHttpsClient]:
     async def start() -> tuple[ApiServer, int]:
         app = make_app(
             harness.middleware_parts,
-            RpcHandler(harness.books, harness.parts.watch, "1"),
+            RpcHandler(harness.books, harness.parts.block_watcher, "1"),
             harness.parts.registry,
         )
         server = ApiServer(app, harness.context)
@@ -196,7 +196,7 @@ def test_asset_added_after_genesis_has_contract(tmp_path: Path) -> None:
     alice = ledger.open(ALDER)
     ledger.raise_level()
     with BooksHarness(tmp_path, ledger) as books:
-        handler = RpcHandler(books.books, books.parts.watch, "1")
+        handler = RpcHandler(books.books, books.parts.block_watcher, "1")
         contract = "0x" + handler.assets.contract_address("BHD").hex()
 
         def call_handler(method: str, *params: object) -> Any:

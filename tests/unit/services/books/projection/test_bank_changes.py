@@ -67,14 +67,14 @@ async def test_tables_match_the_ledger_before_and_after_a_rebuild(
 ) -> None:
     town = shared_bank_scenario().town
     books = await load_books(database, town, banks=shard)
-    await books.ask(check_against_ledger)
+    await books.run_query(check_against_ledger)
     await rebuild_tables(database, town.genesis, lambda *_: None, grace_s=0)
-    await books.ask(check_against_ledger)
+    await books.run_query(check_against_ledger)
 
 
 async def test_only_queue_of_suspended_bank_is_reported_as_stopped(database: Database) -> None:
     scenario = shared_bank_scenario()
     books = await load_books(database, scenario.town)
     accounts = [holder.account for holder in (scenario.alice, scenario.shop, scenario.carol)]
-    funds = await books.ask(load_funds, "USD", accounts)
+    funds = await books.run_query(load_funds, "USD", accounts)
     assert [funds[account].is_stopped for account in accounts] == [False, True, False]

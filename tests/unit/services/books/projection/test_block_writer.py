@@ -31,7 +31,7 @@ async def test_indexed_balances_match_ledger_at_every_height(database: Database,
     for height, changed in enumerate(ledger.changed, start=1):
         for account, content in changed.items():
             expected |= {(account, code): amount for code, amount in content.balances}
-        indexed = await books.ask(query_balances, height)
+        indexed = await books.run_query(query_balances, height)
         assert {key: amount for key, amount in indexed.items() if amount} == {
             key: amount for key, amount in expected.items() if amount
         }

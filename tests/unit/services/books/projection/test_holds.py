@@ -9,7 +9,7 @@ from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.proofs.verification_result import EXIT_INTERIM, EXIT_VERIFIED
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.cursor import Place, last_position_in
+from tallystick.services.books.database.cursor import LedgerPosition, last_position_in
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
 from tests.books.ledgers import load_books
@@ -36,7 +36,7 @@ async def test_balances_match_ledger_while_payments_are_held(
     expected: dict[bytes, int] = {}
     for height, changed in enumerate(ledger.changed, start=1):
         expected |= {account: content.balance("USD") for account, content in changed.items()}
-        indexed = await books.ask(query_balances, height)
+        indexed = await books.run_query(query_balances, height)
         assert indexed == {
             account: minor for account, minor in expected.items() if account in indexed
         }
@@ -56,10 +56,12 @@ async def test_holds_table_records_open_and_ended_holds(
         )
 
     end_positions = {
-        scenario.began[name].digest: Place(outcome.height, outcome.index).position
+        scenario.began[name].digest: LedgerPosition(outcome.height, outcome.index).position
         for name, outcome in scenario.ended.items()
     }
-    assert await books.ask(query_holds) == end_positions | {scenario.began["waits"].digest: None}
+    assert await books.run_query(query_holds) == end_positions | {
+        scenario.began["waits"].digest: None
+    }
 
 
 @pytest.mark.parametrize(
@@ -77,9 +79,9 @@ async def test_interim_and_final_receipts_verify(
     scenario = build_held_payment_scenario()
     books = await load_books(database, scenario.town)
     interim, final = [
-        await books.ask(
+        await books.run_query(
             lambda snapshot, position: build_receipt_at(snapshot.connection, position),
-            Place(position.height, position.index),
+            LedgerPosition(position.height, position.index),
         )
         for position in (scenario.began[name], scenario.ended[name])
     ]

@@ -49,12 +49,12 @@ async def test_account_referenced_before_opening_is_updated_when_opened(
     root = ledger.get_root_holder(ALDER)
     ledger.seal(ledger.make_issue(root, 10_00), ledger.make_transfer(root, future_account, 1_00))
     books = await load_books(database, ledger)
-    assert (await books.ask(query_account_row, future_account))["participant"] is None
+    assert (await books.run_query(query_account_row, future_account))["participant"] is None
     indexed_count = len(ledger.blocks)
     alice = ledger.open(ALDER)
     ledger.seal(ledger.make_transfer(root, alice, 1_00))
     await database.write(BlockWriter().write, ledger.blocks[indexed_count:])
-    row = await books.ask(query_account_row, future_account)
+    row = await books.run_query(query_account_row, future_account)
     assert alice.account == future_account
     assert (row["participant"], row["serial"], row["tier"]) == (ALDER, 1, 2)
     assert row["opened"] == (indexed_count + 1) << 20
@@ -69,12 +69,12 @@ async def test_account_is_found_by_key_address(database: Database) -> None:
     alice_address, bob_address = (
         derive_address(derive_spend_public_key(holder.key)) for holder in (alice, bob)
     )
-    assert (await books.ask(query_account_row, alice.account))["address"] == alice_address
-    assert (await books.ask(query_account_row, bob.account))["address"] == bob_address
+    assert (await books.run_query(query_account_row, alice.account))["address"] == alice_address
+    assert (await books.run_query(query_account_row, bob.account))["address"] == bob_address
     second_account = account_id(ledger.ledger.chain, ALDER, 2)
-    assert (await books.ask(query_account_row, second_account))["address"] == second_account
+    assert (await books.run_query(query_account_row, second_account))["address"] == second_account
     for account in (alice.account, bob.account, second_account):
-        assert await books.ask(query_spenders, account) == {alice_address}
+        assert await books.run_query(query_spenders, account) == {alice_address}
 
 
 def test_address_matches_ethereum_derivation() -> None:
@@ -104,7 +104,7 @@ async def test_entries_with_unknown_asset_codes_share_one_placeholder_asset(
         )
 
     books = await load_books(database, ledger)
-    assert await books.ask(query_assets) == ([0, 0, 0], ["XYZ", "XYX", "XYZ"])
+    assert await books.run_query(query_assets) == ([0, 0, 0], ["XYZ", "XYX", "XYZ"])
 
 
 async def test_each_entry_chunk_records_lowest_balance(database: Database) -> None:
@@ -132,7 +132,7 @@ async def test_each_entry_chunk_records_lowest_balance(database: Database) -> No
             assert min(lines) == (row.lowest_minor, row.lowest_at)
         return len(snapshot.connection.execute(select(chunks)).all())
 
-    assert await books.ask(check_chunks) == 2
+    assert await books.run_query(check_chunks) == 2
 
 
 async def test_concurrent_writers_never_write_block_twice(database: Database) -> None:

@@ -39,11 +39,11 @@ async def test_bank_totals_exceed_int64_without_overflow(database: Database) -> 
     ledger = make_large_supply_ledger()
     books = await load_books(database, ledger)
     end_ms = ledger.now_ms + 1
-    quarters = await books.ask(list_throughput, SUPERVISOR, "JPY", START_MS, end_ms)
+    quarters = await books.run_query(list_throughput, SUPERVISOR, "JPY", START_MS, end_ms)
     assert sum(quarter.settled_minor for quarter in quarters) == 3 * LARGE_MINOR
     by_bank = {
         flow.participant: flow
-        for flow in await books.ask(list_bank_flows, SUPERVISOR, START_MS, end_ms)
+        for flow in await books.run_query(list_bank_flows, SUPERVISOR, START_MS, end_ms)
     }
     assert by_bank[ALDER].out_minor == by_bank[BIRCH].in_minor == 2 * LARGE_MINOR
 
@@ -52,7 +52,9 @@ async def test_statement_totals_exceed_int64_without_overflow(database: Database
     ledger = make_large_supply_ledger()
     books = await load_books(database, ledger)
     account = ledger.get_root_holder(ALDER).account
-    (totals,) = await books.ask(fetch_statement_totals, SUPERVISOR, account, 1, len(ledger.blocks))
+    (totals,) = await books.run_query(
+        fetch_statement_totals, SUPERVISOR, account, 1, len(ledger.blocks)
+    )
     assert (totals.in_minor, totals.out_minor, totals.closing_minor) == (
         2 * LARGE_MINOR,
         2 * LARGE_MINOR,

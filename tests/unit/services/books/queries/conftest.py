@@ -14,7 +14,7 @@ from tests.books.keys import create_vault
 from tests.books.ledgers import FakeLedger, load_books
 
 RunQuery = Callable[..., Any]
-"""`ask(history, viewer, …)` returns the result of `Books.ask`."""
+"""`ask(history, viewer, …)` returns the result of `Books.run_query`."""
 
 
 class PopulatedBooks:
@@ -29,7 +29,7 @@ class PopulatedBooks:
         return open_database(url)
 
     def ask(self, query: Callable[..., Any], *args: Any) -> Any:
-        return self._runner.run(self.books.ask(query, *args))
+        return self._runner.run(self.books.run_query(query, *args))
 
     def run(self, asking: Coroutine[Any, Any, Any]) -> Any:
         """Run a coroutine that queries `books`, and return its result."""

@@ -57,20 +57,20 @@ async def test_limits_tiers_and_assets_match_ledger(database: Database) -> None:
     network, alice = make_changed_ledger()
     books = await load_books(database, network)
     ledger = network.ledger
-    assert set(await books.ask(get_current_limits)) == set(
+    assert set(await books.run_query(get_current_limits)) == set(
         limits_in_force(network.limits(), ledger.height + 1)
     )
-    assert await books.ask(list_asset_codes) == ("CHF", "EUR", "GBP", "JPY", "USD")
+    assert await books.run_query(list_asset_codes) == ("CHF", "EUR", "GBP", "JPY", "USD")
     usage_by_asset = {
         asset_usage.asset.code: asset_usage
-        for asset_usage in await books.ask(get_limit_usage, SUPERVISOR, alice.account)
+        for asset_usage in await books.run_query(get_limit_usage, SUPERVISOR, alice.account)
     }
     assert (usage_by_asset["USD"].cap_minor, usage_by_asset["USD"].headroom_minor) == (70_00, 70_00)
     assert (usage_by_asset["GBP"].asset.exponent, usage_by_asset["GBP"].headroom_minor) == (
         2,
         20_00,
     )
-    accounts = await books.ask(list_accounts, SUPERVISOR, ALDER)
+    accounts = await books.run_query(list_accounts, SUPERVISOR, ALDER)
     assert {account.account: account.tier for account in accounts}[alice.account] == 3
 
 

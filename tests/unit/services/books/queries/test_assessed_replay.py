@@ -81,7 +81,7 @@ async def test_replay_of_attested_rules_uses_only_recorded_results(database):
 
     async def replay_row(owner, proposed):
         raw = scenario.make_policy_change(owner, LimitSet("USD", 2, NO_ACCOUNT, (proposed,), ZERO))
-        replay = await books.ask(
+        replay = await books.run_query(
             replay_change, Viewer("", participant=ALDER), decode_canonical(raw)
         )
         results = {
@@ -118,7 +118,7 @@ async def test_basic_limits_and_tier_changes_are_replayed(database):
 
     async def replay_lists(**lists):
         change = _decode_change(ledger.changes(**lists).hex())
-        replay = await books.ask(replay_change, Viewer("", everything=True), change)
+        replay = await books.run_query(replay_change, Viewer("", everything=True), change)
         return {
             names[difference.payment.place]: (
                 difference.after.action,

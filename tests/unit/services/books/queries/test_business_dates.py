@@ -156,7 +156,7 @@ async def test_ended_business_date_never_changes(database, zone):
 
     for block in ledger.blocks:
         await database.write(writer.write, [block])
-        await Books(database, ledger.genesis).ask(check_periods)
+        await Books(database, ledger.genesis).run_query(check_periods)
     assert set(dates[:12]) <= ended.keys()
 
 
@@ -206,4 +206,4 @@ async def test_business_day_lasts_until_final_netting_ends(database, batch):
 
     for offset in range(0, len(ledger.blocks), batch):
         await database.write(writer.write, ledger.blocks[offset : offset + batch])
-        await Books(database, ledger.genesis).ask(check_monday)
+        await Books(database, ledger.genesis).run_query(check_monday)

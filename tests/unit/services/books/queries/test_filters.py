@@ -7,7 +7,7 @@ import pytest
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.view_models import AsOf, Page
 from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery
 
@@ -44,9 +44,9 @@ def test_values_beyond_limits_are_refused_with_message(given: dict[str, Any]) ->
 
 
 def test_next_page_query_keeps_direction() -> None:
-    page: Page[Any] = Page((), AsOf(9, 0), Place(5, 1))
-    assert PaymentQuery().next(page) == PaymentQuery(before=Place(5, 1))
+    page: Page[Any] = Page((), AsOf(9, 0), LedgerPosition(5, 1))
+    assert PaymentQuery().next(page) == PaymentQuery(before=LedgerPosition(5, 1))
     assert PaymentQuery(newest_first=False).next(page) == PaymentQuery(
-        newest_first=False, after=Place(5, 1)
+        newest_first=False, after=LedgerPosition(5, 1)
     )
     assert PaymentQuery().next(Page((), AsOf(9, 0), None)) is None

@@ -34,11 +34,11 @@ async def test_open_and_decided_holds_are_listed(
 ) -> None:
     scenario = build_held_payment_scenario()
     books = await load_books(database, scenario.town)
-    (case,) = (await books.ask(query_held_payments, OFFICER)).cases
+    (case,) = (await books.run_query(query_held_payments, OFFICER)).cases
     assert case.digest == scenario.began["waits"].digest
     assert (case.payment.status, case.ended, case.decisions) == (Status.HELD, None, ())
     assert [finding.rule for finding in case.payment.findings] == [1, 2, 4]
-    decided_page = await books.ask(list_ended_holds, OFFICER, 1, len(scenario.town.blocks))
+    decided_page = await books.run_query(list_ended_holds, OFFICER, 1, len(scenario.town.blocks))
     assert [
         (
             ended_case.ended.status if ended_case.ended else None,
@@ -62,7 +62,7 @@ async def test_past_snapshot_shows_holds_open_at_that_time(database: Database) -
     def query_past_holds(snapshot: ReadSnapshot) -> tuple[Case, ...]:
         return query_held_payments(snapshot_as_of(snapshot, past_ms), OFFICER).cases
 
-    cases = await books.ask(query_past_holds)
+    cases = await books.run_query(query_past_holds)
     assert [case.digest for case in cases] == [
         outcome.digest for outcome in scenario.began.values()
     ]
@@ -76,11 +76,11 @@ async def test_history_and_entries_agree_on_held_funds(database: Database) -> No
     scenario = build_held_payment_scenario()
     books = await load_books(database, scenario.town)
     alice, query = scenario.alice.account, PaymentQuery(limit=200)
-    alice_lines = (await books.ask(history, OFFICER, alice, query)).lines
-    all_lines = (await books.ask(list_entries, OFFICER, query)).lines
+    alice_lines = (await books.run_query(history, OFFICER, alice, query)).lines
+    all_lines = (await books.run_query(list_entries, OFFICER, query)).lines
     assert tuple(entry for entry in all_lines if entry.account == alice) == alice_lines
     for reason in {entry.reason for entry in alice_lines} - {None}:
-        page = await books.ask(history, OFFICER, alice, replace(query, reason=reason))
+        page = await books.run_query(history, OFFICER, alice, replace(query, reason=reason))
         assert page.lines == tuple(entry for entry in alice_lines if entry.reason is reason)
     balance = 0
     for line in reversed(alice_lines):
@@ -108,7 +108,7 @@ async def test_hold_visibility_depends_on_viewer(
         "payee's bank": Viewer("c", participant=BIRCH),
         "payee": Viewer("d", participant=BIRCH, accounts=frozenset({scenario.bob.account})),
     }[side]
-    visible = (await books.ask(query_held_payments, viewer)).cases
+    visible = (await books.run_query(query_held_payments, viewer)).cases
     assert len(visible) == cases
     for case in visible:
         assert bool(case.payment.findings) == findings
@@ -124,7 +124,7 @@ async def test_hold_includes_payers_usual_activity(database: Database) -> None:
     )
     ledger.seal(ledger.make_holdable_payment(scenario.alice, scenario.bob, CAP_MINOR + 9))
     books = await load_books(database, ledger)
-    *_, case = (await books.ask(query_held_payments, OFFICER)).cases
+    *_, case = (await books.run_query(query_held_payments, OFFICER)).cases
     usual = case.usual
     assert usual is not None
     # Includes the payment that a reviewer released.
@@ -136,7 +136,7 @@ async def test_held_and_released_payments_do_not_consume_limit(database: Databas
     scenario = build_held_payment_scenario()
     scenario.town.seal(scenario.town.make_transfer(scenario.alice, scenario.bob, 3_00))
     books = await load_books(database, scenario.town)
-    (usd_usage,) = await books.ask(get_limit_usage, OFFICER, scenario.alice.account)
+    (usd_usage,) = await books.run_query(get_limit_usage, OFFICER, scenario.alice.account)
     account = scenario.town.ledger.account(scenario.alice.account)
     assert account is not None
     window = account.window("USD")
@@ -152,7 +152,7 @@ async def test_hold_entries_are_visible_per_party(database: Database) -> None:
     lines_by_holder = {
         holder: [
             (line.status, line.moved_minor)
-            for line in (await books.ask(list_entries, viewer, query)).lines
+            for line in (await books.run_query(list_entries, viewer, query)).lines
         ]
         for holder, viewer in {
             "payer": Viewer("a", participant=ALDER, accounts=frozenset({scenario.alice.account})),
@@ -176,7 +176,7 @@ async def test_activity_beyond_limit_is_marked_partial(
         *(scenario.town.make_transfer(scenario.alice, scenario.bob, 1_00) for _ in range(sent))
     )
     books = await load_books(database, scenario.town)
-    (case,) = (await books.ask(query_held_payments, OFFICER)).cases
+    (case,) = (await books.run_query(query_held_payments, OFFICER)).cases
     assert [(activity.payments, activity.is_partial) for activity in case.since_held or ()] == [
         (2, is_partial)
     ]
@@ -207,4 +207,4 @@ async def test_turnover_equals_settled_amounts_in_period(database: Database) -> 
             changes += actual.newly_reserved_minor != 0
         return changes
 
-    assert await books.ask(check_turnover) > 1
+    assert await books.run_query(check_turnover) > 1

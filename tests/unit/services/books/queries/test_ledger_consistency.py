@@ -15,7 +15,7 @@ from tallystick.network.proofs.receipts import OUTCOME, Outcome, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Issue, Transfer
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import (
@@ -39,7 +39,7 @@ SUPERVISOR = Viewer("supervisor", everything=True)
 class ModelEntry:
     """One side of one payment, as read from the blocks."""
 
-    place: Place
+    place: LedgerPosition
     time_ms: int
     account: bytes
     other: bytes | None
@@ -80,7 +80,7 @@ def model_entries() -> tuple[ModelEntry, ...]:
             for account, other, moved_minor in sides:
                 key = account, transaction.asset
                 running_balances[key] = running_balances.get(key, 0) + moved_minor
-                position = Place(block.header.height, outcome.index)
+                position = LedgerPosition(block.header.height, outcome.index)
                 entry = ModelEntry(
                     position,
                     block.header.time_ms,
@@ -341,6 +341,6 @@ def test_balance_chart_keeps_opening_closing_and_lowest_values(
 def test_affected_accounts_query_lists_accounts_in_new_block(ask: RunQuery) -> None:
     last_height = len(town().blocks)
     expected = {entry.account for entry in model_entries() if entry.place.height == last_height}
-    cursor = Place(last_height - 1, 2**20 - 1)
+    cursor = LedgerPosition(last_height - 1, 2**20 - 1)
     assert ask(find_affected_accounts, cursor) == expected
-    assert ask(find_affected_accounts, Place(last_height, 2**20 - 1)) == frozenset()
+    assert ask(find_affected_accounts, LedgerPosition(last_height, 2**20 - 1)) == frozenset()

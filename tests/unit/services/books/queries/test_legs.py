@@ -26,7 +26,7 @@ from tallystick.services.books.compliance.restrictions.queries import (
     list_restriction_history,
 )
 from tallystick.services.books.database.cache.local_cache import QueryCache
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
@@ -163,11 +163,13 @@ def test_cache_and_relay_return_same_entries(ask, filled, scenario):
     for _ in range(2):
         assert (
             filled.run(
-                cached_books.ask(queries.history, SUPERVISOR, scenario.alice.account, OLDEST_FIRST)
+                cached_books.run_query(
+                    queries.history, SUPERVISOR, scenario.alice.account, OLDEST_FIRST
+                )
             ).lines
             == lines
         )
-    events = ask(read_events_after, EventFilter(None, True), Place(0, 0), 1_000).events
+    events = ask(read_events_after, EventFilter(None, True), LedgerPosition(0, 0), 1_000).events
     assert len({event.id for event in events}) == len(events)
     own_entries = [
         event.entry for event in events if event.entry.account == scenario.alice.account.hex()
@@ -326,13 +328,13 @@ async def test_netting_pass_posts_credits_first(database):
         ],
     )
     books = Books(database, scenario.town.genesis)
-    page = await books.ask(queries.history, SUPERVISOR, alice.account, OLDEST_FIRST)
+    page = await books.run_query(queries.history, SUPERVISOR, alice.account, OLDEST_FIRST)
     assert [(line.moved_minor, line.balance_minor) for line in page.lines] == [
         (0, 0),
         (-10_00, 0),
         (10_00, 0),
     ]
-    lowest_balances = await books.ask(
+    lowest_balances = await books.run_query(
         lambda snapshot: snapshot.connection.scalars(
             snapshot.tables.flows.select().with_only_columns(snapshot.tables.flows.c.lowest_minor)
         ).all()

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection import block_writer, row_builder
@@ -83,7 +83,7 @@ def test_statement_reports_lowest_balance_and_its_position(ask: RunQuery) -> Non
         assert min(point.balance_minor for point in points) == totals.lowest_minor
         assert len(points) <= 11
         has_fallen = totals.lowest_minor < totals.opening_minor
-        assert isinstance(totals.lowest_at, Place) == has_fallen
+        assert isinstance(totals.lowest_at, LedgerPosition) == has_fallen
 
 
 def _read_busy_account(snapshot: ReadSnapshot) -> bytes:

@@ -23,7 +23,7 @@ async def test_validator_list_includes_newest_signed_block(database: Database) -
     """
     town = get_fixture().town
     books = await load_books(database, town)
-    validators = await books.ask(list_validator_statuses, BANK_VIEWER)
+    validators = await books.run_query(list_validator_statuses, BANK_VIEWER)
     assert [validator.id for validator in validators] == [0, 1, 2, 3, 5, 7]
     assert {validator.bank for validator in validators} == {
         "Central Bank",
@@ -34,7 +34,7 @@ async def test_validator_list_includes_newest_signed_block(database: Database) -
     last_header = town.blocks[-1].header
     last_votes = [validator.last_vote for validator in validators]
     assert (
-        await books.ask(
+        await books.run_query(
             list_validator_statuses, Viewer("a", accounts=frozenset({get_fixture().account}))
         )
         == ()
@@ -51,10 +51,13 @@ async def test_alerts_stay_open_until_resolved_and_only_supervisor_sees_them(
             raise_alert, BooksAlertKind.BALANCE, subject, 7, f"{subject} differs", now_ms
         )
     supervisor = Viewer("s", everything=True)
-    assert [alert.about for alert in await books.ask(list_open_alerts, supervisor)] == ["bb", "aa"]
-    assert await books.ask(list_open_alerts, BANK_VIEWER) == ()
+    assert [alert.about for alert in await books.run_query(list_open_alerts, supervisor)] == [
+        "bb",
+        "aa",
+    ]
+    assert await books.run_query(list_open_alerts, BANK_VIEWER) == ()
     await database.write(resolve_alert, BooksAlertKind.BALANCE, "bb", 30)
-    (remaining,) = await books.ask(list_open_alerts, supervisor)
+    (remaining,) = await books.run_query(list_open_alerts, supervisor)
     assert (remaining.height, remaining.sentence) == (7, "aa differs")
 
 
@@ -64,11 +67,11 @@ class FakeNodes:
 
     heights: dict[str, int | None]
     halted: str | None = None
-    numbers: dict[str, int | None] = field(
+    node_ids: dict[str, int | None] = field(
         default_factory=lambda: {f"node-{each}": each for each in range(4)}
     )
 
-    async def ask(self) -> list[NodeStatus]:
+    async def fetch_statuses(self) -> list[NodeStatus]:
         return [
             NodeStatus(name, "", None, Unreachable(f"{name} is away"), None)
             if height is None
@@ -78,7 +81,7 @@ class FakeNodes:
 
     def _build_answer(self, name: str, height: int) -> StatusAnswer:
         halted = self.halted if name == "node-2" else None
-        number, time_ms = self.numbers[name] or 0, 1_000 * height
+        number, time_ms = self.node_ids[name] or 0, 1_000 * height
         return StatusAnswer(
             "town",
             "",
@@ -102,14 +105,14 @@ class FakeNodes:
 
 async def test_validator_state_comes_from_its_own_status(database: Database) -> None:
     books = await load_books(database, build_random_ledger(1, blocks=1))
-    before_poll = await books.ask(list_validator_statuses, BANK_VIEWER)
+    before_poll = await books.run_query(list_validator_statuses, BANK_VIEWER)
     assert {validator.state for validator in before_poll} == {MemberState.UNKNOWN}
     # inferred from their votes
     assert [validator.is_up for validator in before_poll] == [True, True, True, False]
 
     heights = {f"node-{index}": 100 - index for index in range(4)}
     await NodeMonitor(database, FakeNodes(dict(heights)), lambda: 1_000).poll_once()
-    validators = await books.ask(list_validator_statuses, BANK_VIEWER)
+    validators = await books.run_query(list_validator_statuses, BANK_VIEWER)
     assert {(validator.state, validator.is_up) for validator in validators} == {
         (MemberState.LEVEL, True)
     }
@@ -119,7 +122,7 @@ async def test_validator_state_comes_from_its_own_status(database: Database) -> 
         {**heights, "node-1": None, "node-3": 90}, halted="a rule of its own was broken"
     )
     await NodeMonitor(database, nodes, lambda: 6_000).poll_once()
-    healthy, silent, halted, behind = await books.ask(list_validator_statuses, BANK_VIEWER)
+    healthy, silent, halted, behind = await books.run_query(list_validator_statuses, BANK_VIEWER)
     assert (healthy.is_up, healthy.answered_ms) == (True, 6_000)
     assert (silent.state, silent.height, silent.answered_ms) == (MemberState.SILENT, 99, 1_000)
     assert silent.sentence == "node-1 is away"
@@ -127,7 +130,7 @@ async def test_validator_state_comes_from_its_own_status(database: Database) -> 
     assert (behind.state, behind.behind, behind.is_up) == (MemberState.BEHIND, 10, False)
 
     await NodeMonitor(database, FakeNodes({"node-1": 120}), lambda: 9_000).poll_once()
-    validators = await books.ask(list_validator_statuses, BANK_VIEWER)
+    validators = await books.run_query(list_validator_statuses, BANK_VIEWER)
     # no longer in network.json
     assert [validator.state for validator in validators].count(MemberState.UNKNOWN) == 3
     assert (validators[1].state, validators[1].sentence) == (MemberState.LEVEL, "")

@@ -13,7 +13,7 @@ from sqlalchemy import Connection, event, select, text
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books import queries
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
@@ -46,8 +46,8 @@ def town() -> FakeLedger:
 PAGE_QUERIES = {
     "newest": PaymentQuery(),
     "oldest": PaymentQuery(newest_first=False),
-    "behind a place": PaymentQuery(after=Place(3, 1), newest_first=False),
-    "before a place": PaymentQuery(before=Place(8, 1)),
+    "behind a place": PaymentQuery(after=LedgerPosition(3, 1), newest_first=False),
+    "before a place": PaymentQuery(before=LedgerPosition(8, 1)),
     "asset": PaymentQuery(asset="EUR"),
     "account": PaymentQuery(other=BOB),
     "bank": PaymentQuery(other=BIRCH),
@@ -85,7 +85,7 @@ def generate_query_cases() -> Iterator[tuple[str, Callable[..., Any], tuple[Any,
         yield (
             f"payment by place for {viewer_name}",
             queries.get_payment,
-            (viewer, Place(*SCENARIO.places["SETTLED"])),
+            (viewer, LedgerPosition(*SCENARIO.places["SETTLED"])),
         )
         yield f"usage for {viewer_name}", queries.get_limit_usage, (viewer, ALICE)
         if viewer is not CUSTOMER_VIEWER:  # customers cannot see limits
@@ -118,7 +118,7 @@ def generate_query_cases() -> Iterator[tuple[str, Callable[..., Any], tuple[Any,
     yield "changes of a tier", queries.list_governance_changes, (BANK_VIEWER, tier_query)
     yield "supplies", queries.list_asset_supplies, (SUPERVISOR, START_MS)
     yield "members", queries.list_validator_statuses, (SUPERVISOR,)
-    yield "touched", queries.find_affected_accounts, (Place(3, 0),)
+    yield "touched", queries.find_affected_accounts, (LedgerPosition(3, 0),)
     yield "height at a time", queries.find_height_at, (START_MS + DAY_MS,)
 
 

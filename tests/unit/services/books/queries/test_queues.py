@@ -12,7 +12,7 @@ from tallystick.network.wire.transactions import NewRole
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books import queries
 from tallystick.services.books.api.events import read_events_after
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.time_zones import UTC
 from tallystick.services.books.database.visibility import Viewer
@@ -30,7 +30,7 @@ from tests.books.settlement import shared_settlement_scenario
 SUPERVISOR = Viewer("supervisor", everything=True)
 ALDER_VIEWER, BIRCH_VIEWER = (Viewer("bank", participant=bank) for bank in (ALDER, BIRCH))
 OLDEST_FIRST = PaymentQuery(newest_first=False, limit=200)
-START = Place(0, 0)
+START = LedgerPosition(0, 0)
 
 
 def town() -> FakeLedger:
@@ -141,7 +141,7 @@ async def test_queue_keeps_ledger_order_when_blocks_arrive_one_at_a_time(databas
     for block in scenario.town.blocks:
         await database.write(writer.write, [block])
     for bank in (ALDER, BIRCH, CEDAR):
-        queue = await Books(database, scenario.town.genesis).ask(
+        queue = await Books(database, scenario.town.genesis).run_query(
             get_bank_queue, SUPERVISOR, "USD", bank
         )
         assert [(payment.id, payment.priority) for payment in queue] == [
@@ -193,9 +193,11 @@ async def test_restricted_payer_queue_is_excluded_from_netting_estimate(database
         scenario.make_restriction(authority, scenario.birch, RestrictionFlag.NO_DEBITS, **order),
     )
     books = await load_books(database, town)
-    (liquidity,) = (await books.ask(get_bank_liquidity, ALDER_VIEWER, "USD", UTC)).accounts
+    (liquidity,) = (await books.run_query(get_bank_liquidity, ALDER_VIEWER, "USD", UTC)).accounts
     assert liquidity.needs.all == (110 * MILLION, 110 * MILLION)
-    assert (await books.ask(get_bank_queue, BIRCH_VIEWER, "USD"))[0].waiting_for == "restriction"
+    assert (await books.run_query(get_bank_queue, BIRCH_VIEWER, "USD"))[
+        0
+    ].waiting_for == "restriction"
 
 
 @pytest.mark.parametrize("scenario", [shared_settlement_scenario, shared_queue_scenario])
@@ -207,7 +209,7 @@ async def test_proven_statement_contains_exactly_the_required_receipts(database,
         bodies |= {outcome.digest: raw for outcome, raw in zip(decoded, block.bodies, strict=False)}
         outcomes += decoded
     for account in {account_id for changed in town.changed for account_id in changed}:
-        receipts, next_page = await books.ask(
+        receipts, next_page = await books.run_query(
             statement_proofs._read_receipt_page, SUPERVISOR, account, OLDEST_FIRST
         )
         assert next_page is None

@@ -8,7 +8,7 @@ from sqlalchemy import Connection
 from tallystick.network.proofs.payment_details import id_from_reference, id_from_uetr
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import (
@@ -72,18 +72,22 @@ def test_payment_is_found_by_payer_reference(ask: RunQuery, typed: str, index: i
             ask(history, viewer, holder.account, PaymentQuery(id=typed)),
             ask(list_entries, viewer, PaymentQuery(id=typed)),
         ):
-            assert [line.place for line in page.lines] == [Place(4, index)]
+            assert [line.place for line in page.lines] == [LedgerPosition(4, index)]
 
 
 def test_lookup_by_account_and_id_finds_payment_that_consumed_id(ask: RunQuery) -> None:
     _, alice, bob = build_scenario()
     viewer = Viewer("a", participant=ALDER)
-    assert ask(get_payment, viewer, (alice.account, b"\x66" * 32)).place == Place(4, 4)
-    assert ask(get_payment, viewer, (bob.account, b"\x66" * 32)).place == Place(5, 2)
+    assert ask(get_payment, viewer, (alice.account, b"\x66" * 32)).place == LedgerPosition(4, 4)
+    assert ask(get_payment, viewer, (bob.account, b"\x66" * 32)).place == LedgerPosition(5, 2)
     attempt = ask(get_payment, viewer, (alice.account, b"\x55" * 32))
     assert attempt.reason is RejectReason.WRONG_KEYS
     lines = ask(list_payments, viewer, PaymentQuery(id="66" * 32)).lines
-    assert [line.place for line in lines] == [Place(5, 2), Place(5, 0), Place(4, 4)]
+    assert [line.place for line in lines] == [
+        LedgerPosition(5, 2),
+        LedgerPosition(5, 0),
+        LedgerPosition(4, 4),
+    ]
 
 
 def test_malformed_id_is_refused_with_its_length(ask: RunQuery) -> None:
@@ -116,9 +120,11 @@ def test_bank_reference_is_visible_only_to_payer_side(filled: PopulatedBooks) ->
     ]
     for viewer in payer_viewers + other_viewers:
         expected_reference = "Rent for May" if viewer in payer_viewers else None
-        assert filled.ask(get_payment, viewer, Place(4, 2)).reference == expected_reference
+        assert filled.ask(get_payment, viewer, LedgerPosition(4, 2)).reference == expected_reference
         lines = filled.ask(list_payments, viewer, PaymentQuery(id="rent  for MAY")).lines
-        assert [line.place for line in lines] == ([Place(4, 2)] if viewer in payer_viewers else [])
+        assert [line.place for line in lines] == (
+            [LedgerPosition(4, 2)] if viewer in payer_viewers else []
+        )
         assert {
             line.reference for line in filled.ask(list_entries, viewer, PaymentQuery()).lines
         } == {None, expected_reference}

@@ -12,7 +12,7 @@ import pytest
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import (
     AML_REJECTION_REASONS,
     VISIBLE_DETAILS,
@@ -141,7 +141,7 @@ def test_each_viewer_sees_payment_details_per_visibility_table(ask: RunQuery, ki
     for block in town().blocks:
         for leaf in block.outcomes:
             outcome = OUTCOME.decode(leaf)
-            place = Place(outcome.height, outcome.index)
+            place = LedgerPosition(outcome.height, outcome.index)
             full_view = ask(get_payment, build_viewers()["supervisor"], place)
             payee = full_view.payee
             side = viewer.get_side(
@@ -195,7 +195,9 @@ def test_search_by_reason_reveals_only_visible_reasons(ask: RunQuery, kind: str)
 def test_used_and_unused_ids_look_identical_to_outsider(ask: RunQuery, kind: str) -> None:
     viewer, alice = build_viewers()[kind], build_scenario().alice.account
     full_view = ask(
-        get_payment, build_viewers()["supervisor"], Place(*build_scenario().places["ROLLING_TOTAL"])
+        get_payment,
+        build_viewers()["supervisor"],
+        LedgerPosition(*build_scenario().places["ROLLING_TOTAL"]),
     )
     results = []
     for payment_id in (full_view.id, bytes(32)):

@@ -140,14 +140,14 @@ def test_doctor_reports_bank_without_shard(
             tmp_path, books=books, book_shards=[UNREACHABLE_ENDPOINT | {"banks": banks}]
         )
     )
-    assert (finding.verdict, says in finding.says) == (verdict, True)
+    assert (finding.severity, says in finding.message) == (verdict, True)
 
 
 def test_doctor_does_not_expect_unsharded_service_to_serve_confidential_banks(
     tmp_path: Path,
 ) -> None:
     path = _write_network_file(tmp_path, books=[UNREACHABLE_ENDPOINT], confidential=True)
-    assert diagnose_shards(path).says == "feed books listed: none"
+    assert diagnose_shards(path).message == "feed books listed: none"
 
 
 def test_shard_entry_requires_bank_list(tmp_path: Path) -> None:

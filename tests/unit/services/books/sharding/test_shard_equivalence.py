@@ -30,7 +30,7 @@ from tallystick.services.books.api.events import read_events_after
 from tallystick.services.books.api.shard_routing import SHARD_INDEPENDENT_PATHS
 from tallystick.services.books.app.pages import _AUTHENTICATED_PAGES
 from tallystick.services.books.app.routes import ROUTES
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.network_check import WrongShard
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
@@ -393,7 +393,7 @@ def test_event_consumers_read_same_data_from_shard(pairs: Pairs, bank: int) -> N
     _skip_if_feed_lacks_rejection(pairs, bank)
 
     def read_consumer_data(snapshot: Any) -> Any:
-        viewer, start = Viewer("staff", participant=bank), Place(0, 0)
+        viewer, start = Viewer("staff", participant=bank), LedgerPosition(0, 0)
         relayed = event_reader.read_events_after(
             snapshot, event_reader.EventFilter(bank, True), start, 999
         )
@@ -408,7 +408,9 @@ def test_event_consumers_read_same_data_from_shard(pairs: Pairs, bank: int) -> N
             ]
         return read_events_after(snapshot, viewer, None, start, 200).lines, relayed.events, scored
 
-    full, shard = (harness.run(harness.books.ask(read_consumer_data)) for harness in pairs[bank])
+    full, shard = (
+        harness.run(harness.books.run_query(read_consumer_data)) for harness in pairs[bank]
+    )
     assert shard == full
     assert all(full[:2])
 
@@ -445,10 +447,12 @@ def test_relay_and_fraud_service_do_not_serve_bank_outside_shard(harnesses: Harn
         event_filter = event_reader.EventFilter(bank, True)
         with pytest.raises(WrongShard, match="only Alder Bank"):
             harness.run(
-                harness.books.ask(event_reader.read_events_after, event_filter, Place(0, 0), 9)
+                harness.books.run_query(
+                    event_reader.read_events_after, event_filter, LedgerPosition(0, 0), 9
+                )
             )
     payer_by_account = harness.run(
-        harness.books.ask(fetch_payers, {scenario.alice.account, scenario.shop.account})
+        harness.books.run_query(fetch_payers, {scenario.alice.account, scenario.shop.account})
     )
     assert [
         payer_by_account[holder.account].is_foreign for holder in (scenario.alice, scenario.shop)
@@ -465,7 +469,7 @@ def _list_foreign_addresses(harness: PagesHarness, bank: int) -> list[Any]:
             query.where(accounts.participant != bank, accounts.serial > 0)
         ).all()
 
-    return harness.run(harness.books.ask(read_addresses))
+    return harness.run(harness.books.run_query(read_addresses))
 
 
 def _normalize_addresses(responses: list[Any], replacements: Any) -> str:
@@ -504,12 +508,12 @@ def test_web3_responses_match_unsharded_service(pairs: Pairs, bank: int) -> None
     )
 
     def call_rpc(harness: PagesHarness, viewer: Viewer) -> Any:
-        handler = RpcHandler(harness.books, harness.parts.watch, "0")
+        handler = RpcHandler(harness.books, harness.parts.block_watcher, "0")
         return json.loads(harness.run(handler.handle_message(viewer, body.encode())))
 
     def fetch_proofs(harness: PagesHarness, viewer: Viewer) -> Any:
-        handler = RpcHandler(harness.books, harness.parts.watch, "0")
-        return harness.run(handler.ask(viewer, lambda reads: reads.proofs(places, [1, 30])))
+        handler = RpcHandler(harness.books, harness.parts.block_watcher, "0")
+        return harness.run(handler.run_query(viewer, lambda reads: reads.proofs(places, [1, 30])))
 
     viewer, harness_pair = (
         Viewer("staff", participant=bank),

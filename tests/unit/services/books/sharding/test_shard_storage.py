@@ -77,7 +77,9 @@ def _read_contents(snapshot: ReadSnapshot) -> Any:
     }
     positions = sorted(set(execute(select(snapshot.tables.payments.c.position)).scalars()))
     builder = ReceiptBuilder(snapshot.connection)
-    return rows, {position: builder.at(decode_position(position)) for position in positions}
+    return rows, {
+        position: builder.build_receipt(decode_position(position)) for position in positions
+    }
 
 
 @pytest.fixture
@@ -142,7 +144,7 @@ async def test_rebuild_matches_fresh_database(
         await _fill_books(database, *map(str, before)),
         await _fill_books(other_database, *map(str, after)),
     )
-    await running_books.ask(lambda _: None)
+    await running_books.run_query(lambda _: None)
     run_rebuild = partial(
         rebuild_for_shard,
         database,
@@ -159,13 +161,13 @@ async def test_rebuild_matches_fresh_database(
     with pytest.raises(InterruptedError):
         await run_rebuild(crash)
     await run_rebuild(lambda *_: None)
-    assert await Books(database, running_books.genesis).ask(
+    assert await Books(database, running_books.genesis).run_query(
         _read_contents
-    ) == await fresh_books.ask(_read_contents)
+    ) == await fresh_books.run_query(_read_contents)
     await database.write(adopt_shard, running_books.genesis, [*map(str, after)])
     if before != after:
         with pytest.raises(Refused, match="Restart this service"):
-            await running_books.ask(lambda _: None)
+            await running_books.run_query(lambda _: None)
 
 
 @pytest.mark.slow
@@ -178,8 +180,8 @@ async def test_receipts_and_statement_proofs_match_unsharded_service(
         await _fill_books(other_database),
     )
     (_, shard_receipts), (_, all_receipts) = (
-        await shard.ask(_read_contents),
-        await full.ask(_read_contents),
+        await shard.run_query(_read_contents),
+        await full.run_query(_read_contents),
     )
     assert shard_receipts == {position: all_receipts[position] for position in shard_receipts}
     assert len(shard_receipts) < len(all_receipts)
@@ -196,7 +198,7 @@ async def test_receipts_and_statement_proofs_match_unsharded_service(
 
 async def test_background_jobs_process_only_banks_of_shard(other_database: Database) -> None:
     scenario, books = shared_mixed_scenario(), await _fill_books(other_database, "Alder Bank")
-    selected_accounts = await books.ask(BalanceReconciler(books, None)._choose_accounts)
+    selected_accounts = await books.run_query(BalanceReconciler(books, None)._choose_accounts)
     assert {
         scenario.town.ledger.account(account_id).participant for account_id in selected_accounts
     } == {ALDER}
@@ -205,4 +207,6 @@ async def test_background_jobs_process_only_banks_of_shard(other_database: Datab
         return {payer for payer, _ in find_received_payments(connection, [scenario.shop.account])}
 
     assert scenario.alice.account in await other_database.read(find_payers_to_erase)
-    assert (await books.ask(erasure._load_subject_account, scenario.shop.account)).last is not None
+    assert (
+        await books.run_query(erasure._load_subject_account, scenario.shop.account)
+    ).last_line is not None

@@ -16,7 +16,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.sync import feed_builder
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.tables import (
     FEED_EVIDENCE,
     GENERATIONS,
@@ -97,12 +97,14 @@ async def test_feed_gives_certified_balances_and_receipts_before_and_after_rebui
     await follow_to_end(database, FeedNetwork(town.ledger, bank))
     assert await database.read(read_balances) == list_certified_balances(town, bank) != {}
     places = [
-        Place(block.header.height, index)
+        LedgerPosition(block.header.height, index)
         for page in iter_pages(town.ledger, bank)
         for block in page.blocks
         for index in block.indexes
     ]
-    receipts = await database.read(lambda connection: [*map(ReceiptBuilder(connection).at, places)])
+    receipts = await database.read(
+        lambda connection: [*map(ReceiptBuilder(connection).build_receipt, places)]
+    )
     verifier = Verifier(town.genesis)
     assert all(verifier.receipt(receipt).ok for receipt in receipts)
     await rebuild_tables(database, town.genesis, lambda *_: None, 0)
@@ -285,6 +287,6 @@ async def test_shard_switches_to_feed_but_not_back(database):
     await assert_findings_complete(database, town.ledger)
     await rebuild_tables(database, town.genesis, lambda *_: None, 0)
     assert await database.read(read_balances) == list_certified_balances(town, BIRCH)
-    assert "feed" in (await database.write(add_proof_job, payee.account, 1, 2)).why
+    assert "feed" in (await database.write(add_proof_job, payee.account, 1, 2)).error_message
     with pytest.raises(OperationalError, match="filled from a feed"):
         await WholeBlocks().prepare(database)

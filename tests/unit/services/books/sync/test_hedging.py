@@ -34,23 +34,23 @@ class FakeNode:
 async def test_requests_to_unresponsive_nodes_are_hedged_and_nodes_are_then_avoided() -> None:
     a, b, c = FakeNode("a"), FakeNode("b"), FakeNode("c")
     selector = NodeSelector([a, b, c], hedge_s=0)
-    assert (await selector.ask(1, 0)).by.name == "a"
+    assert (await selector.fetch_blocks(1, 0)).sender.name == "a"
     a.responsive.clear()
     b.responsive.clear()
-    assert (await asyncio.wait_for(selector.ask(2, 0), 30)).by.name == "c"
+    assert (await asyncio.wait_for(selector.fetch_blocks(2, 0), 30)).sender.name == "c"
     assert (a.pending, b.pending) == (0, 0)
     a.responsive.set()
-    assert (await selector.ask(3, 0)).by.name == "c"
+    assert (await selector.fetch_blocks(3, 0)).sender.name == "c"
 
 
 async def test_backlog_is_fetched_without_hedging() -> None:
     a, b = FakeNode("a", height=1_000), FakeNode("b", height=1_000)
     selector = NodeSelector([a, b], hedge_s=0)
-    await selector.ask(1, 0)
+    await selector.fetch_blocks(1, 0)
     a.responsive.clear()
-    task = asyncio.create_task(selector.ask(100, 0))
+    task = asyncio.create_task(selector.fetch_blocks(100, 0))
     for _ in range(50):
         await asyncio.sleep(0)
     a.responsive.set()
-    assert (await task).by.name == "a"
+    assert (await task).sender.name == "a"
     assert b.asked == []

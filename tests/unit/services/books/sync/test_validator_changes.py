@@ -11,7 +11,7 @@ from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.node.core.replica import Replica
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.index.block_store.block_ranges import (
     load_blocks_from,
     load_epoch_steps,
@@ -59,7 +59,7 @@ def test_block_ranges_end_at_epoch_boundary_and_list_next_validators() -> None:
         verifier.verify_next_range(data) for data in iter_encoded_ranges(replica_with_two_changes())
     ]
     assert (verifier.epoch, verifier.link) == (2, replica_with_two_changes().ledger.link)
-    steps = [verified.closes for verified in ranges if verified.closes is not None]
+    steps = [verified.epoch_step for verified in ranges if verified.epoch_step is not None]
     assert steps == [replica_with_two_changes().ledger.get_epoch_step(epoch) for epoch in (1, 2)]
 
 
@@ -72,7 +72,7 @@ def test_uncertified_validator_set_is_refused() -> None:
         tampered = BLOCK_RUN.encode(replace(run, opens=opens))
         with pytest.raises(Refused):
             verifier.verify_next_range(tampered)
-    assert verifier.verify_next_range(data).closes is not None
+    assert verifier.verify_next_range(data).epoch_step is not None
 
 
 async def test_receipts_of_every_epoch_verify_from_genesis(database: Database) -> None:
@@ -93,7 +93,9 @@ async def test_receipts_of_every_epoch_verify_from_genesis(database: Database) -
         while blocks := load_blocks_from(connection, height):
             for block in blocks:
                 for index in range(len(block.bodies)):
-                    verification = verifier.receipt(receipts.at(Place(block.header.height, index)))
+                    verification = verifier.receipt(
+                        receipts.build_receipt(LedgerPosition(block.header.height, index))
+                    )
                     assert verification.ok, verification
                     epochs.add(block.header.epoch)
             height += len(blocks)

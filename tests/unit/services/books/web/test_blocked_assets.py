@@ -118,7 +118,7 @@ async def test_restrictions_match_ledger_across_upgrade(database, shard):
         ledger.seal(*changes)
     books = await load_books(database, ledger, banks=shard)
     for holder in holders:
-        page = await books.ask(
+        page = await books.run_query(
             list_active_restrictions, ALDER_STAFF, ControlQuery(account=holder.account)
         )
         listed = [
@@ -170,7 +170,7 @@ async def test_clean_screening_result_from_bank_is_ignored_after_upgrade(databas
         ]
 
     books = await load_books(database, ledger)
-    assert await books.ask(read_screening_results) == [[False, False], [False, None]]
+    assert await books.run_query(read_screening_results) == [[False, False], [False, None]]
 
 
 async def test_recalled_hold_leaves_held_payments_list(database):
@@ -206,10 +206,10 @@ async def test_recalled_hold_leaves_held_payments_list(database):
         ),
     )
     books = await load_books(database, ledger, banks=(ALDER,))
-    cases = (await books.ask(query_held_payments, ALDER_STAFF)).cases
+    cases = (await books.run_query(query_held_payments, ALDER_STAFF)).cases
     assert payer.account not in [case.payment.payer.account for case in cases]
-    denied = await books.ask(queries.get_payment, ALDER_STAFF, scenario.places["denied"])
-    balances = await books.ask(queries.read_balances, ALDER_STAFF, payer.account)
+    denied = await books.run_query(queries.get_payment, ALDER_STAFF, scenario.places["denied"])
+    balances = await books.run_query(queries.read_balances, ALDER_STAFF, payer.account)
     assert (denied.reason.code, [line.balance_minor for line in balances]) == (
         "DENIED",
         [500_00] * 2,

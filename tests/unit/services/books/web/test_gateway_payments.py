@@ -16,7 +16,7 @@ from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books import queries
 from tallystick.services.books.api import schemas
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.people.erasure import erase_subject
 from tallystick.services.books.queries import index_scan
@@ -196,19 +196,21 @@ def test_asset_filter_uses_rejected_message_currency(treasurer):
 
 def test_counts_and_fraud_inputs_omit_marker_transactions(harness, ledger):
     supervisor, end_ms = Viewer("supervisor", everything=True), START_MS + 3_600_000
-    counts = harness.run(harness.books.ask(queries.count_rejections, supervisor, START_MS, end_ms))
+    counts = harness.run(
+        harness.books.run_query(queries.count_rejections, supervisor, START_MS, end_ms)
+    )
     assert {count.reason.code: count.payments for count in counts} == {
         "INSUFFICIENT_FUNDS": 1,
         "SAME_ACCOUNT": 1,
     }
     heights = 1, len(ledger.town.blocks)
     totals = harness.run(
-        harness.books.ask(
+        harness.books.run_query(
             queries.fetch_statement_totals, supervisor, ledger.alder.account, *heights
         )
     )
     assert {total.asset.code: total.payments for total in totals} == {"CHF": 0, "USD": 8}
-    batch = harness.run(harness.books.ask(fetch_payments_after, -1, 1_000))
+    batch = harness.run(harness.books.run_query(fetch_payments_after, -1, 1_000))
     assert min(payment.amount_minor for payment in batch.payments) == RECEIVED.amount_minor
 
 
@@ -224,7 +226,9 @@ def test_every_interface_flags_same_marker_transactions(harness, ledger):
         entry.place for entry in fetch_history_entries(harness, ledger) if entry.is_marker
     } == expected
     events = harness.run(
-        harness.books.ask(read_events_after, EventFilter(ALDER, for_bank=True), Place(0, 0), 1_000)
+        harness.books.run_query(
+            read_events_after, EventFilter(ALDER, for_bank=True), LedgerPosition(0, 0), 1_000
+        )
     ).events
     assert {event.entry.place for event in events if event.entry.is_marker is True} == expected
     for view in ("v1_payments", "v1_entries"):
@@ -274,7 +278,9 @@ def test_erasure_removes_the_message_and_keeps_others_searchable(ledger, tmp_pat
         token, vault = harness.bank(ledger.alder), harness.vault
         books = SimpleNamespace(keys=vault, database=harness.database)
         kinds = [PASSED_RECORDS, GATEWAY_RECORDS]
-        unrelated_subject = DataSubject(*vault.same(vault.get_or_create_person("name:a stranger")))
+        unrelated_subject = DataSubject(
+            *vault.get_ids_and_identifiers(vault.get_or_create_person("name:a stranger"))
+        )
         harness.run(
             erase_subject(books, kinds, unrelated_subject, wait_s=0)
         )  # replaces the token secret
@@ -283,7 +289,11 @@ def test_erasure_removes_the_message_and_keeps_others_searchable(ledger, tmp_pat
         assert not harness.run(harness.database.read(has_stale_tokens, vault))
 
         (debtor,) = vault.search_persons(IBAN)
-        harness.run(erase_subject(books, kinds, DataSubject(*vault.same(debtor)), wait_s=0))
+        harness.run(
+            erase_subject(
+                books, kinds, DataSubject(*vault.get_ids_and_identifiers(debtor)), wait_s=0
+            )
+        )
         for payment in (REJECTED, RECEIVED):
             assert search_api(harness, token, payment.end_to_end_id) == []
             assert search_api(harness, token, payment.uetr)[0].message is None

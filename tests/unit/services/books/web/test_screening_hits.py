@@ -68,7 +68,9 @@ def can_pay(bank, payer):
 
 def list_steps(bank, holder):
     viewer = Viewer("bank", participant=ALDER)
-    amounts = bank.stage.run(bank.stage.books.ask(list_blocked_amounts, viewer, holder.account))
+    amounts = bank.stage.run(
+        bank.stage.books.run_query(list_blocked_amounts, viewer, holder.account)
+    )
     return sorted((amount.step, amount.amount_minor) for amount in amounts)
 
 

@@ -145,7 +145,7 @@ def test_only_intraday_deadline_counts_as_timed_obligation(treasurer):
     pages, supervisor = treasurer.pages, Viewer("supervisor", everything=True)
     pages.index_new_blocks()
     flows = pages.run(
-        pages.books.ask(
+        pages.books.run_query(
             queries.list_bank_flows, supervisor, january_time_ms(5, 0), january_time_ms(6, 0)
         )
     )

@@ -6,7 +6,7 @@ from datetime import datetime
 import pytest
 
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.cursor import INDEX_MAX, Place
+from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
@@ -32,6 +32,6 @@ async def test_lagging_replica_does_not_rewind_cursor(database: Database) -> Non
     ledger = build_random_ledger(4, blocks=6, payments=3, customer_count=3)
     events = LedgerEvents(await load_books(database, ledger))
     supervisor = Viewer("supervisor", everything=True)
-    future_position = Place(ledger.ledger.height + 5, INDEX_MAX).position
+    future_position = LedgerPosition(ledger.ledger.height + 5, INDEX_MAX).position
     webhook = Webhook(1, "https://bank.example/", (), supervisor, None, position=future_position)
     assert await events.read_events_after(webhook, 32) == ([], future_position)

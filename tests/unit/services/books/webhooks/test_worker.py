@@ -11,7 +11,7 @@ from aiohttp import web
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.connections import open_database
-from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.webhooks import subscriptions
@@ -71,7 +71,9 @@ class FakeEventSource:
 
     async def read_events_after(self, webhook, most):
         first = (webhook.position >> 20) + 1
-        positions = [Place(height, 0).position for height in range(first, self.last + 1)[:most]]
+        positions = [
+            LedgerPosition(height, 0).position for height in range(first, self.last + 1)[:most]
+        ]
         return [self._event(position) for position in positions], (positions or [webhook.position])[
             -1
         ]
@@ -171,7 +173,7 @@ async def test_receiver_catches_up_within_half_an_hour_after_day_long_outage(
     webhook = await add_webhook(database, vault, receiver)
     queue_max, recovered_ms = subscriptions.RETRY_QUEUE_MAX, 24 * 3_600_000
     failed = [
-        subscriptions.Delivery(Place(height, 0).position, 1, 48, None, "")
+        subscriptions.Delivery(LedgerPosition(height, 0).position, 1, 48, None, "")
         for height in range(1, queue_max + 1)
     ]
     await database.write(
@@ -189,10 +191,15 @@ async def test_receiver_catches_up_within_half_an_hour_after_day_long_outage(
 async def test_abandoned_delivery_can_be_resent(database, vault, receiver):
     webhook = await add_webhook(database, vault, receiver)
     abandoned = subscriptions.Delivery(
-        Place(9, 0).position, 1, len(subscriptions.RETRY_DELAYS_S), None, "it was down"
+        LedgerPosition(9, 0).position, 1, len(subscriptions.RETRY_DELAYS_S), None, "it was down"
     )
     await database.write(
-        subscriptions.record_results, webhook.number, Place(9, 0).position, [], [abandoned], 1
+        subscriptions.record_results,
+        webhook.number,
+        LedgerPosition(9, 0).position,
+        [],
+        [abandoned],
+        1,
     )
     (subscription,) = await database.read(subscriptions.list_webhooks, vault, BANK)
     assert (subscription.waiting, subscription.given_up) == (0, 1)

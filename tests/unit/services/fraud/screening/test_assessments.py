@@ -87,7 +87,7 @@ async def env(tmp_path, monkeypatch):
         await bank.name(other, "Corner Bakery")
         await bank.publish_list(VARNIK)
         scorer, monitor = PaymentScorer(strict_model()), RuleMonitor()
-        scorer.memory.require_version(FEATURE_VERSION)
+        scorer.history.require_version(FEATURE_VERSION)
         score_attester = ScoreAttester(
             ledger.genesis, attester.account, LocalSigner(derive_spend_key(attester.key).secret)
         )
@@ -96,10 +96,10 @@ async def env(tmp_path, monkeypatch):
         )
 
         async def submit(raw: bytes):
-            (attestation,) = await handler.scores([raw], ledger.now_ms, assess=True)
-            assert await handler.scores([raw], ledger.now_ms, assess=True) == [attestation]
+            (attestation,) = await handler.score_payments([raw], ledger.now_ms, assess=True)
+            assert await handler.score_payments([raw], ledger.now_ms, assess=True) == [attestation]
             assert [result.status for result in ledger.seal(attestation)] == [Status.SETTLED]
-            return Assessment.of(TRANSACTION.decode(attestation).value), ledger.seal(raw)[0]
+            return Assessment.from_value(TRANSACTION.decode(attestation).value), ledger.seal(raw)[0]
 
         yield SimpleNamespace(
             town=ledger,
@@ -184,8 +184,8 @@ async def test_bank_can_release_hit_on_its_root_account(env):
 async def test_repeated_request_is_screened_against_current_list(env):
     await env.bank.name(env.other, "Marta Quill")
     raw = env.town.make_transfer(env.payer, env.other, 1_00)
-    (unordered,) = await env.handler.scores([raw], env.town.now_ms, assess=True)
-    first = Assessment.of(TRANSACTION.decode(unordered).value)
+    (unordered,) = await env.handler.score_payments([raw], env.town.now_ms, assess=True)
+    first = Assessment.from_value(TRANSACTION.decode(unordered).value)
     assert first.screening_hit is False
     await env.bank.publish_list(VARNIK, replace(VARNIK, id="8", name="QUILL, Marta"))
     second, outcome = await env.submit(raw)
@@ -197,7 +197,7 @@ async def test_payer_cannot_bypass_screening_hit_by_waiting_for_expiry(env):
     transactions = [
         ledger.make_transfer(env.payer, payee, 1_00) for payee in (env.listed, env.other)
     ]
-    attestations = await env.handler.scores(transactions, ledger.now_ms, assess=True)
+    attestations = await env.handler.score_payments(transactions, ledger.now_ms, assess=True)
     ledger.seal(*attestations)
     ledger.now_ms += 2 * SCORE_VALIDITY_MS
     assert [result.status for result in ledger.seal(*transactions)] == [
@@ -224,7 +224,7 @@ async def test_required_assessment_cannot_be_saved_for_later(env, is_required):
         ledger.make_transfer(env.payer, payee, 1_00) for payee in (env.other, env.listed)
     ]
     required = (0, 1, 7) if is_required else ()
-    attestations = await env.handler.scores(transactions, ledger.now_ms, True, required)
+    attestations = await env.handler.score_payments(transactions, ledger.now_ms, True, required)
     assert len({TRANSACTION.decode(raw).valid_until_ms for raw in attestations}) == 1
     ledger.seal(*attestations)
     rekeyed, first = ledger.seal(ledger.make_key_replacement(env.payer, new_key), transactions[0])
@@ -234,23 +234,26 @@ async def test_required_assessment_cannot_be_saved_for_later(env, is_required):
     resigned = ledger.purse.sign(
         replace(TRANSACTION.decode(transactions[0]), witnesses=()), new_key
     )
-    (later_attestation,) = await env.handler.scores([resigned], ledger.now_ms, True, required)
-    assert Assessment.of(TRANSACTION.decode(later_attestation).value).screening_hit
+    (later_attestation,) = await env.handler.score_payments(
+        [resigned], ledger.now_ms, True, required
+    )
+    assert Assessment.from_value(TRANSACTION.decode(later_attestation).value).screening_hit
     assert ledger.seal(later_attestation)[0].reason == RejectReason.ID_TAKEN.number
     assert ledger.seal(resigned)[0].status == (Status.REJECTED if is_required else Status.SETTLED)
 
 
 async def test_unordered_assessment_is_not_reused_after_expiry(env):
     raw = env.town.make_transfer(env.payer, env.other, 1_00)
-    first = await env.handler.scores([raw], env.town.now_ms, assess=True)
+    first = await env.handler.score_payments([raw], env.town.now_ms, assess=True)
     assert (
-        await env.handler.scores([raw], env.town.now_ms + SCORE_VALIDITY_MS, assess=True) != first
+        await env.handler.score_payments([raw], env.town.now_ms + SCORE_VALIDITY_MS, assess=True)
+        != first
     )
 
 
 async def test_assessment_basis_hash_identifies_sources_but_is_unpredictable(env):
     transactions = [env.town.make_transfer(env.payer, env.listed, 1_00) for _ in range(2)]
-    attestations = await env.handler.scores(transactions, env.town.now_ms, assess=True)
+    attestations = await env.handler.score_payments(transactions, env.town.now_ms, assess=True)
     first_basis, second_basis = (
         TRANSACTION.decode(attestation).basis for attestation in attestations
     )
@@ -275,8 +278,8 @@ async def test_every_instruction_leg_is_screened(env):
         Leg(env.payer.account, payee.account, "USD", 1_00) for payee in (env.other, env.listed)
     )
     raw = sign_transaction(env.town, Instruction, env.payer, legs=legs)
-    (attestation,) = await env.handler.scores([raw], env.town.now_ms, assess=True)
-    assert Assessment.of(TRANSACTION.decode(attestation).value).screening_hit
+    (attestation,) = await env.handler.score_payments([raw], env.town.now_ms, assess=True)
+    assert Assessment.from_value(TRANSACTION.decode(attestation).value).screening_hit
 
 
 async def test_node_below_level_4_gets_only_scores(env):
@@ -284,6 +287,6 @@ async def test_node_below_level_4_gets_only_scores(env):
         env.town.make_transfer(env.payer, env.listed, 1_00),
         env.town.make_holdable_payment(env.payer, env.listed, 1_00),
     )
-    (attestation,) = await env.handler.scores(transactions, env.town.now_ms)
+    (attestation,) = await env.handler.score_payments(transactions, env.town.now_ms)
     assert TRANSACTION.decode(attestation).subject == Subject.SCORE
     assert await env.bank.read_alerts() == []

@@ -83,14 +83,14 @@ async def test_credential_of_holdable_payment_is_kept_for_rescreening(env):
 async def test_hit_is_reported_as_possible_match_until_confirmed(env):
     async def assess() -> int:
         raw = env.town.make_holdable_payment(env.payer, env.listed, 1_00)
-        (attestation,) = await env.handler.scores([raw], env.town.now_ms, assess=True)
+        (attestation,) = await env.handler.score_payments([raw], env.town.now_ms, assess=True)
         return TRANSACTION.decode(attestation).value
 
     assert await assess() & POSSIBLE_MATCH
     hit = (await env.bank.read_alerts())[0][1].hit
     await env.bank.database.write_durably(confirm_hit, ALDER, hit, 2)
     value = await assess()
-    assert (Assessment.of(value).screening_hit, value & POSSIBLE_MATCH) == (True, 0)
+    assert (Assessment.from_value(value).screening_hit, value & POSSIBLE_MATCH) == (True, 0)
 
 
 async def assess_batch(env, payments, later_ms: int = 0):
@@ -101,7 +101,7 @@ async def assess_batch(env, payments, later_ms: int = 0):
     question = Question(env.town.now_ms + later_ms, payments, True, wait_ms=1, batch=7)
     reply = await polling.assess_batch(question)
     values = [TRANSACTION.decode(raw).value for raw in reply.attestations]
-    return reply, [Assessment.of(value).screening_hit for value in values]
+    return reply, [Assessment.from_value(value).screening_hit for value in values]
 
 
 async def test_batch_screening_returns_unprocessed_payments(env, monkeypatch):
@@ -159,7 +159,7 @@ async def test_only_unscreened_payments_are_screened_retroactively(env):
     env.town.seal(env.town.make_transfer(env.payer, env.listed, 2_00))
     await env.bank.index_new_blocks()
     await env.bank.publish_list(VARNIK, ListEntry("8", "organization", "Corner Bakery"))
-    payments = (await env.bank.books.ask(fetch_payments_after, BEFORE_ALL, 100)).payments
+    payments = (await env.bank.books.run_query(fetch_payments_after, BEFORE_ALL, 100)).payments
     for _ in range(2):
         await screen_ordered_payments(env.bank.screener, payments)
     assert await read_payment_alerts(env) == [payments[-1].position]

@@ -278,7 +278,7 @@ async def test_database_failure_never_clears_payment_or_loses_hit(bank, parties,
         assert await bank.is_hit(parties.own, parties.payee)
         patch.setattr(bank.database, "read", raise_database_down)
         assert await bank.is_hit(parties.own, parties.twin) is None
-    await bank.screener.record()
+    await bank.screener.flush_findings()
     assert len(await bank.read_alerts()) == 1
 
 
@@ -297,7 +297,7 @@ async def test_screened_names_do_not_leak_and_can_be_erased(bank, parties, tmp_p
     assert b"varnick" not in (repr(logs).encode() + metrics + files).lower()
     (person,) = bank.vault.search_persons(CREDITOR_IBAN)
     assert all([await read_rows(bank, table) for table in (HITS, BLOCKED, REQUESTS)])
-    subject = DataSubject(*bank.vault.same(person))
+    subject = DataSubject(*bank.vault.get_ids_and_identifiers(person))
     with pytest.raises(OperationalError, match="review is open"):
         await erase_subject(bank.books, KINDS, subject, wait_s=0)
     await bank.database.write_durably(delete_records, KINDS, subject)
@@ -323,7 +323,7 @@ async def test_birth_date_added_later_does_not_lift_open_hit(bank, parties):
 async def test_birth_date_in_message_does_not_rule_out_hit(bank):
     await bank.publish_list(VARNIK)
     party = screening_hits.ScreenedParty("Oskel Varnik", "creditor", birth_date="1988-05-01")
-    assert bank.screener.lists[ALDER].matches(party)
+    assert bank.screener.lists[ALDER].find_matches(party)
 
 
 async def test_importing_old_list_again_does_not_reset_its_age(bank):

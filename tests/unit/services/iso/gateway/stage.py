@@ -103,7 +103,7 @@ class GatewayHarness:
             self.database, self.vault, self.payments, attempts, self.answers, self, clock
         )
         self.worker = GatewayWorker(parts, open_after_ms=30_000)
-        self.inbox = Inbox(self.folder / "in", self.intake, self.answers, self.worker.call)
+        self.inbox = Inbox(self.folder / "in", self.intake, self.answers, self.worker.wake)
         await self.intake.begin()
         await self.answers.begin()
 

@@ -67,7 +67,10 @@ async def forget(gateway, identifier: str) -> None:
     (person,) = gateway.vault.search_persons(identifier)
     books = SimpleNamespace(keys=gateway.vault, database=gateway.database)
     await erase_subject(
-        books, [GATEWAY_RECORDS], DataSubject(*gateway.vault.same(person)), wait_s=0
+        books,
+        [GATEWAY_RECORDS],
+        DataSubject(*gateway.vault.get_ids_and_identifiers(person)),
+        wait_s=0,
     )
 
 
@@ -82,7 +85,9 @@ async def test_erased_subject_cannot_be_decrypted_from_backup(gateway, files):
         assert (await gateway.take(text)).new
     for row in await gateway.database.read(store.read_due_messages, gateway.now_ms, 500):
         if row.name.startswith("camt.060"):
-            await gateway.answers.end([Reply(row, "RPRT", "report", f"<Nm>{NAME}</Nm>".encode())])
+            await gateway.answers.send_final_replies(
+                [Reply(row, "RPRT", "report", f"<Nm>{NAME}</Nm>".encode())]
+            )
     await gateway.process_due()
     for file in gateway.out.glob("*.xml"):
         file.unlink()  # collected by the bank's system

@@ -64,7 +64,7 @@ async def test_invalid_request_does_not_affect_its_group(gateway):
     first, second, third = map(payment_xml, make_uetrs(3))
     half_valid = f"<All>{second}{payment_xml(UETR, 'many')}</All>"
     results = await post_together(gateway, first, half_valid, "no XML", third)
-    assert [result.bad is None for result in results] == [True, False, False, True]
+    assert [result.rejection is None for result in results] == [True, False, False, True]
     await gateway.process_due()
     assert sorted(gateway.read_statuses()) == make_uetrs(3)[::2]
 

@@ -18,7 +18,7 @@ async def test_each_payment_in_file_is_paid_and_answered_once(tmp_path, database
     async with running_gateway(tmp_path, database) as gateway:
         intake_result = await gateway.take(*map(payment_xml, ids))
         await gateway.process_due()
-        assert (intake_result.new, intake_result.repeated, intake_result.bad) == (3, [], None)
+        assert (intake_result.new, intake_result.repeated, intake_result.rejection) == (3, [], None)
         assert gateway.read_statuses() == dict.fromkeys(ids, "ACSC")
         assert len(gateway.payments.paid) == 3
 
@@ -29,7 +29,7 @@ async def test_file_with_invalid_last_message_pays_nothing(tmp_path, database):
             *map(payment_xml, make_uetrs(3)), payment_xml(make_uetrs(4)[3], "12.505")
         )
         await gateway.process_due()
-        assert "too many decimal places: EUR allows 2" in intake_result.bad.sentence
+        assert "too many decimal places: EUR allows 2" in intake_result.rejection.sentence
         assert gateway.payments.paid == []
         retry_result = await gateway.take(*map(payment_xml, make_uetrs(3)))
         assert (retry_result.new, retry_result.repeated) == (3, [])
@@ -96,7 +96,7 @@ async def test_orders_with_reused_message_id_are_all_refused(tmp_path, database)
     async with running_gateway(tmp_path, database) as gateway:
         await gateway.take(text)
         intake_result = await gateway.take(text.replace("Anna Blau", "Anna Rot"))
-        assert "MsgId was already used" in intake_result.bad.sentence
+        assert "MsgId was already used" in intake_result.rejection.sentence
         await gateway.process_due()
         assert len(gateway.payments.paid) == 2
 
@@ -105,7 +105,7 @@ async def test_orders_with_reused_message_id_are_all_refused(tmp_path, database)
 async def test_unreadable_file_gets_error_response(tmp_path, database, text):
     async with running_gateway(tmp_path, database) as gateway:
         intake_result = await gateway.intake.ingest_file([text.encode()])
-        response = await gateway.answers.reject_file(intake_result.bad, "payments.xml")
+        response = await gateway.answers.reject_file(intake_result.rejection, "payments.xml")
         assert b"<Ref>payments.xml</Ref>" in response
         assert [file.read_bytes() for file in gateway.out.glob("*.xml")] == [response]
 
@@ -156,4 +156,4 @@ async def test_query_with_new_business_message_id_is_not_a_duplicate(tmp_path, d
         for id_, is_new in (("Q-1", True), ("Q-2", True), ("Q-2", False), ("Q-1", False)):
             query = re.sub("(?<=<BizMsgIdr>)[^<]+", id_, header) + sample_document(name)
             intake_result = await gateway.take(query.replace(">M-1<", ">NONREF<"))
-            assert (intake_result.bad, intake_result.new) == (None, is_new)
+            assert (intake_result.rejection, intake_result.new) == (None, is_new)

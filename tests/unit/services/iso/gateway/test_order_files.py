@@ -99,7 +99,7 @@ async def test_resent_file_with_new_header_repeats_responses(pay_file, resent):
     first_responses = {file.name: file.read_bytes() for file in gateway.out.glob("*.xml")}
     result = await gateway.take(resent)
     await gateway.process_due()
-    responses = (await gateway.answers.of(result.repeated)).values()
+    responses = (await gateway.answers.load_responses(result.repeated)).values()
     assert {f"{id_}.xml": content for ((id_, content),) in responses} == first_responses
     assert len(gateway.payments.paid) == 2
 
@@ -107,7 +107,7 @@ async def test_resent_file_with_new_header_repeats_responses(pay_file, resent):
 async def test_orders_from_two_customers_with_same_message_id_are_each_paid_once(pay_file):
     gateway = await pay_file(FILE)
     for text in (OTHER_CUSTOMER, OTHER_CUSTOMER, FILE):
-        assert (await gateway.take(text)).bad is None
+        assert (await gateway.take(text)).rejection is None
         await gateway.process_due()
         assert len(gateway.payments.paid) == 4
 
@@ -127,7 +127,7 @@ async def test_orders_from_two_customers_with_same_message_id_are_each_paid_once
 async def test_changed_orders_with_used_message_id_pay_nothing(pay_file, batches, initiator):
     gateway = await pay_file(combine_batches(FILE, OTHER_CUSTOMER))
     resent = combine_batches(*batches).replace("<InitgPty><Nm>Müller", f"<InitgPty><Nm>{initiator}")
-    assert (await gateway.take(resent)).bad.reason == "DU01"
+    assert (await gateway.take(resent)).rejection.reason == "DU01"
     await gateway.process_due()
     assert len(gateway.payments.paid) == 4
 
@@ -160,7 +160,7 @@ async def test_legacy_indexing_resumes_after_crash(tmp_path, database, monkeypat
             file.replace("<InitgPty><Nm>Müller", "<InitgPty><Nm>Tax Office")
         )
         await gateway.process_due()
-        assert (result.bad, len(result.repeated), len(gateway.payments.paid)) == (None, 6, 6)
+        assert (result.rejection, len(result.repeated), len(gateway.payments.paid)) == (None, 6, 6)
 
 
 @pytest.mark.parametrize(("erased", "is_indexed"), [(1, False), (1, True), (2, True)])
@@ -171,7 +171,7 @@ async def test_legacy_file_with_erased_orders_pays_nothing(tmp_path, database, e
         await database.write_durably(store.delete_messages, keys)
         if not is_indexed:
             await upgrade_after_paying(gateway)
-        assert (await gateway.take(OTHER_INITIATOR)).bad.reason == "DU01"
+        assert (await gateway.take(OTHER_INITIATOR)).rejection.reason == "DU01"
 
 
 @pytest.mark.parametrize("resent", [0, 1])
@@ -181,7 +181,7 @@ async def test_both_legacy_files_with_same_msgid_are_recognized(tmp_path, databa
         await upgrade_after_paying(gateway, *files)
         result = await gateway.take(files[resent])
         await gateway.process_due()
-        assert (result.bad, len(result.repeated), len(gateway.payments.paid)) == (None, 2, 4)
+        assert (result.rejection, len(result.repeated), len(gateway.payments.paid)) == (None, 2, 4)
 
 
 @pytest.mark.parametrize(
@@ -204,4 +204,6 @@ async def test_response_type_depends_on_version_and_setting(
             True,
         ]
         result = await gateway.take(sample_document(name).replace("20.50", "20.505"))
-        assert f"xsd:{refusal}".encode() in await gateway.answers.reject_file(result.bad, "run.xml")
+        assert f"xsd:{refusal}".encode() in await gateway.answers.reject_file(
+            result.rejection, "run.xml"
+        )

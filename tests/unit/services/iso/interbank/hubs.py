@@ -64,7 +64,7 @@ class FakeRootKeys:
     async def list_banks(self) -> Banks:
         return Banks.of(self._ledger.genesis)
 
-    async def of(self, bank: int) -> RootKeys:
+    async def fetch_root_keys(self, bank: int) -> RootKeys:
         account = self._ledger.ledger.account(self._ledger.get_root_holder(bank).account)
         return RootKeys(account.keys, account.threshold)
 

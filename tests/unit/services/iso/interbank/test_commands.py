@@ -8,15 +8,15 @@ import typer
 from typer.testing import CliRunner
 
 from tallystick.__main__ import app
-from tallystick.cli.operator_commands import make_card, prove_message, trust_card
+from tallystick.cli.operator_commands import create_gateway_descriptor, prove_message, trust_gateway
 from tests.unit.cli.whole_command import mount_all_commands
 
 
 @pytest.mark.parametrize(
     ("command", "words"),
     [
-        (make_card, []),
-        (trust_card, ["bank-a.json"]),
+        (create_gateway_descriptor, []),
+        (trust_gateway, ["bank-a.json"]),
         (prove_message, ["00" * 32, "--out", "x.json"]),
     ],
 )

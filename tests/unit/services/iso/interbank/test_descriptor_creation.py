@@ -78,7 +78,7 @@ async def test_second_signer_completes_descriptor(town, tmp_path, monkeypatch):
         )
 
     async with open_gateways(tmp_path, town, BIRCH) as (birch,):
-        monkeypatch.setattr(birch.descriptors.roots, "of", two_key_roots)
+        monkeypatch.setattr(birch.descriptors.roots, "fetch_root_keys", two_key_roots)
         admin, second_admin = make_admin(birch, BIRCH), make_admin(birch, 55)
         partial, file, missing = await admin.create_descriptor(ADDRESS, new_keys=False, add_to=None)
         assert (missing, admin.settings.card.exists()) == (1, False)

@@ -28,12 +28,13 @@ async def test_both_banks_prove_same_message_and_tampering_fails(town, tmp_path)
     async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
         with pytest.raises(Refused, match="no interbank message for a settled payment"):
-            await alder.books.ask(prove, alder.vault, [id_])
+            await alder.books.run_query(prove, alder.vault, [id_])
         town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root))
         await alder.index_and_deliver()
         await birch.index_and_deliver()
         proofs = {
-            proof_to_bytes(await hub.books.ask(prove, hub.vault, [id_])) for hub in (alder, birch)
+            proof_to_bytes(await hub.books.run_query(prove, hub.vault, [id_]))
+            for hub in (alder, birch)
         }
         (content,) = proofs
 

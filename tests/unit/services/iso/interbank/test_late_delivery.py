@@ -68,6 +68,6 @@ async def test_delivery_does_not_scan_earlier_payments_or_messages(town, tmp_pat
 
     async with open_gateways(tmp_path, town, ALDER, BIRCH) as (_, birch):
         await birch.index_and_deliver()
-        first_step, *steps = await birch.books.ask(explain_query)
+        first_step, *steps = await birch.books.run_query(explain_query)
     assert "INDEX passed_messages_until" in first_step or "INDEX passed_messages_open" in first_step
     assert [step for step in steps if "SCAN" in step or "AUTOMATIC" in step] == []

@@ -50,7 +50,7 @@ async def test_delivery_works_with_postgresql_store(town, tmp_path, server):
         town.seal()
         await birch.index_and_deliver()
         assert (
-            await birch.books.ask(prove, birch.vault, [id_])
+            await birch.books.run_query(prove, birch.vault, [id_])
         ).document == sample_message().canonical
         assert await alder.sender.hand_over(
             BIRCH, [make_outbound_payment(town, payer, payee, 2)]
@@ -115,7 +115,7 @@ async def test_message_missing_party_details_is_refused(town, tmp_path, lacking,
             BIRCH, [make_outbound_payment(town, payer, payee, message=incomplete)]
         )
         assert failure.code == code
-        assert "is missing" in failure.sentence
+        assert "is missing" in failure.message
 
 
 async def test_payment_with_mismatched_accounts_is_refused(town, tmp_path):
@@ -213,5 +213,5 @@ async def test_unpaid_message_is_deleted_after_deadline(town, tmp_path):
             town.make_transfer(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=new_root)
         )
         await alder.index_and_deliver()
-        proof = await alder.books.ask(prove, alder.vault, [b"\1" * 32])
+        proof = await alder.books.run_query(prove, alder.vault, [b"\1" * 32])
         assert message_root(proof.salt, sample_message().content_hash) == new_root

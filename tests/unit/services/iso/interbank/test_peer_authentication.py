@@ -81,7 +81,7 @@ async def test_descriptor_must_be_signed_by_current_root_keys(town, tmp_path):
     async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         town.seal(town.make_key_replacement(town.get_root_holder(BIRCH), 77))
         (result,) = await alder.sender.hand_over(BIRCH, [make_payment(town)])
-        assert (result.code, "ask that bank for a new descriptor" in result.sentence) == ("", True)
+        assert (result.code, "ask that bank for a new descriptor" in result.message) == ("", True)
         birch.signing_key_number = 77
         await alder.descriptors.trust(birch.renew_descriptor(2))
         (root,) = await alder.sender.hand_over(BIRCH, [make_payment(town)])
@@ -126,7 +126,7 @@ async def test_changed_address_requires_operator_approval(town, tmp_path):
         new_descriptor = birch.renew_descriptor(2, url="https://127.0.0.1:1")
         await alder.descriptors.store_received(new_descriptor)
         (result,) = await alder.sender.hand_over(BIRCH, [make_payment(town)])
-        assert "the unapproved address https://127.0.0.1:1;" in result.sentence
+        assert "the unapproved address https://127.0.0.1:1;" in result.message
         await alder.descriptors.trust(new_descriptor)
         assert await alder.descriptors.get_approved_descriptor(BIRCH) == new_descriptor
 
@@ -138,7 +138,7 @@ async def test_unknown_or_unreachable_gateway_gives_retryable_error(town, tmp_pa
         assert result == DeliveryFailure("", reason)
         await birch.runner.cleanup()
         (result,) = await alder.sender.hand_over(BIRCH, [make_payment(town)])
-        assert (result.code, "cannot reach" in result.sentence) == ("", True)
+        assert (result.code, "cannot reach" in result.message) == ("", True)
 
 
 async def test_tls_pin_is_enforced_and_redirects_are_not_followed(town, tmp_path, monkeypatch):
@@ -152,11 +152,11 @@ async def test_tls_pin_is_enforced_and_redirects_are_not_followed(town, tmp_path
         monkeypatch.setattr(cedar.receiver, "handle", record_and_redirect)
         await alder.descriptors.trust(birch.renew_descriptor(2, url=cedar.url))
         (result,) = await alder.sender.hand_over(BIRCH, [make_payment(town)])
-        assert ("does not match the one pinned" in result.sentence, bodies) == (True, [])
+        assert ("does not match the one pinned" in result.message, bodies) == (True, [])
         monkeypatch.setattr(birch.receiver, "handle", record_and_redirect)
         await alder.descriptors.trust(birch.renew_descriptor(3))
         (result,) = await alder.sender.hand_over(BIRCH, [make_payment(town)])
-        assert (result.code, "returned HTTP 307" in result.sentence, len(bodies)) == ("", True, 1)
+        assert (result.code, "returned HTTP 307" in result.message, len(bodies)) == ("", True, 1)
 
 
 async def test_oversized_or_slow_upload_is_cut_off(town, tmp_path, monkeypatch):

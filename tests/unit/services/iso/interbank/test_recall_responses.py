@@ -29,7 +29,7 @@ async def test_only_payee_bank_can_decline_matching_recall(town, tmp_path):
     async with open_gateways(tmp_path, town, ALDER, BIRCH, CEDAR) as (alder, birch, cedar):
 
         async def build_notices(sent):
-            return await birch.books.ask(
+            return await birch.books.run_query(
                 build_response_notices, BIRCH, derive_message_key(sent), sent, sent.content
             )
 
