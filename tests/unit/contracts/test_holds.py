@@ -496,7 +496,7 @@ def test_inconsistent_held_records_violate_invariant(world: FundedLedger) -> Non
     key = next(key for key in result.records if key.startswith(b"waiting/"))
     assert check_pending_outcomes(ledger, result, ()) == {"USD": -LARGE}
     with pytest.raises(InvariantError, match="resolved twice or without an outcome"):
-        check_pending_outcomes(ledger, with_fields(result, ended=()), ())
+        check_pending_outcomes(ledger, with_fields(result, resolved_payments=()), ())
     with pytest.raises(InvariantError, match="has no record"):
         check_pending_outcomes(
             ledger, with_fields(result, records={key[:-1] + b"?": ledger.records[key]}), ()

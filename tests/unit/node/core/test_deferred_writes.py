@@ -19,7 +19,7 @@ def record_payment_batches(wait: Wait) -> dict[int, list[DiskBatch]]:
             effects = super().handle(event, now_ms)
             if effects.persist is not None:
                 assert effects.persist.awaited or not effects.after_persist
-                batches[self.me].append(effects.persist)
+                batches[self.node_id].append(effects.persist)
             return effects
 
     lab = ReplicaNetwork(make_replica=RecordingReplica)
