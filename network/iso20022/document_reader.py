@@ -223,12 +223,8 @@ class DocumentReader:
     ) -> None:
         is_amount = isinstance(element.content, FieldFormat) and element.content.is_amount
         if is_amount:
-            element.currency = currency or ""
-            if not (
-                len(element.currency) == 3
-                and element.currency.isascii()
-                and element.currency.isupper()
-            ):
+            code = element.currency = currency or ""
+            if not (len(code) == 3 and code.isascii() and code.isupper()):
                 self._record_schema_error(
                     "requires a Ccy attribute with a currency code such as EUR", currency
                 )
@@ -245,7 +241,7 @@ class DocumentReader:
     def _validate_text(self, element: Element, field_format: FieldFormat) -> None:
         """Validate an element's text and convert it to its canonical form."""
         text = element.text
-        schema_error = field_format.misfit(text)
+        schema_error = field_format.find_schema_error(text)
         if schema_error is not None:
             self._record_schema_error(schema_error, text)
             return
@@ -259,8 +255,8 @@ class DocumentReader:
                 element.text = amounts.format_canonical_amount(amount)
         if error is not None:
             self.record_error(self._current_path(), text, error, element.line)
-        elif field_format.plain is not None:
-            element.text = field_format.plain(text)
+        elif field_format.normalize is not None:
+            element.text = field_format.normalize(text)
 
     def _finish_group(self, element: Element, group: Group) -> None:
         """Finish an element that has children: total its payments, apply business rules and parse
@@ -268,18 +264,13 @@ class DocumentReader:
         """
         name = group.name
         if name in PAYMENT_AMOUNT_PATHS:
-            amount = next(
-                (
-                    child.amount
-                    for path in PAYMENT_AMOUNT_PATHS[name]
-                    if (child := element.find(path))
-                ),
-                None,
-            )
-            element.payments, element.total = (
-                1,
-                None if amount is None else amounts.to_control_sum_units(amount),
-            )
+            amount = None
+            for path in PAYMENT_AMOUNT_PATHS[name]:
+                if child := element.find(path):
+                    amount = child.amount
+                    break
+            element.payments = 1
+            element.total = None if amount is None else amounts.to_control_sum_units(amount)
         elif name in SUMMED_GROUPS:
             element.add_child_totals(list(element.find_all(SUMMED_GROUPS[name])))
         message = self._stack[1] if len(self._stack) > 1 else element

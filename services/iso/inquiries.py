@@ -113,7 +113,7 @@ class InquiryHandler:
     reporter: Reporter
     ledger: Ledger
     notice_sender: NoticeSender | None
-    by: RespondingBank
+    responder: RespondingBank
     account: bytes
     """The ledger account that the gateway pays from."""
 
@@ -138,9 +138,10 @@ class InquiryHandler:
                 results.final += await self._build_status_replies(row, message, request)
             case Recall() as recall:
                 replies = await self._build_recall_replies(row, message, recall)
-                (
-                    results.final if replies[0].status in FINAL_RECALL_STATUSES else results.interim
-                ).extend(replies)
+                if replies[0].status in FINAL_RECALL_STATUSES:
+                    results.final.extend(replies)
+                else:
+                    results.interim.extend(replies)
             case RecallResolution() as resolution:
                 await self._forward_resolution(row, message, resolution, results)
             case ReportRequest():
@@ -160,8 +161,9 @@ class InquiryHandler:
         """Forward this bank's response to a recall (camt.029) to the payer's bank. The submitter
         gets a reply only if it cannot be delivered.
         """
-        reporter, error = self.reporter, None
-        outbound = await reporter.books.ask(
+        reporter = self.reporter
+        error = None
+        outbound = await reporter.books.run_query(
             build_response_notices, reporter.bank, row.key, message, resolution
         )
         if self.notice_sender is None:
@@ -172,14 +174,21 @@ class InquiryHandler:
             if not all(failure.is_final for failure in failures):
                 results.later.append(row.number)
                 return
-            error = f"The payer's bank rejected the camt.029: {failures[0].sentence}"
+            error = f"The payer's bank rejected the camt.029: {failures[0].message}"
         if error is None:
             results.silent.append(row.number)
             return
         message_id = response_message_id(row.key, "undelivered")
         reference = message.reference or ""
         content = build_rejection_file(
-            self.by, reference, "NARR", error, None, _received_at(row), message_id, message.header
+            self.responder,
+            reference,
+            "NARR",
+            error,
+            None,
+            _received_at(row),
+            message_id,
+            message.header,
         )
         results.final.append(Reply(row, REJECTED, message_id, content))
 
@@ -201,7 +210,7 @@ class InquiryHandler:
             return
         message_id = response_message_id(row.key, "day")
         now = datetime.fromtimestamp(now_ms / 1_000, UTC)
-        content = build_business_day_file(self.by, message, days, now, message_id)
+        content = build_business_day_file(self.responder, message, days, now, message_id)
         results.final.append(Reply(row, "RPRT", message_id, content))
 
     async def _build_report_replies(self, row: store.MessageRow, message: Message) -> list[Reply]:
@@ -219,7 +228,7 @@ class InquiryHandler:
         message_id = response_message_id(row.key, "none")
         reference = message.reference or ""
         content = build_rejection_file(
-            self.by,
+            self.responder,
             reference,
             "NARR",
             NO_REPORT_TEXT,
@@ -259,7 +268,7 @@ class InquiryHandler:
         for index, resolution in enumerate(resolutions, 1):
             message_id = response_message_id(row.key, f"{index} {is_decided}")
             content = build_recall_resolution(
-                self.by, message, index, *resolution, _received_at(row), message_id
+                self.responder, message, index, *resolution, _received_at(row), message_id
             )
             replies.append(
                 Reply(row, resolution.status if is_decided else "PDCR", message_id, content)
@@ -298,11 +307,8 @@ class InquiryHandler:
         if verdict.status == SETTLED or verdict.reason == DUPLICATE_UETR:
             return key, verdict
         cover_id = derive_payment_id("pacs.009", uetr)
-        names = (
-            [name]
-            if any(content_type[:8] == name for content_type in PAYMENT_CONTENT_TYPES)
-            else ["pacs.008", "pacs.009"]
-        )
+        is_payment_type = any(content_type[:8] == name for content_type in PAYMENT_CONTENT_TYPES)
+        names = [name] if is_payment_type else ["pacs.008", "pacs.009"]
         keys = [key, *(derive_payment_id(message_name, uetr) for message_name in names)]
         if verdict.reason == COVERED or await self._needs_cover(row):
             keys = [cover_id]  # the cover moves the money, and may still arrive
@@ -350,19 +356,15 @@ class InquiryHandler:
         """
         books = self.reporter.books
         uetr = recalled.original.ids.uetr or ""
-        payments = await books.ask(find_settled_payments, [key], self.account)
+        payments = await books.run_query(find_settled_payments, [key], self.account)
         bank = payments[0].payee_bank if payments else None
-        for returned in await books.ask(settled_with_uetr, uetr, "pacs.004") if payments else ():
-            if (returned.payer_bank, returned.payee, returned.asset) == (
-                bank,
-                self.account,
-                payments[0].asset,
-            ):
+        returns = await books.run_query(settled_with_uetr, uetr, "pacs.004") if payments else []
+        for returned in returns:
+            is_from_payee = returned.payer_bank == bank and returned.payee == self.account
+            if is_from_payee and returned.asset == payments[0].asset:
                 exponent = self.ledger.wallet.terms.decimals(returned.asset)
-                returned_amount, original_amount = (
-                    format_amount(payment.amount_minor, exponent)
-                    for payment in (returned, payments[0])
-                )
+                returned_amount = format_amount(returned.amount_minor, exponent)
+                original_amount = format_amount(payments[0].amount_minor, exponent)
                 return Resolution(
                     "CNCL",
                     None,
@@ -385,7 +387,7 @@ class InquiryHandler:
                 bank, [OutboundNotice(row.key, key, message)]
             )
             if failure is not None and failure.is_final:
-                text = f"The payee's bank rejected the recall: {failure.sentence}"
+                text = f"The payee's bank rejected the recall: {failure.message}"
                 return Resolution("RJCR", "NARR", text)
         return Resolution(
             "PDCR", None, "The payment has settled. The payee's bank has been asked to return it."
@@ -417,7 +419,14 @@ class InquiryHandler:
         status = verdict.status, verdict.reason, verdict.text
         settled, entry = verdict.settlement_time, verdict.entry
         return build_payment_status_report(
-            self.by, request, position, *status, now, message_id, settled=settled, entry=entry
+            self.responder,
+            request,
+            position,
+            *status,
+            now,
+            message_id,
+            settled=settled,
+            entry=entry,
         )
 
 

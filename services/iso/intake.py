@@ -84,7 +84,7 @@ class IntakeResult:
     """Row numbers of the new messages. Set only for an HTTP request or a small file."""
     repeated: list[int] = field(default_factory=list)
     """Row numbers of earlier messages that this file repeats with the same content."""
-    bad: FileRejection | None = None
+    rejection: FileRejection | None = None
 
 
 _Resolved: TypeAlias = NewMessage | store.MessageRow | None
@@ -166,6 +166,7 @@ class Intake:
     async def _ingest_group(
         self, files: Sequence[Sequence[Message]]
     ) -> Sequence[IntakeResult | Exception]:
+        """Store files together. On failure, bisect the group to isolate the bad files."""
         try:
             async with self._lock:
                 return await self._store_group(files)
@@ -184,14 +185,17 @@ class Intake:
         """Store and release all of these files in one transaction, or raise `_BadFile`."""
         await self._drop_unfinished_file()
         legacy = LegacyOrders(self._database, self._read_stored_messages)
-        resolved = await self._resolve_messages(list(chain(*files)), legacy, self._local_time())
-        new_rows = [row for row in resolved if isinstance(row, NewMessage)]
+        resolved_rows = await self._resolve_messages(
+            list(chain(*files)), legacy, self._local_time()
+        )
+        new_rows = [row for row in resolved_rows if isinstance(row, NewMessage)]
         numbers = iter(
             await self._database.write_durably(_add_released_messages, new_rows, self._now_ms())
         )
-        results, remaining = [], iter(resolved)
+        results = []
+        remaining_rows = iter(resolved_rows)
         for messages in files:
-            rows = list(islice(remaining, len(messages)))
+            rows = list(islice(remaining_rows, len(messages)))
             own_numbers = [next(numbers) for row in rows if isinstance(row, NewMessage)]
             results.append(IntakeResult(len(own_numbers), own_numbers, _list_repeated(rows)))
         return results
@@ -199,7 +203,7 @@ class Intake:
     async def ingest_file(self, chunks: Iterable[bytes], is_request: bool = False) -> IntakeResult:
         """Validate and store the messages of a file, which is given in chunks of any size.
 
-        If the file is invalid, nothing is stored and `IntakeResult.bad` gives the reason. Set
+        If the file is invalid, nothing is stored and `IntakeResult.rejection` gives the reason. Set
         `is_request` if the caller waits for the responses and needs the messages' row numbers.
         """
         async with self._lock:
@@ -217,7 +221,7 @@ class Intake:
                 await asyncio.shield(self._database.write_durably(store.drop_file, file))
                 if not isinstance(error, _BadFile | Unreadable):
                     raise
-                result.bad = _describe_rejection(error)
+                result.rejection = _describe_rejection(error)
             self._unfinished_file = None
             return result
 
@@ -295,9 +299,9 @@ class Intake:
             if message.faults:
                 error = message.faults[0]
                 further_errors = len(message.faults) - 1 + message.faults_more
-                text = str(error) + (
-                    f" Further errors: {further_errors}." if further_errors else ""
-                )
+                text = str(error)
+                if further_errors:
+                    text += f" Further errors: {further_errors}."
                 raise _BadFile(FileRejection(reference, text, error.element, message))
             date_error = find_future_date_error(message, now)
             if date_error and not (self._accepts_early and await self._accepts_early(message)):
@@ -317,9 +321,8 @@ class Intake:
         if not rows:
             return {}
         pairs = [(row.people, row.sealed) for row in rows]
-        decrypted = list(
-            zip(rows, await asyncio.to_thread(decrypt_messages, self._vault, pairs), strict=True)
-        )
+        messages = await asyncio.to_thread(decrypt_messages, self._vault, pairs)
+        decrypted = list(zip(rows, messages, strict=True))
         if unreadable_keys := [row.key for row, message in decrypted if message is None]:
             await self._database.write_durably(store.delete_messages, unreadable_keys)
         return {row.key: (row, message) for row, message in decrypted if message is not None}
@@ -402,7 +405,7 @@ def _describe_rejection(error: _BadFile | Unreadable) -> FileRejection:
 def _convert_to_result(error: Exception) -> IntakeResult | Exception:
     """Return the rejection for an error that is the sender's, and any other error unchanged."""
     if isinstance(error, _BadFile | Unreadable):
-        return IntakeResult(bad=_describe_rejection(error))
+        return IntakeResult(rejection=_describe_rejection(error))
     return error
 
 

@@ -196,7 +196,7 @@ class PaymentProcessor:
         self, payments: Sequence[Paid], used: Mapping[bytes, EarlierTransaction]
     ) -> Verdicts:
         """Return the statuses of payments whose ids are used on the ledger."""
-        verdicts = await self._statuses.verdicts(payments, used)
+        verdicts = await self._statuses.resolve_statuses(payments, used)
         now_ms = self._wallet.now_ms()
         return {
             row.number: await self._value_dates.with_warning(message, verdicts[row.number], now_ms)
@@ -218,10 +218,8 @@ class PaymentProcessor:
         if not is_payment_message(message):  # the summary of orders that have been accepted
             return True
         now_ms = self._wallet.now_ms()
-        if (
-            await ledger.signing.compute_terms(message, get_currency(message), now_ms)
-            is not NOT_DUE
-        ):
+        terms = await ledger.signing.compute_terms(message, get_currency(message), now_ms)
+        if terms is not NOT_DUE:
             return True
         return await self._may_be_known(message)
 
@@ -231,7 +229,7 @@ class PaymentProcessor:
         Attempts that missed an earlier date are skipped, so that a later attempt's date is checked
         like a first one's.
         """
-        before = self._ledger.before
+        duplicate_check = self._ledger.before
         first_id = derive_message_key(message)
         if await self._database.read(store.find_messages, [derive_conflict_key(first_id, message)]):
             return True
@@ -239,13 +237,13 @@ class PaymentProcessor:
             row = (await self._database.read(store.find_messages, [id_])).get(id_)
             if row is not None and row.state is not State.ENDED:
                 return True
-            earlier = (await before.find_earlier_transactions([id_])).get(id_)
+            earlier = (await duplicate_check.find_earlier_transactions([id_])).get(id_)
             if earlier is not None and earlier.is_unknown and row is None:
-                why = earlier.verdict.text
-                raise OperationalError(f"cannot check a future-dated payment: {why}")
+                reason = earlier.verdict.text
+                raise OperationalError(f"cannot check a future-dated payment: {reason}")
             if earlier is None or not earlier.verdict.has_missed_date:
                 return row is not None or earlier is not None
-            missed_date = (await before.missed_dates([id_])).get(id_)
+            missed_date = (await duplicate_check.missed_dates([id_])).get(id_)
             if missed_date is None or value_date(message) <= missed_date:
                 return True
         return True
@@ -304,7 +302,7 @@ class PaymentProcessor:
         used = await self._ledger.refusals.record(
             {row.key: verdict for (row, _), verdict in final}, lookup_ms
         )
-        report(await self._statuses.verdicts([payment for payment, _ in final], used))
+        report(await self._statuses.resolve_statuses([payment for payment, _ in final], used))
 
     async def _pay_bank(
         self, bank: int, routed: Sequence[RoutedPayment], lookup_ms: int, report: Report
@@ -331,11 +329,9 @@ class PaymentProcessor:
                 if isinstance(failure, DeliveryFailure)
             ]
         raw_by_row = await run_batch_signing(self._wallet.signer, self._sign_payments, ready)
-        missing_rows = (
-            await self._database.write_durably(store.store_signed, raw_by_row)
-            if raw_by_row
-            else set()
-        )
+        missing_rows: set[int] = set()
+        if raw_by_row:
+            missing_rows = await self._database.write_durably(store.store_signed, raw_by_row)
         signed = [
             (replace(payment.row, signed=raw_by_row[payment.row.number]), payment.message)
             for payment in ready
@@ -418,13 +414,13 @@ class PaymentProcessor:
     ) -> Verdict:
         """Return the status of a payment whose message was not delivered to the payee's bank."""
         if failure.is_final:
-            return gateway_rejection_status(failure.code, failure.sentence)
+            return gateway_rejection_status(failure.code, failure.message)
         if self._submitter.is_overdue(row):
             return gateway_rejection_status(
-                BANK_UNREACHABLE, f"The payee's bank could not be reached: {failure.sentence}"
+                BANK_UNREACHABLE, f"The payee's bank could not be reached: {failure.message}"
             )
         return Verdict(
-            PENDING, None, f"The payee's bank has not accepted the message yet: {failure.sentence}"
+            PENDING, None, f"The payee's bank has not accepted the message yet: {failure.message}"
         )
 
     def _sign_payments(self, routed: Sequence[RoutedPayment]) -> dict[int, bytes]:

@@ -31,7 +31,7 @@ from tallystick.services.iso.queue_terms import (
 )
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.hold_builder import CLOCK_SKEW_MS
-from tallystick.wallet.core.instruction_builder import instruction
+from tallystick.wallet.core.instruction_builder import build_instruction
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import build_envelope
 
@@ -122,14 +122,15 @@ class PaymentSigner:
         """Build and sign a ledger payment that includes a hash commitment to its ISO 20022
         message.
         """
-        wallet, transfer_args = self.wallet, (payee, amount.currency, amount.minor)
+        wallet = self.wallet
+        transfer_args = (payee, amount.currency, amount.minor)
         if (queue := terms.queue) is not None:
             options = InstructionOption.MAY_QUEUE
             if queue.is_for_customer:
                 options |= InstructionOption.FOR_CUSTOMER
             if terms.may_hold:
                 options |= InstructionOption.MAY_HOLD
-            draft = instruction(
+            draft = build_instruction(
                 wallet.terms,
                 [Leg(wallet.account, *transfer_args)],
                 account=wallet.account,

@@ -100,18 +100,19 @@ class DirectoryRouter:
         targets = [self._extract_target(message) for message in messages]
         identifiers = {mark for target in targets for mark in _target_identifiers(target)}
         identifiers |= {mark for message in messages for mark in self._debtor_identifiers(message)}
-        directory = await self._books.ask(self._read_directory, identifiers)
+        directory = await self._books.run_query(self._read_directory, identifiers)
         routes = []
         for message, target in zip(messages, targets, strict=True):
             if isinstance(message.content, Initiation):
-                route = self._reject_foreign_debit(message, directory) or _resolve_order_route(
-                    target, directory
-                )
+                rejection = self._reject_foreign_debit(message, directory)
+                route = rejection or _resolve_order_route(target, directory)
             else:
                 route = _resolve_route(target, directory)
             if isinstance(message.content, Return):
                 bank = route.bank if isinstance(route, Route) else None
-                route = await self._books.ask(self._resolve_return_route, message.content, bank)
+                route = await self._books.run_query(
+                    self._resolve_return_route, message.content, bank
+                )
             debtor = _find_first_match(directory, self._debtor_identifiers(message))
             if isinstance(route, Route) and debtor is not None and self._is_customer(debtor):
                 route = replace(route, customer=debtor.account)
@@ -143,7 +144,7 @@ class DirectoryRouter:
         received = [
             payment
             for payment in payments
-            if payment.payee_bank == self._bank != payment.payer_bank
+            if payment.payee_bank == self._bank and payment.payer_bank != self._bank
         ]
         received.sort(key=lambda payment: (payment.payer_bank != instructed, payment.position))
         bank = received[0].payer_bank if received else None

@@ -147,9 +147,8 @@ async def _serve(config: IsoConfig, source: Path, on_ready: Callable[[str], None
         await gateway.monitor.check_at_start()
         if config.listen:
             listen = HostPort.parse(config.listen)
-            address = str(
-                HostPort(listen.host, await gateway.server.start(listen.host, listen.port))
-            )
+            port = await gateway.server.start(listen.host, listen.port)
+            address = str(HostPort(listen.host, port))
         tune_garbage_collector()
         on_ready(address)
         components = (
@@ -223,7 +222,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         intake = _build_intake(database, vault, zone, inquiries)
         await intake.begin()
         await responses.begin()
-        inbox = Inbox(config.folder / "in", intake, responses, worker.call)
+        inbox = Inbox(config.folder / "in", intake, responses, worker.wake)
         components = bank, database, intake, inbox, responses, worker, metrics, registry
         api_parts = ApiParts(
             *components, config.answer_s, config.token, inquiries.build_status_report
@@ -239,7 +238,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
             _build_server(settings, config, source, api_parts, genesis, interbank_handler),
             Monitor(database, wallet, worker, holder, unix_ms),
             inquiries.ledger.rules,
-            PendingWatch(books, wallet.account, worker.call, unix_ms),
+            PendingWatch(books, wallet.account, worker.wake, unix_ms),
             None if interbank is None else interbank.lost_messages,
             MessageIndexer(database, vault),
         )
@@ -276,7 +275,7 @@ def _build_worker(
     responses: GatewayResponses,
     inquiries: InquiryHandler,
 ) -> GatewayWorker:
-    ledger, paying = inquiries.ledger, inquiries.finder.paying
+    ledger, paying = inquiries.ledger, inquiries.finder.processor
     attempts = PaymentAttempts(ledger.before, ledger.refusals, database, vault)
     parts = WorkerParts(database, vault, paying, attempts, responses, inquiries, unix_ms)
     return GatewayWorker(parts, config.open_after_s * 1_000)
@@ -286,7 +285,7 @@ def _build_intake(
     database: Database, vault: Vault, zone: ZoneInfo, inquiries: InquiryHandler
 ) -> Intake:
     find_reused_msg_id = inquiries.ledger.claims.find_reused_msg_id
-    should_accept_early = inquiries.finder.paying.should_accept_early
+    should_accept_early = inquiries.finder.processor.should_accept_early
     return Intake(database, vault, unix_ms, zone, find_reused_msg_id, should_accept_early)
 
 
@@ -367,10 +366,9 @@ async def _hold_lease(
 
     This also determines the account that the gateway pays from, and sets it on the wallet.
     """
-    configured = AccountId(bytes.fromhex(config.account)) if config.account else None
-    identity = await resolve_identity(
-        wallet, configured, await database.read(store_ownership.owner)
-    )
+    configured_account = AccountId(bytes.fromhex(config.account)) if config.account else None
+    stored_identity = await database.read(store_ownership.owner)
+    identity = await resolve_identity(wallet, configured_account, stored_identity)
     wallet.own_account = identity.account
     location = socket.gethostname().encode() + b"\0" + bytes(config.folder.resolve())
     holder = sha256(location).digest()

@@ -21,7 +21,6 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from sqlalchemy import ColumnElement, Connection, bindparam, delete, func, insert, select, update
-from sqlalchemy import Row as SqlRow
 
 from tallystick.services.iso.stored_messages import NewMessage, split_subject_ids
 from tallystick.services.iso.tables import ANSWERS, MESSAGES, State
@@ -242,8 +241,9 @@ def add_interim_responses(
         for answer in answers
         if answer.message in unanswered_numbers and answer.id not in stored_ids
     ]
-    for superseded in _iter_chunks(answer.message for answer in added if supersede):
-        connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(superseded)))
+    if supersede:
+        for superseded in _iter_chunks(answer.message for answer in added):
+            connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(superseded)))
     if added:
         connection.execute(insert(ANSWERS), [_to_answer_row(answer) for answer in added])
     return added
@@ -359,7 +359,7 @@ def _lock_rows_in_state(connection: Connection, numbers: Sequence[int], *states:
     return locked
 
 
-def _to_message_row(row: SqlRow[Any]) -> MessageRow:
+def _to_message_row(row: Sequence[Any]) -> MessageRow:
     number, key, name, state, people, ciphertext, signed, received_ms = row
     return MessageRow(number, key, name, State(state), people, ciphertext, signed, received_ms)
 

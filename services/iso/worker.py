@@ -67,10 +67,10 @@ class WorkerParts:
 
     database: Database
     vault: Vault
-    paying: PaymentProcessor
+    processor: PaymentProcessor
     attempts: PaymentAttempts
     answers: GatewayResponses
-    asked: InquiryResponder
+    inquiries: InquiryResponder
     now_ms: Callable[[], int]
 
 
@@ -97,7 +97,7 @@ class GatewayWorker:
         """Why messages cannot be processed now; empty if they can."""
         return self.signer_error or self.credential_error or self._error
 
-    def call(self) -> None:
+    def wake(self) -> None:
         """Wake the worker because new messages have been stored."""
         self._wakeup.set()
 
@@ -230,9 +230,9 @@ class GatewayWorker:
     async def _answer_inquiries(self, inquiries: Sequence[Paid]) -> None:
         """Answer non-payment messages, and reschedule those that have no final response yet."""
         parts = self._parts
-        results = await parts.asked.answer(inquiries)
-        await parts.answers.end(results.final)
-        await parts.answers.open(results.interim)
+        results = await parts.inquiries.answer(inquiries)
+        await parts.answers.send_final_replies(results.final)
+        await parts.answers.send_interim_replies(results.interim)
         await parts.answers.end_without_response(results.silent)
         now_ms = parts.now_ms()
         await parts.database.write(store.reschedule, results.later, now_ms + RECHECK_MS)
@@ -244,26 +244,26 @@ class GatewayWorker:
     async def _process_payments(self, payments: Mapping[int, Paid]) -> None:
         parts = self._parts
         unfinished = dict(payments)
-        latest: Verdicts = {}
+        latest_statuses: Verdicts = {}
         unassigned: list[Paid] = []
-        async with aclosing(parts.paying.pay(list(payments.values()))) as reports:
+        async with aclosing(parts.processor.pay(list(payments.values()))) as reports:
             async for verdicts in reports:
-                latest |= verdicts
-                final = []
+                latest_statuses |= verdicts
+                final_statuses = []
                 for number, verdict in verdicts.items():
                     if needs_assignment(payments[number][1], verdict):
                         unassigned.append(unfinished.pop(number))
                     elif verdict.is_final:
-                        final.append((*unfinished.pop(number), verdict))
-                await parts.answers.send_final_statuses(final)
+                        final_statuses.append((*unfinished.pop(number), verdict))
+                await parts.answers.send_final_statuses(final_statuses)
         if unassigned:
-            await self._assign_attempts(unassigned, latest)
+            await self._assign_attempts(unassigned, latest_statuses)
         now_ms = parts.now_ms()
         pending = []
         warnings = []
         by_delay = defaultdict[int, list[int]](list)
         for number, (row, message) in unfinished.items():
-            verdict = latest.get(number, Verdict(PENDING))
+            verdict = latest_statuses.get(number, Verdict(PENDING))
             age_ms = now_ms - row.came_ms
             if verdict.is_warning:
                 warnings.append((row, message, verdict))

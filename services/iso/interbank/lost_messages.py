@@ -86,11 +86,13 @@ class LostMessages:
         database = self._books.database
         now_ms = self._clock_ms()
         if self._position is None:
-            self._position = await self._books.ask(_starting_position, now_ms - FIRST_SEARCH_MS)
+            self._position = await self._books.run_query(
+                _starting_position, now_ms - FIRST_SEARCH_MS
+            )
         position: int = self._position
         has_more = True
         while has_more and len(self._missing) < MISSING_MAX:
-            payments, position, has_more = await self._books.ask(self._read_page, position)
+            payments, position, has_more = await self._books.run_query(self._read_page, position)
             stored = await database.read(store.existing_keys, list(payments))
             for key in payments.keys() - stored:
                 self._missing[key] = MissingMessage(payments[key], now_ms)
@@ -118,7 +120,7 @@ class LostMessages:
                     "a settled payment has no message; ask the payer's bank for it",
                     payment=key.id.hex(),
                     bank=bank,
-                    why=reply.sentence,
+                    why=reply.message,
                 )
             else:
                 self._missing[key] = message._replace(retry_ms=now_ms + RETRY_MS)
@@ -130,14 +132,14 @@ class LostMessages:
         payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts
         payer = accounts.alias("payer")
         payee = accounts.alias("payee")
-        newest = last_position_in(snapshot.as_of.height)
+        newest_position = last_position_in(snapshot.as_of.height)
         rows = snapshot.connection.execute(
             select(payments.position, payments.id, payer.c.participant)
             .select_from(snapshot.tables.payments)
             .join(payer, payer.c.number == payments.payer)
             .join(payee, payee.c.number == payments.payee)
             .where(
-                payments.position.between(after + 1, newest),
+                payments.position.between(after + 1, newest_position),
                 payments.status == int(Status.SETTLED),
                 payments.request.is_not(None),
                 payee.c.participant == self._bank,
@@ -153,7 +155,8 @@ class LostMessages:
             if parse_uetr_id(row.id) is not None
         }
         has_more = len(rows) == PAGE_MAX
-        return positions, rows[-1].position if has_more else max(after, newest), has_more
+        next_position = rows[-1].position if has_more else max(after, newest_position)
+        return positions, next_position, has_more
 
 
 def _starting_position(snapshot: ReadSnapshot, since_ms: int) -> int:
