@@ -95,7 +95,7 @@ class ReadIndex(Struct, frozen=True):
     linearizable read.
 
     The index is at or above every validator's last final block. The engine responds with
-    `IndexKnown`. If no response arrives, the caller should retry.
+    `ReadIndexResult`. If no response arrives, the caller should retry.
     """
 
     round: int
@@ -243,7 +243,7 @@ class Behind(Struct, frozen=True):
     certificate: Certificate
 
 
-class IndexKnown(Struct, frozen=True):
+class ReadIndexResult(Struct, frozen=True):
     """The response to `ReadIndex`: the block height that this node must reach before it serves a
     linearizable read.
 
@@ -307,7 +307,7 @@ Effect: TypeAlias = (
     | ValidateBlock
     | Final
     | Behind
-    | IndexKnown
+    | ReadIndexResult
     | EpochAhead
     | ViewEntered
     | ReportEvidence

@@ -20,7 +20,7 @@ from tallystick.node.maintenance.prune.online_pruner import (
     Pruner,
     make_archiver,
 )
-from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotKeeper, SnapshotPolicy
+from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotPolicy, SnapshotService
 from tallystick.node.node_keys import rotate_key_files
 from tallystick.node.preflight import (
     removal_message,
@@ -136,7 +136,7 @@ def build_snapshot_components(
         return ()
     limits = storage.snapshot_interval_s * 1_000, storage.snapshots_mb_max * 1_000_000
     policy = SnapshotPolicy(storage.snapshots, *limits)
-    keeper = SnapshotKeeper(ledger, store, policy, partial(_current_key, store))
+    keeper = SnapshotService(ledger, store, policy, partial(_current_key, store))
     return (Component("snapshots", keeper.start, keeper.stop),)
 
 

@@ -36,7 +36,12 @@ from tallystick.network.proofs.receipts import (
     strip_findings,
 )
 from tallystick.network.proofs.state_map import StateMap
-from tallystick.network.proofs.state_proof import EMPTY_ROOT, NO_BLIND, STATE_PROOF, blind_of
+from tallystick.network.proofs.state_proof import (
+    EMPTY_ROOT,
+    NO_BLIND,
+    STATE_PROOF,
+    derive_blinding_salt,
+)
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
 from tallystick.network.proofs.state_records import ProvenRecord, record_to_bytes
 from tallystick.network.wire import eip712
@@ -59,7 +64,7 @@ from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import body_id, encode, kind_number
 from tallystick.node.maintenance.backup_segments import SEGMENT
 from tallystick.node.maintenance.segment_files import encrypt_segment
-from tallystick.node.storage.key_encryption_key import KeyInMemory
+from tallystick.node.storage.key_encryption_key import InMemoryKey
 from vectors.checkpoints import checkpoint_vectors
 from vectors.examples import (
     CREATED_MS,
@@ -144,7 +149,7 @@ def build_state_vectors() -> tuple[dict[str, Any], bytes]:
     """
     seed, height = b"\x5e" * 16, 7
     account_key, value = b"account/" + b"\xac" * 20, b"\x01\x02\x03"
-    blind = blind_of(seed, height)
+    blind = derive_blinding_salt(seed, height)
     records = [(b"asset/USD", b"value of USD", NO_BLIND), (account_key, value, blind)]
     leaves = [
         (sha256(key).digest(), state_leaf(key, data, record_blind))
@@ -342,7 +347,7 @@ def build_segment_vectors() -> dict[str, Any]:
         "data_key": data_key,
         "name": name,
         "plain": plaintext,
-        "sealed": encrypt_segment(name, plaintext, KeyInMemory(key, "an example"), data_key),
+        "sealed": encrypt_segment(name, plaintext, InMemoryKey(key, "an example"), data_key),
     }
 
 

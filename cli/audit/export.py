@@ -25,7 +25,7 @@ from tallystick.node.maintenance.export.mismatch import Mismatch
 from tallystick.node.maintenance.export.tables import utc_date
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.replay.history import History
-from tallystick.node.maintenance.replay.problems import ProblemFound
+from tallystick.node.maintenance.replay.problems import ReplayError
 from tallystick.node.storage.folder_lock import FolderInUse
 
 
@@ -57,7 +57,7 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
                 exporter.on_day = _print_day
             try:
                 exporter.run()
-            except (ProblemFound, Mismatch) as error:
+            except (ReplayError, Mismatch) as error:
                 problem = _describe_problem(error)
     except (OperationalError, OSError) as error:
         display.finish()
@@ -142,8 +142,8 @@ def _report_result(
         raise typer.Exit(4 if problem["kind"] == "diverged" else 3)
 
 
-def _describe_problem(error: ProblemFound | Mismatch) -> dict[str, object]:
-    if isinstance(error, ProblemFound):
+def _describe_problem(error: ReplayError | Mismatch) -> dict[str, object]:
+    if isinstance(error, ReplayError):
         problem = error.problem
         return {"kind": problem.kind, "what": str(problem), "height": problem.height}
     day = None if error.day is None else str(error.day)

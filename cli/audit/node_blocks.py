@@ -9,13 +9,13 @@ from typing import Final
 import msgspec
 
 from tallystick.cli.operator_support.node_client import NodeClient
-from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRangeResponse, BlockRun
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange, BlockRangeResponse
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.replay.history import History
-from tallystick.node.maintenance.replay.problems import Problem, ProblemFound, ProblemKind
+from tallystick.node.maintenance.replay.problems import Problem, ProblemKind, ReplayError
 
 RETRY_DELAYS_S: Final = (0.5, 1.0, 2.0, 4.0, 8.0)
 """The pauses before repeating a request that a busy node refused."""
@@ -56,7 +56,7 @@ class ChainedBlockSource:
                 yield _describe_node(self.node), record
             height += len(block_range.blocks)
 
-    def _fetch_blocks(self, node: NodeClient, first_height: int) -> BlockRun | None:
+    def _fetch_blocks(self, node: NodeClient, first_height: int) -> BlockRange | None:
         """Return the node's next range of blocks, or None after its last block."""
         try:
             body = _read_blocks_with_retry(node, first_height)
@@ -65,7 +65,7 @@ class ChainedBlockSource:
             block_range = None if encoded_range == _MSGPACK_NIL else BLOCK_RUN.decode(encoded_range)
         except (msgspec.DecodeError, Refused):
             message = f"the response for block {first_height} is malformed"
-            raise ProblemFound(
+            raise ReplayError(
                 Problem(ProblemKind.BAD_BLOCK, first_height, message, _describe_node(node))
             ) from None
         self._node_height = response.height
@@ -93,7 +93,7 @@ def _read_blocks_with_retry(node: NodeClient, height: int) -> bytes:
                 message = (
                     f"block {height} is no longer stored: add the archive or a backup that has it"
                 )
-                raise ProblemFound(
+                raise ReplayError(
                     Problem(ProblemKind.MISSING_BLOCKS, height, message, _describe_node(node))
                 ) from None
             is_busy = any(f": {reason.code}: " in str(error) for reason in _BUSY_REASONS)

@@ -143,7 +143,7 @@ class BankSetup:
                 "fraud.toml with --config, or vacate the role first"
             )
         for own_account in (account, *setup_options.read_opened_accounts(config_path).values()):
-            if own_account and not await _is_account_of(wallet, own_account, self._bank):
+            if own_account and not await _belongs_to_bank(wallet, own_account, self._bank):
                 raise OperationalError(
                     f"the files in {config_path.parent.resolve()} belong to another bank; pass a "
                     "path in another directory with --config"
@@ -279,7 +279,7 @@ def _find_own_bank(wallet: Wallet) -> tuple[int, str]:
     raise OperationalError("only a bank's root account can set up compliance; omit --account")
 
 
-async def _is_account_of(wallet: Wallet, account: str, bank: int) -> bool:
+async def _belongs_to_bank(wallet: Wallet, account: str, bank: int) -> bool:
     try:
         return (await wallet.balance(account)).participant == bank
     except (Denied, NotFound):

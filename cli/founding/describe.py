@@ -70,7 +70,7 @@ Out = Annotated[Path | None, typer.Option(help="Descriptor to write (default: ne
 
 
 @dataclass(frozen=True, slots=True)
-class _Basis:
+class _DescriptorContext:
     """The charter or running network that a descriptor is made for."""
 
     party: "Party"
@@ -138,7 +138,7 @@ def describe(
 
 def _read_basis(
     source: Path, name: str, bank_id: int, node_id: int | None, via: Path | None
-) -> _Basis:
+) -> _DescriptorContext:
     """Read what a new descriptor refers to: a charter, or a network that is already running."""
     from tallystick.cli.founding.assembly import read_charter
     from tallystick.cli.founding.exchange import has_format
@@ -153,7 +153,9 @@ def _read_basis(
         if bank_id or node_id is not None or via is not None:
             raise OperationalError("the charter assigns ids; omit --bank-id, --node-id and --via")
         charter = read_charter(source, unix_ms())
-        return _Basis(charter.get_party(name), charter.digest, None, [*describe_charter(charter)])
+        return _DescriptorContext(
+            charter.get_party(name), charter.digest, None, [*describe_charter(charter)]
+        )
     network = read_running_network(source, via)
     digest = genesis_hash(network.genesis)
     value_to_confirm = (
@@ -162,10 +164,12 @@ def _read_basis(
         else f"the network's genesis hash. It must be: {digest.hex()}"
     )
     party = build_later_party(network, name, bank_id, node_id)
-    return _Basis(party, digest, network, [f"Ask a member to read out {value_to_confirm}"])
+    return _DescriptorContext(
+        party, digest, network, [f"Ask a member to read out {value_to_confirm}"]
+    )
 
 
-def _check_options(folder: "PartyFolder", basis: _Basis, exchange: Path) -> None:
+def _check_options(folder: "PartyFolder", basis: _DescriptorContext, exchange: Path) -> None:
     """Raise `OperationalError` if the options of `describe` do not fit the party's roles."""
     from tallystick.cli.onboarding.commands import UNREACHABLE_HOSTS
     from tallystick.cli.onboarding.node_descriptors import check_node_address

@@ -22,7 +22,7 @@ from tallystick.node.storage.folder_lock import FolderInUse, FolderLock, FolderN
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.store_factory import NodeStore
-from tallystick.node.storage.temporary_copy import readable_copy
+from tallystick.node.storage.temporary_copy import open_temporary_copy
 
 SCRATCH_DIR_NAME = "scratch"
 """Name of the directory next to a ledger that holds a command's temporary files. It is deleted
@@ -138,7 +138,7 @@ def lock_for_reading(folder: Path) -> Iterator[tuple[Path, FolderLock]]:
         return
     with ExitStack() as stack:
         try:
-            copy = stack.enter_context(readable_copy(folder))
+            copy = stack.enter_context(open_temporary_copy(folder))
         except FolderInUse:
             raise _in_use_error(folder) from None
         lock = FolderLock(copy)

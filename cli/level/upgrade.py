@@ -310,9 +310,12 @@ class PendingUpgradeFile:
 
 def write_readiness_file(file: Path, levels: "Sequence[Readiness]", *, replace: bool) -> None:
     """Save the verified signatures for all `levels` in one file. The file holds no secret."""
-    from tallystick.wallet.core.upgrade_readiness import encode_readiness_file, to_ready_answers
+    from tallystick.wallet.core.upgrade_readiness import (
+        encode_readiness_file,
+        to_readiness_responses,
+    )
 
-    answers = [answer for readiness in levels for answer in to_ready_answers(readiness)]
+    answers = [answer for readiness in levels for answer in to_readiness_responses(readiness)]
     write_output(file, encode_readiness_file(answers), replace=replace)
 
 

@@ -37,7 +37,7 @@ from tallystick.node.runtime.clock import WallClock
 from tallystick.node.storage.folder_lock import FolderInUse
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.keyring import has_keyring, read_keyring_header
-from tallystick.node.storage.temporary_copy import readable_copy
+from tallystick.node.storage.temporary_copy import open_temporary_copy
 from tallystick.server.auth.identity_providers import IdentityProviderConfig, load_issuers
 from tallystick.server.auth.jwks import load_jwks
 from tallystick.server.http.credential_store import CredentialStore
@@ -83,7 +83,7 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
     problems.issuer_errors = asyncio.run(_find_issuer_errors(settings))
     addresses = [(settings.peer_host, settings.peer_port), (settings.api_host, settings.api_port)]
     try:
-        with readable_copy(settings.data) as data_copy:
+        with open_temporary_copy(settings.data) as data_copy:
             for host, port in addresses:
                 try:
                     check_address(host, port)

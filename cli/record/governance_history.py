@@ -27,7 +27,7 @@ from tallystick.wallet.errors import Denied, NotFound
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.tx_builder import Terms
-    from tallystick.wallet.history.control_history import RowAnswer, RuleChange
+    from tallystick.wallet.history.control_history import LimitRowResponse, RuleChange
     from tallystick.wallet.history.entries import ChangeAnswer, DecisionAnswer
 
 COLUMNS = ("signed (UTC)", "what", "before", "after", "from block", "signed by", "receipt")
@@ -115,7 +115,7 @@ def _build_rule_rows(rule_change: "RuleChange", terms: "Terms") -> list[tuple[ob
     ]
 
 
-def _format_rule(row: "RowAnswer", asset: str, terms: "Terms") -> str:
+def _format_rule(row: "LimitRowResponse", asset: str, terms: "Terms") -> str:
     from tallystick.contracts.aml.measures import MEASURES
     from tallystick.network.proofs.aml_findings import DECISIONS
     from tallystick.network.wire.transactions.controls import LimitRow, Period

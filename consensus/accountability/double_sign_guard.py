@@ -35,7 +35,7 @@ GENERATION_MAX = 2**13 - 1
 Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
-def generation_of(view: int) -> int:
+def generation_for_view(view: int) -> int:
     """Return the generation that contains a PBFT view or Raft term."""
     return view // VIEWS_PER_GENERATION
 
@@ -101,7 +101,7 @@ class DoubleSignGuard:
             now=epoch,
         )
         self._sequence = stored_record.sequence
-        self._min_view = first_view_in_generation(generation_of(stored_record.floor))
+        self._min_view = first_view_in_generation(generation_for_view(stored_record.floor))
         if stored_record.epoch == epoch:
             self._min_view = stored_record.floor
             self._min_height = stored_record.low
@@ -115,7 +115,7 @@ class DoubleSignGuard:
     @property
     def generation(self) -> int:
         """The only generation in which the key may sign."""
-        return generation_of(self._min_view)
+        return generation_for_view(self._min_view)
 
     @property
     def has_used_generation(self) -> bool:
@@ -163,8 +163,8 @@ class DoubleSignGuard:
         message below the height at which the history is deleted, and every message of an earlier
         generation.
         """
-        if generation_of(view) != self.generation:
-            return generation_of(view) < self.generation
+        if generation_for_view(view) != self.generation:
+            return generation_for_view(view) < self.generation
         if 0 < height < self._min_height:
             return True
         slot = self._slots.get((kind, height))
@@ -184,8 +184,8 @@ class DoubleSignGuard:
         older.
         """
         earlier_history = GUARD_RECORD.decode(earlier_record)
-        if generation_of(earlier_history.floor) != self.generation:
-            return generation_of(earlier_history.floor) < self.generation
+        if generation_for_view(earlier_history.floor) != self.generation:
+            return generation_for_view(earlier_history.floor) < self.generation
         if earlier_history.epoch != self._epoch:
             return earlier_history.epoch < self._epoch
         return (
@@ -236,7 +236,7 @@ class DoubleSignGuard:
         """Record that this validator has joined `view`, which forbids signing in any earlier
         view. A view of another generation is ignored.
         """
-        if generation_of(view) == self.generation:
+        if generation_for_view(view) == self.generation:
             self._min_view = max(self._min_view, view)
 
     def enter_generation(self, generation: int) -> None:
@@ -270,7 +270,7 @@ class DoubleSignGuard:
         """
         if view < self._min_view or (height and height < self._min_height):
             return False
-        if generation_of(view) != self.generation:
+        if generation_for_view(view) != self.generation:
             return False
         slot = self._slots.get((kind, height))
         if slot is not None:

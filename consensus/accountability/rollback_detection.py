@@ -19,7 +19,10 @@ from typing import Annotated, Protocol
 
 from msgspec import Meta, Struct
 
-from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard, generation_of
+from tallystick.consensus.accountability.double_sign_guard import (
+    DoubleSignGuard,
+    generation_for_view,
+)
 from tallystick.consensus.engine_api import Anomaly, Crypto, Effect, Setup
 from tallystick.consensus.message_fields import EpochField, HeightField, RoundField, ViewField
 from tallystick.consensus.stall_status import Phase, find_missing_nodes, format_required_members
@@ -231,10 +234,10 @@ def halt_if_superseded(state: RollbackCheckHost, view: int) -> bool:
 
     `view` must come from a verified message that a quorum or our own key signed.
     """
-    if generation_of(view) <= state.guard.generation:
+    if generation_for_view(view) <= state.guard.generation:
         return False
     if not state.halted:
-        state.alarm, state.halted = describe_missed_recovery(generation_of(view)), True
+        state.alarm, state.halted = describe_missed_recovery(generation_for_view(view)), True
         state.effects.append(Anomaly(state.alarm, halt=True))
     return True
 
@@ -324,12 +327,13 @@ def collect_peer_statements(
     has_changed = False
     for peer in state.setup.vote_keys:
         is_known = (
-            peer in statement_by_peer and generation_of(statement_by_peer[peer].view) == generation
+            peer in statement_by_peer
+            and generation_for_view(statement_by_peer[peer].view) == generation
         )
         if is_known or peer == state.setup.node_id:
             continue
         for statement in get_statements(peer):
-            is_current = generation_of(statement.view) == generation
+            is_current = generation_for_view(statement.view) == generation
             if is_current and has_valid_signature(state, peer, statement):
                 statement_by_peer[peer] = statement
                 has_changed = True

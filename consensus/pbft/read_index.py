@@ -10,7 +10,7 @@ The block at the returned height may not be final yet. The certificate may be on
 certificate, and another block may still replace that one.
 """
 
-from tallystick.consensus.engine_api import IndexKnown
+from tallystick.consensus.engine_api import ReadIndexResult
 from tallystick.consensus.pbft.messages import ReadIndexReply, ReadIndexRequest
 from tallystick.consensus.pbft.normal_case import on_commit_certificate
 from tallystick.consensus.pbft.state import PbftState
@@ -110,7 +110,7 @@ def _complete_if_quorum(state: PbftState, round_: int) -> None:
     """Complete a read index round, and all earlier rounds, once a quorum has replied."""
     heights = state.reads[round_]
     if len(heights) >= state.quorum:
-        state.effects.append(IndexKnown(round_, max(heights.values())))
+        state.effects.append(ReadIndexResult(round_, max(heights.values())))
         state.reads = {
             pending_round: replies
             for pending_round, replies in state.reads.items()

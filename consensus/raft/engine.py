@@ -13,7 +13,10 @@ from functools import partial
 from typing import assert_never
 
 from tallystick.consensus.accountability import rollback_detection
-from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard, generation_of
+from tallystick.consensus.accountability.double_sign_guard import (
+    DoubleSignGuard,
+    generation_for_view,
+)
 from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsReply,
     SignedStatementsRequest,
@@ -218,7 +221,7 @@ class Raft:
                 state.effects.append(EpochAhead(sender))
             return None
         term = 0 if isinstance(message, _WITHOUT_TERM) else message.term
-        if generation_of(term) > state.guard.generation:
+        if generation_for_view(term) > state.guard.generation:
             # The sender's blocks may prove that we missed a recovery.
             state.effects.append(EpochAhead(sender))
             return state.trace("later-generation", sender=sender, term=term)

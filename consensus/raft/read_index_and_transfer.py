@@ -7,7 +7,7 @@ A follower forwards the request to its leader. If no response arrives, the repli
 read times out.
 """
 
-from tallystick.consensus.engine_api import IndexKnown
+from tallystick.consensus.engine_api import ReadIndexResult
 from tallystick.consensus.raft.elections import become_candidate
 from tallystick.consensus.raft.messages import ReadIndexReply, ReadIndexRequest, TimeoutNow
 from tallystick.consensus.raft.replication import broadcast_read_heartbeat
@@ -46,7 +46,7 @@ def on_read_index_reply(state: RaftState, reply: ReadIndexReply) -> None:
     leader after our request.
     """
     if reply.epoch == state.setup.epoch:
-        state.effects.append(IndexKnown(reply.token, reply.index))
+        state.effects.append(ReadIndexResult(reply.token, reply.index))
 
 
 def _start_leader_read(state: RaftState, requester: NodeId, token: int, now_ms: int) -> None:
@@ -73,7 +73,7 @@ def confirm_reads(state: RaftState) -> None:
     state.reads = state.reads[len(confirmed_reads) :]
     for read in confirmed_reads:
         if read.requester == state.me:
-            state.effects.append(IndexKnown(read.token, read.index))
+            state.effects.append(ReadIndexResult(read.token, read.index))
         else:
             state.send(ReadIndexReply(state.setup.epoch, read.token, read.index), read.requester)
 

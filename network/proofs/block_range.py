@@ -19,7 +19,7 @@ certificate and must be served together: up to 64 blocks or 4 MB of transactions
 """
 
 
-class RunBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class RangeBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """One final block in a block range."""
 
     header: Header
@@ -34,11 +34,11 @@ class RunBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
     """
 
 
-class BlockRun(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class BlockRange(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """Consecutive final blocks of one epoch, in ascending order."""
 
     version: Literal[1]
-    blocks: Annotated[tuple[RunBlock, ...], Meta(min_length=1)]
+    blocks: Annotated[tuple[RangeBlock, ...], Meta(min_length=1)]
     certificate: Certificate
     """The quorum certificate of the last block."""
     peaks: Annotated[bytes, Meta(max_length=32 * 64)]
@@ -49,7 +49,7 @@ class BlockRun(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
     """The next validator set, if the last block closes its epoch."""
 
 
-BLOCK_RUN: Final = Codec(BlockRun, bytes_max=RANGE_BYTES_MAX)
+BLOCK_RUN: Final = Codec(BlockRange, bytes_max=RANGE_BYTES_MAX)
 
 
 class BlockRangeResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -58,4 +58,4 @@ class BlockRangeResponse(Struct, array_like=True, frozen=True, forbid_unknown_fi
     height: Annotated[Height, Meta(ge=0, le=2**63 - 1)]
     """Height of the node's last final block. This is unverified, and nothing depends on it."""
     run: Raw
-    """An encoded `BlockRun`, or nil if the requested block does not exist yet."""
+    """An encoded `BlockRange`, or nil if the requested block does not exist yet."""

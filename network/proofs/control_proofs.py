@@ -16,7 +16,7 @@ from tallystick.network.proofs.control_records import (
     ControlsRecord,
     customer_key,
 )
-from tallystick.network.proofs.state_proof import blind_of
+from tallystick.network.proofs.state_proof import derive_blinding_salt
 from tallystick.network.proofs.state_records import ProvenRecord, SignedRecord, check_record
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX, Verifier
 from tallystick.network.wire import bounds, json_codec
@@ -97,7 +97,7 @@ def extract_controls(
     keys_match = proof.account.key == ACCOUNT_KEY_PREFIX + account and prefix == CONTROLS + account
     belongs_to_account = keys_match and (
         isinstance(proof, SignedControls)
-        or proof.account.blind == blind_of(seed, proof.written_height)
+        or proof.account.blind == derive_blinding_salt(seed, proof.written_height)
     )
     _require(belongs_to_account, "the controls record does not belong to the account")
     account_controls = _decode_controls(proof.controls)

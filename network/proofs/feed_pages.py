@@ -17,7 +17,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from tallystick.network.proofs.aml_findings import commitments_to
-from tallystick.network.proofs.block_range import RANGE_BYTES_MAX, BlockRun, RunBlock
+from tallystick.network.proofs.block_range import RANGE_BYTES_MAX, BlockRange, RangeBlock
 from tallystick.network.proofs.cosignatures import Cosignature, Cosignatures
 from tallystick.network.proofs.incoming_findings import CreditFindings
 from tallystick.network.proofs.pruned_tree import PrunedTree, count_gaps
@@ -89,7 +89,7 @@ class FeedBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
         """Return the transaction of the outcome at `index`, which must be one of the entries."""
         return self.rows[bisect_left(self.entries, 2 * index)].transaction
 
-    def to_padded_block(self) -> RunBlock:
+    def to_padded_block(self) -> RangeBlock:
         """Return the block with empty bytes in place of everything that the bank may not see."""
         transaction_count, outcome_count = self.sizes
         bodies, outcomes = [b""] * transaction_count, [b""] * outcome_count
@@ -100,11 +100,11 @@ class FeedBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
                 bodies[index] = row.transaction
                 if row.findings:
                     findings[index] = row.findings
-        return RunBlock(self.header, self.result, tuple(bodies), tuple(outcomes), tuple(findings))
+        return RangeBlock(self.header, self.result, tuple(bodies), tuple(outcomes), tuple(findings))
 
 
 class FeedPage(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Consecutive blocks of one bank's feed. The other fields are as in a `BlockRun`."""
+    """Consecutive blocks of one bank's feed. The other fields are as in a `BlockRange`."""
 
     version: Literal[1]
     bank: BankId
@@ -115,15 +115,17 @@ class FeedPage(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
     cosignatures: Cosignatures = ()
     """The serving validator's signature of the page's `FeedSummary`. A stored page has f+1."""
 
-    def to_padded_range(self) -> BlockRun:
+    def to_padded_range(self) -> BlockRange:
         """Return the page as a block range with empty bytes in place of other banks' data."""
         blocks = tuple([block.to_padded_block() for block in self.blocks])
-        return BlockRun(1, blocks, self.certificate, self.peaks, self.opens)
+        return BlockRange(1, blocks, self.certificate, self.peaks, self.opens)
 
-    def to_header_range(self) -> BlockRun:
+    def to_header_range(self) -> BlockRange:
         """Return the page as a block range without any contents. The page may be unverified."""
-        blocks = tuple([RunBlock(block.header, block.result, (), (), ()) for block in self.blocks])
-        return BlockRun(1, blocks, self.certificate, self.peaks, self.opens)
+        blocks = tuple(
+            [RangeBlock(block.header, block.result, (), (), ()) for block in self.blocks]
+        )
+        return BlockRange(1, blocks, self.certificate, self.peaks, self.opens)
 
 
 class FeedSummary(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

@@ -23,7 +23,7 @@ from tallystick.network.proofs.state_proof import (
     INNER_PREFIX,
     StateProof,
     Step,
-    blind_of,
+    derive_blinding_salt,
     get_nibble,
     leaf_hash,
     verify_state_proof,
@@ -35,8 +35,8 @@ __all__ = [
     "Layer",
     "StateMap",
     "StateProof",
-    "blind_of",
     "blinded_leaves",
+    "derive_blinding_salt",
     "leaf_hash",
     "verify_state_proof",
 ]
@@ -195,7 +195,7 @@ def blinded_leaves(records: list[tuple[bytes, bytes, bytes, int]]) -> dict[bytes
     from the last two.
     """
     return {
-        sha256(key).digest(): leaf_hash(key, value, blind_of(seed, height))
+        sha256(key).digest(): leaf_hash(key, value, derive_blinding_salt(seed, height))
         for key, value, seed, height in records
     }
 

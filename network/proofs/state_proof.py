@@ -37,7 +37,7 @@ def leaf_hash(key: bytes, value: bytes, blind: bytes = NO_BLIND) -> bytes:
     return sha256(_LEAF_PREFIX + blind + len(key).to_bytes(2, "big") + key + value).digest()
 
 
-def blind_of(seed: bytes, height: int) -> bytes:
+def derive_blinding_salt(seed: bytes, height: int) -> bytes:
     """Derive the salt that prevents guessing an account's contents from its Merkle leaf hash.
 
     This blinding value depends on the account's 16-byte seed and the height of its last write.

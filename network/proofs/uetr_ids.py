@@ -86,7 +86,7 @@ def ids_for_uetr(uetr: str) -> list[PaymentId]:
     ]
 
 
-def return_ids_of(id_: bytes) -> list[PaymentId]:
+def derive_return_ids(id_: bytes) -> list[PaymentId]:
     """Return the ids of all attempts to return a payment with a pacs.004, in order.
 
     The list is empty for a payment without a UETR, and for a return.

@@ -24,7 +24,7 @@ from tallystick.node.api import (
 from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, ApiDependencies
 from tallystick.node.api.description import ABOUT
-from tallystick.server.http.middleware import Handler, MiddlewareParts, make_application
+from tallystick.server.http.middleware import Handler, MiddlewareDependencies, make_application
 from tallystick.server.http.openapi import OPENAPI, build_openapi_document, encode_document
 from tallystick.server.http.route import Route
 
@@ -78,7 +78,7 @@ def make_app(
     """Create an application that serves exactly `routes`. Raises `InvariantError` if a route has no
     handler.
     """
-    middleware_parts = MiddlewareParts(
+    middleware_parts = MiddlewareDependencies(
         dependencies.gate, dependencies.quotas, dependencies.meters, dependencies.credentials
     )
     app = make_application(middleware_parts, routes, handlers)

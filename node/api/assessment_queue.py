@@ -43,7 +43,7 @@ class QueuedPayment(NamedTuple):
     payee_credential: str = ""
 
 
-class Attested(NamedTuple):
+class AttestationResult(NamedTuple):
     """A service's attestation of one payment, and the node's result for that attestation."""
 
     service: bytes
@@ -53,13 +53,15 @@ class Attested(NamedTuple):
 class QueueResult(NamedTuple):
     """What a service did about some payments. It has no result for those in neither field."""
 
-    attested: dict[bytes, Attested]
+    attested: dict[bytes, AttestationResult]
     """By encoded payment."""
     unanswered: list[bytes]
     """The encoded payments that a running service did not get to."""
 
 
-Ordering: TypeAlias = Callable[[Sequence[bytes], set[bytes]], Awaitable[Mapping[bytes, Attested]]]
+Ordering: TypeAlias = Callable[
+    [Sequence[bytes], set[bytes]], Awaitable[Mapping[bytes, AttestationResult]]
+]
 """Orders those attestations that are about the given digests, and returns them by digest."""
 
 
@@ -71,7 +73,7 @@ class _Submission:
     taken_s: float = -math.inf
     is_waiting: bool = True
     answered: asyncio.Event = field(default_factory=asyncio.Event)
-    orderings: list[asyncio.Future[Mapping[bytes, Attested]]] = field(default_factory=list)
+    orderings: list[asyncio.Future[Mapping[bytes, AttestationResult]]] = field(default_factory=list)
 
 
 _Entry: TypeAlias = tuple[QueuedPayment, _Submission]
@@ -90,7 +92,7 @@ class AssessmentQueue:
         self._entries: deque[_Entry] = deque()
         self._batches: dict[int, tuple[float, list[_Entry]]] = {}
         self._arrival = asyncio.Event()
-        self._orderings: set[asyncio.Future[Mapping[bytes, Attested]]] = set()
+        self._orderings: set[asyncio.Future[Mapping[bytes, AttestationResult]]] = set()
         self._running_until_s = clock_s() + CONNECT_GRACE_S
         self._has_connected = False
 
@@ -131,7 +133,7 @@ class AssessmentQueue:
         is_running = self._clock_s() < self._running_until_s
         unanswered = list(submission.unanswered) if is_running else []
         result = QueueResult(attested={}, unanswered=unanswered)
-        attested_by_digest: dict[bytes, Attested] = {}
+        attested_by_digest: dict[bytes, AttestationResult] = {}
         for ordering in list(submission.orderings):
             attested_by_digest.update(await asyncio.shield(ordering))
         for raw, need, _ in payments:

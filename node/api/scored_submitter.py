@@ -24,7 +24,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import Question
 from tallystick.network.wire.transactions import Attest
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_id, body_ids
-from tallystick.node.api.assessment_queue import AssessmentQueue, Attested, QueuedPayment
+from tallystick.node.api.assessment_queue import AssessmentQueue, AttestationResult, QueuedPayment
 from tallystick.node.api.assessment_rules import AssessmentNeed, LedgerAssessmentRules
 from tallystick.node.api.fraud_client import FraudServiceClient
 from tallystick.node.api.ports import Submitter
@@ -253,7 +253,7 @@ class ScoredSubmitter:
 
     async def _order_attestations(
         self, service_name: str, attestations: Sequence[bytes], digests: set[bytes]
-    ) -> dict[bytes, Attested]:
+    ) -> dict[bytes, AttestationResult]:
         """Implement `assessment_queue.Ordering`. An invalid attestation voids its whole batch."""
         try:
             transactions = {raw: TRANSACTION.decode(raw) for raw in attestations}
@@ -281,7 +281,7 @@ class ScoredSubmitter:
             )
         self._report_failure(service_name, _describe_ordering_failure(answers))
         return {
-            transactions[raw].id: Attested(transactions[raw].account, answer)
+            transactions[raw].id: AttestationResult(transactions[raw].account, answer)
             for raw, answer in zip(raws, answers, strict=True)
         }
 

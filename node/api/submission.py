@@ -146,7 +146,7 @@ async def _handle_json_submission(
     request: web.Request, dependencies: ApiDependencies, principal: Principal, body: bytes
 ) -> web.Response:
     """Handle a JSON submission. Receipts that exceed the response size limit are left out."""
-    batches_once = _wants_batches_once(request)
+    batches_once = _should_deduplicate_batches(request)
     submission = parse_json_body(body, TransactionsRequest)
     bodies = [bytes.fromhex(text.removeprefix("0x")) for text in submission.transactions]
     throttle = request.app[CPU_THROTTLE]
@@ -192,7 +192,7 @@ async def _handle_json_submission(
     return PlainResponse(text.encode(), _JSON_TEXT)
 
 
-def _wants_batches_once(request: web.Request) -> bool:
+def _should_deduplicate_batches(request: web.Request) -> bool:
     match request.query.get("batches", "each"):
         case "each":
             return False

@@ -39,7 +39,7 @@ class CheckedBody(Struct, frozen=True, gc=False):
     """
 
 
-class BadBody(Struct, frozen=True):
+class InvalidBody(Struct, frozen=True):
     """A transaction that failed verification. An honest node never forwards one."""
 
     body_id: BodyId
@@ -47,7 +47,7 @@ class BadBody(Struct, frozen=True):
     detail: str = ""
 
 
-BodyVerdict: TypeAlias = CheckedBody | BadBody
+BodyVerdict: TypeAlias = CheckedBody | InvalidBody
 
 
 class PeerUp(Struct, frozen=True):

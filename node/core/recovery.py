@@ -19,7 +19,7 @@ from tallystick.consensus.accountability.double_sign_guard import (
     GUARD_RECORD,
     DoubleSignGuard,
     first_view_in_generation,
-    generation_of,
+    generation_for_view,
 )
 from tallystick.consensus.accountability.double_sign_guard import GuardRecord as StoredGuard
 from tallystick.consensus.accountability.rollback_detection import describe_missed_recovery
@@ -117,7 +117,7 @@ def _find_ledger_conflict(
     """Return the reason why the ledger's certificates forbid voting with this guard, or None."""
     if stored_guard is not None and node_id in ledger.members:
         generation = find_ledger_generation(ledger)
-        if generation > generation_of(GUARD_RECORD.decode(stored_guard).floor):
+        if generation > generation_for_view(GUARD_RECORD.decode(stored_guard).floor):
             return describe_missed_recovery(generation)
     if file_guard is not None:
         return None
@@ -213,7 +213,7 @@ def build_next_epoch_state(
 def find_ledger_generation(ledger: Ledger) -> int:
     """Return the generation in which the last final block was certified."""
     certificate = ledger.blocks.certificate
-    return 0 if certificate is None else generation_of(certificate.view)
+    return 0 if certificate is None else generation_for_view(certificate.view)
 
 
 def _adopt_generation(ledger: Ledger, record: bytes | None) -> bytes | None:

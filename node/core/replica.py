@@ -431,7 +431,7 @@ class Replica:
                 return self.block_builder.build_block(effect, now_ms, step)
             case engine_api.Behind(certificate):
                 return self._on_behind(certificate, now_ms)
-            case engine_api.IndexKnown(round_, index):
+            case engine_api.ReadIndexResult(round_, index):
                 self.reads.on_read_index(round_, index)
             case engine_api.EpochAhead(sender):
                 self.catch_up.on_peer_ahead(sender, now_ms)

@@ -162,7 +162,7 @@ class CatchUpClient:
 class PeerBlockFetcher:
     """Requests blocks from the validators in rotation, for rebuilding a damaged ledger.
 
-    Its `ask` method implements `rebuild.AskPeers`.
+    Its `ask` method implements `rebuild.FetchPeerBlocks`.
     """
 
     def __init__(self, open_links: Callable[[], PeerLinks]) -> None:

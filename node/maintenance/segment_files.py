@@ -33,7 +33,7 @@ FILE_BYTES_MAX: Final = _HEADER_END + SEGMENT.bytes_max + 16
 _ZERO_NONCE: Final = bytes(12)
 
 
-class KeyMissing(OperationalError):
+class MissingKeyError(OperationalError):
     """Raised when a file is encrypted with a key that was not given. The file may be intact."""
 
 
@@ -66,7 +66,7 @@ def decrypt_segment(path: Path, data: bytes, keys: Keys) -> bytes:
         if key_id in {key.id for key in keys}:
             raise tampered_error
         available_keys = "".join(f"; {key.source} has the id {key.id}" for key in keys)
-        raise KeyMissing(
+        raise MissingKeyError(
             f"{path} is encrypted with the key with the id {key_id}: specify that key with "
             f"--key{available_keys}"
         )

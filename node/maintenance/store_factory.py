@@ -13,7 +13,7 @@ from typing import Final
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage.encrypted_store import EncryptedStore
 from tallystick.node.storage.folder_lock import FolderLock
-from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryptionKey, KeyInMemory
+from tallystick.node.storage.key_encryption_key import KEY_BYTES, InMemoryKey, KeyEncryptionKey
 from tallystick.node.storage.keyring import KEYRING_FILES, Keyring, has_keyring
 from tallystick.node.storage.leveldb import WRITE_BUFFER_BYTES, LevelStore
 from tallystick.node.storage.store_factory import NodeStore, create_encrypted_store
@@ -62,7 +62,7 @@ def create_scratch_store(folder: Path, write_buffer_bytes: int = WRITE_BUFFER_BY
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     base_store = LevelStore(folder, write_buffer_bytes, durable=False)
-    key = KeyInMemory(os.urandom(KEY_BYTES), "this process")
+    key = InMemoryKey(os.urandom(KEY_BYTES), "this process")
     return _wrap_encrypted(base_store, lambda: _open_or_create_keyring(folder, [key]))
 
 

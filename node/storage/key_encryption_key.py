@@ -48,7 +48,7 @@ class KeyEncryptionKey(Protocol):
         ...
 
 
-class KeyInMemory:
+class InMemoryKey:
     """Implements `KeyEncryptionKey` with a key in this process's memory."""
 
     def __init__(self, key: bytes, source: str) -> None:

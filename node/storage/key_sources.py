@@ -13,7 +13,7 @@ from typing import Final
 from tallystick.common.atomic_files import write_output
 from tallystick.common.mounted_secrets import is_mounted_secret
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryptionKey, KeyInMemory
+from tallystick.node.storage.key_encryption_key import KEY_BYTES, InMemoryKey, KeyEncryptionKey
 
 START_OVER_ADVICE: Final = (
     "give an observer an empty data folder, or replace a validator using its spare id; the "
@@ -38,7 +38,7 @@ def open_key(source: str, folder: Path) -> KeyEncryptionKey:
     scheme, _, location = source.partition(":")
     match scheme:
         case "file" if location:
-            return KeyInMemory(_read_key_file(folder / location), source)
+            return InMemoryKey(_read_key_file(folder / location), source)
         case "env" if location:
             text = os.environ.get(location)
             if text is None:
@@ -46,7 +46,7 @@ def open_key(source: str, folder: Path) -> KeyEncryptionKey:
                     f"environment variable {location} is not set; [storage] expects it to contain "
                     "this node's encryption key"
                 )
-            return KeyInMemory(_parse_hex_key(text, f"the environment variable {location}"), source)
+            return InMemoryKey(_parse_hex_key(text, f"the environment variable {location}"), source)
         case "pkcs11":
             from tallystick.node.storage.pkcs11 import TokenKey
 

@@ -21,7 +21,7 @@ from tallystick.node.storage.keyring import KEYRING_FILES
 
 
 @contextmanager
-def readable_copy(folder: Path) -> Iterator[Path]:
+def open_temporary_copy(folder: Path) -> Iterator[Path]:
     """Yield a temporary data folder with the same ledger and keyring as `folder`, and delete it
     afterwards.
 

@@ -21,7 +21,7 @@ from demos.display import DemoConsole
 from demos.network import DemoSetup, Terminal, load_root_wallet, run_demo
 from localnet.network import BOOKS, BUSY_S, OBSERVER, LocalNetwork, ScriptError, wait_until
 from tallystick import Settled, Wallet
-from tallystick.consensus.accountability.double_sign_guard import generation_of
+from tallystick.consensus.accountability.double_sign_guard import generation_for_view
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.transactions.codec import body_id
@@ -121,7 +121,7 @@ async def run_disaster_under_load(
 
 
 def is_from_new_generation(receipt: Receipt) -> bool:
-    return generation_of(receipt.block.certificate.view) > 0
+    return generation_for_view(receipt.block.certificate.view) > 0
 
 
 # -- Load ------------------------------------------------------------------------------------------

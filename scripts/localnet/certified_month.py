@@ -22,7 +22,7 @@ from tallystick.cli.ledger.ledger_source import load_node_keys
 from tallystick.common.clock import unix_ms
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.node.config import load_config
-from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotKeeper, SnapshotPolicy
+from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotPolicy, SnapshotService
 from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import DAY_MS, MINUTE_MS, generate_population
 
@@ -85,7 +85,7 @@ def generate_month(folder: Path, people: int = 300, days: int = 30, segments: in
             del snapshots_ms[0]
             writer.store.write([writer.ledger.rows.drain()])
             asyncio.run(
-                SnapshotKeeper(writer.ledger, writer.store, policy, lambda: keys).write_snapshot()
+                SnapshotService(writer.ledger, writer.store, policy, lambda: keys).write_snapshot()
             )
 
     customer_ids = {

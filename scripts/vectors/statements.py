@@ -14,7 +14,7 @@ from msgspec.structs import astuple, replace
 from tallystick.network.proofs.merkle import Log, Tree, leaf_hash
 from tallystick.network.proofs.receipts import OUTCOME, BlockProof, Receipt
 from tallystick.network.proofs.state_map import StateMap
-from tallystick.network.proofs.state_proof import EMPTY_ROOT, blind_of
+from tallystick.network.proofs.state_proof import EMPTY_ROOT, derive_blinding_salt
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.statement_file import (
@@ -84,7 +84,7 @@ class ExampleStatement:
         key, value, blind = (
             ACCOUNT_KEY_PREFIX + self.account,
             ACCOUNT_CONTENTS.encode(astuple(contents)[:8]),  # no held payments
-            blind_of(_SEED, height),
+            derive_blinding_salt(_SEED, height),
         )
         state = StateMap()
         state.load([(sha256(key).digest(), state_leaf(key, value, blind))])

@@ -57,7 +57,7 @@ CLIENT_GONE: Final = 499
 
 
 @dataclass(frozen=True, slots=True)
-class MiddlewareParts:
+class MiddlewareDependencies:
     """The dependencies of the request middleware: access control, rate limits and metrics."""
 
     access_control: AccessControl
@@ -71,7 +71,7 @@ class MiddlewareParts:
 _RECONNECT_MS = 5_000
 """Reconnection delay sent to an EventSource client that cannot be served now."""
 
-MIDDLEWARE: web.AppKey[MiddlewareParts] = web.AppKey("front", MiddlewareParts)
+MIDDLEWARE: web.AppKey[MiddlewareDependencies] = web.AppKey("front", MiddlewareDependencies)
 ROUTE_TABLE: web.AppKey[dict[tuple[str, str], Route]] = web.AppKey("table", dict)
 PAGES: web.AppKey[set[tuple[str, str]]] = web.AppKey("pages", set)
 """The (method, path) pairs of web UI pages. They do their own access control, because users log in
@@ -81,7 +81,7 @@ PRINCIPAL: web.RequestKey[Principal] = web.RequestKey("principal", Principal)
 
 
 def make_application(
-    parts: MiddlewareParts, routes: Sequence[Route], handlers: Mapping[str, Handler]
+    parts: MiddlewareDependencies, routes: Sequence[Route], handlers: Mapping[str, Handler]
 ) -> web.Application:
     """Create an application that serves exactly `routes`, with HEAD for every GET route. Raises
     `InvariantError` if a route has no handler.
@@ -137,7 +137,7 @@ async def _refuse_undeclared_routes(app: web.Application) -> None:
 
 
 async def _authorize_and_handle(
-    request: web.Request, handler: Handler, parts: MiddlewareParts, route: Route | None
+    request: web.Request, handler: Handler, parts: MiddlewareDependencies, route: Route | None
 ) -> web.StreamResponse:
     """Authorize a request, apply the rate limits and call its handler."""
     if route is None:

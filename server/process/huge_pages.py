@@ -20,7 +20,7 @@ Older kernels do this in the background within minutes.
 """
 
 
-def use_large_pages() -> int:
+def request_huge_pages() -> int:
     """Request huge pages for all memory allocated so far, and return how many were granted
     immediately. Takes about one second per GB and does not block other threads.
     """

@@ -29,7 +29,7 @@ import uvloop
 
 from tallystick.common.background_tasks import FAILED_TASK_KEY
 from tallystick.network.wire.errors import OperationalError
-from tallystick.server.process.huge_pages import use_large_pages
+from tallystick.server.process.huge_pages import request_huge_pages
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.sd_notify import notify_service_manager
 
@@ -128,7 +128,7 @@ class Supervisor:
         async with self._run_components():
             with self._handle_signals():  # immediately, because the API is already serving
                 tune_garbage_collector()
-                page_count = await asyncio.to_thread(use_large_pages)
+                page_count = await asyncio.to_thread(request_huge_pages)
                 _log.info("large pages", got=page_count)
                 ready()
                 notify_service_manager("READY=1")

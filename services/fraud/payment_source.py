@@ -15,7 +15,7 @@ from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.books.database.cursor import INDEX_BITS, last_position_in
+from tallystick.services.books.database.cursor import INDEX_BITS, last_block_position
 from tallystick.services.books.database.markers import marker_condition
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.shard_access import is_foreign_bank
@@ -67,7 +67,7 @@ class PaymentBatch:
     @property
     def is_caught_up(self) -> bool:
         """Whether the batch reaches the end of the latest block."""
-        return self.until >= last_position_in(self.as_of.height)
+        return self.until >= last_block_position(self.as_of.height)
 
 
 def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch:
@@ -76,7 +76,7 @@ def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: in
     Each leg is one payment. A batch is longer if it would otherwise end between two legs.
     """
     columns = snapshot.tables.payments.c
-    last_position = last_position_in(snapshot.as_of.height)
+    last_position = last_block_position(snapshot.as_of.height)
     query = _select_payments(snapshot, position, last_position)
     rows = list(snapshot.connection.execute(query.limit(payments_max)))
     if len(rows) == payments_max:
@@ -171,7 +171,7 @@ def poll_payments(snapshot: ReadSnapshot, position: int, payments_max: int) -> P
 
     Finding no new block costs a tenth as much as a call to `fetch_payments_after`.
     """
-    is_caught_up = position >= last_position_in(snapshot.as_of.height)
+    is_caught_up = position >= last_block_position(snapshot.as_of.height)
     return None if is_caught_up else fetch_payments_after(snapshot, position, payments_max)
 
 

@@ -31,7 +31,12 @@ from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.error_responses import ErrorStyle
 from tallystick.server.http.metrics import metrics_response
-from tallystick.server.http.middleware import PRINCIPAL, Handler, MiddlewareParts, make_application
+from tallystick.server.http.middleware import (
+    PRINCIPAL,
+    Handler,
+    MiddlewareDependencies,
+    make_application,
+)
 from tallystick.server.http.openapi import (
     OPENAPI,
     ApiDescription,
@@ -135,7 +140,7 @@ API_DESCRIPTION: Final = ApiDescription(
 
 
 @dataclass(frozen=True, slots=True)
-class ApiParts:
+class GatewayApiDependencies:
     """The dependencies of the gateway's HTTP handlers."""
 
     bank: int
@@ -153,11 +158,11 @@ class ApiParts:
     """Returns the pacs.002 for a UETR that the store lacks, for example after a restore."""
 
 
-GATEWAY_PARTS: web.AppKey[ApiParts] = web.AppKey("hub", ApiParts)
+GATEWAY_PARTS: web.AppKey[GatewayApiDependencies] = web.AppKey("hub", GatewayApiDependencies)
 
 
 def make_iso_app(
-    parts: ApiParts, middleware: MiddlewareParts, forwarded_handler: Handler
+    parts: GatewayApiDependencies, middleware: MiddlewareDependencies, forwarded_handler: Handler
 ) -> web.Application:
     """Create the gateway's web application.
 
@@ -238,7 +243,7 @@ async def _get_status_reports(request: web.Request) -> web.Response:
             if id_ in rows
         ]
         if attempts:
-            reports += await _latest_reports(parts, uetr, message_type, attempts[-1])
+            reports += await _load_latest_reports(parts, uetr, message_type, attempts[-1])
     if not reports and parts.status_from_ledger is not None:
         report = await parts.status_from_ledger(uetr, None)
         reports = [] if report is None else [report]
@@ -247,8 +252,8 @@ async def _get_status_reports(request: web.Request) -> web.Response:
     return _xml_response(reports)
 
 
-async def _latest_reports(
-    parts: ApiParts, uetr: str, message_type: str, row: store.MessageRow
+async def _load_latest_reports(
+    parts: GatewayApiDependencies, uetr: str, message_type: str, row: store.MessageRow
 ) -> list[bytes]:
     """Return the responses to a payment's last stored attempt, unless a later one supersedes it."""
     reports = await _await_responses(parts, [row.number], 0.0)
@@ -261,7 +266,7 @@ async def _latest_reports(
 
 
 async def _await_responses(
-    parts: ApiParts, numbers: Sequence[int], timeout_s: float
+    parts: GatewayApiDependencies, numbers: Sequence[int], timeout_s: float
 ) -> list[bytes]:
     """Wait up to `timeout_s` for final responses to these messages, and report the rest as
     pending.
@@ -290,7 +295,7 @@ def _xml_response(messages: Sequence[bytes]) -> web.Response:
     return web.Response(body=body, content_type=XML)
 
 
-def _authorize_caller(request: web.Request) -> ApiParts:
+def _authorize_caller(request: web.Request) -> GatewayApiDependencies:
     """Return the handlers' dependencies, after checking that the caller may act for this bank."""
     parts, principal = request.app[GATEWAY_PARTS], request[PRINCIPAL]
     if principal.participant != parts.bank:

@@ -7,7 +7,7 @@ balance. A statement shows both balances.
 
 from sqlalchemy import func, not_, select
 
-from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.cursor import first_block_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.unknown_entries import known_row_condition
 from tallystick.services.books.database.view_models import Line
@@ -33,7 +33,7 @@ def count_unknown_entries(
             entries.c.account == account,
             entries.c.asset == asset,
             entries.c.position.between(
-                first_position_in(first_height), last_position_in(last_height)
+                first_block_position(first_height), last_block_position(last_height)
             ),
             not_(known_row_condition(payments)),
         )
@@ -45,7 +45,7 @@ def fetch_balances(
     snapshot: ReadSnapshot, account: int, asset: int, height: int
 ) -> tuple[int, int]:
     """Return an account's booked and available balances after a block, in minor units."""
-    position = last_position_in(height)
+    position = last_block_position(height)
     available_minor = fetch_running_totals(snapshot, account, asset, position).balance_minor
     return available_minor + load_reserved_funds(snapshot, account, position)[
         asset

@@ -26,10 +26,15 @@ from tallystick.network.iso20022.values import (
     StatusRequest,
     Underlying,
 )
-from tallystick.services.personal_data.identifiers import ANYBODY, iban_mark, name_mark, number_mark
+from tallystick.services.personal_data.identifiers import (
+    ANYBODY,
+    account_number_identifier,
+    iban_identifier,
+    name_identifier,
+)
 from tallystick.services.personal_data.vault import PersonId, Vault
 
-Originals = Mapping[str, Sequence[PersonId]]
+SubjectsByUetr = Mapping[str, Sequence[PersonId]]
 """The data subjects of earlier payments, by UETR."""
 
 _QUOTED_PARTY: Final = re.compile(
@@ -43,7 +48,7 @@ _INDIRECT_PARTY: Final = re.compile(
 
 
 def resolve_data_subjects(
-    vault: Vault, messages: Sequence[tuple[Content, bytes]], originals: Originals
+    vault: Vault, messages: Sequence[tuple[Content, bytes]], originals: SubjectsByUetr
 ) -> list[tuple[PersonId, ...]]:
     """Return the ids of the people whose personal data each message contains, and register any who
     are not known yet.
@@ -101,18 +106,21 @@ def _extract_marks(content: Content) -> list[list[str]]:
     """
     match content:
         case CustomerTransfer():
-            return _customer_marks(content)
+            return _customer_identifiers(content)
         case BankTransfer(covers=Underlying() as underlying):
-            return _customer_marks(underlying)
+            return _customer_identifiers(underlying)
         case BankTransfer():
-            return [_bank_marks(content.debtor), _bank_marks(content.creditor)]
+            return [_agent_identifiers(content.debtor), _agent_identifiers(content.creditor)]
         case Initiation(batches=(batch,)) if batch.orders:
             order = batch.orders[0]
-            payee = _party_marks(order.creditor, order.creditor_account, order.creditor_agent)
-            return [_party_marks(batch.debtor, batch.debtor_account, batch.debtor_agent), payee]
+            payee = _party_identifiers(order.creditor, order.creditor_account, order.creditor_agent)
+            return [
+                _party_identifiers(batch.debtor, batch.debtor_account, batch.debtor_agent),
+                payee,
+            ]
         case ReportRequest():  # the reports may name any payer or payee
             return [[ANYBODY]]
-    return [_bank_marks(None)]
+    return [_agent_identifiers(None)]
 
 
 def _add_quoted_parties(marks: list[list[str]], canonical: bytes) -> list[list[str]]:
@@ -124,7 +132,7 @@ def _add_quoted_parties(marks: list[list[str]], canonical: bytes) -> list[list[s
         for _, name, iban in _QUOTED_PARTY.findall(canonical):
             quoted_marks = [_decode_name_mark(name)]
             if iban:
-                quoted_marks.append(iban_mark(iban.decode()))
+                quoted_marks.append(iban_identifier(iban.decode()))
             all_marks.append(quoted_marks)
     known_marks = {mark for party_marks in all_marks for mark in party_marks}
     indirect_names = dict.fromkeys(map(_decode_name_mark, _INDIRECT_PARTY.findall(canonical)))
@@ -132,25 +140,27 @@ def _add_quoted_parties(marks: list[list[str]], canonical: bytes) -> list[list[s
 
 
 def _decode_name_mark(raw_name: bytes) -> str:
-    return name_mark(unescape(raw_name.decode()))
+    return name_identifier(unescape(raw_name.decode()))
 
 
-def _customer_marks(payment: CustomerTransfer | Underlying) -> list[list[str]]:
+def _customer_identifiers(payment: CustomerTransfer | Underlying) -> list[list[str]]:
     return [
-        _party_marks(payment.debtor, payment.debtor_account, payment.debtor_agent),
-        _party_marks(payment.creditor, payment.creditor_account, payment.creditor_agent),
+        _party_identifiers(payment.debtor, payment.debtor_account, payment.debtor_agent),
+        _party_identifiers(payment.creditor, payment.creditor_account, payment.creditor_agent),
     ]
 
 
-def _party_marks(party: Party | None, account: Account | None, agent: Agent | None) -> list[str]:
-    marks = [name_mark(party.name)] if party is not None and party.name else []
+def _party_identifiers(
+    party: Party | None, account: Account | None, agent: Agent | None
+) -> list[str]:
+    marks = [name_identifier(party.name)] if party is not None and party.name else []
     if account is not None and account.iban:
-        marks.append(iban_mark(account.iban))
+        marks.append(iban_identifier(account.iban))
     elif account is not None and account.number and (code := bank_identifier(agent)):
-        marks.append(number_mark(code, account.number))
-    return marks or _bank_marks(agent)
+        marks.append(account_number_identifier(code, account.number))
+    return marks or _agent_identifiers(agent)
 
 
-def _bank_marks(agent: Agent | None) -> list[str]:
+def _agent_identifiers(agent: Agent | None) -> list[str]:
     identifier = None if agent is None else agent.bic or agent.member_id or agent.name
-    return [name_mark(identifier or "a bank")]
+    return [name_identifier(identifier or "a bank")]

@@ -171,7 +171,7 @@ class DuplicateCheck:
         except WalletError as error:
             return error
         if not isinstance(outcome, NoOutcome):
-            earlier = earlier_from_outcome(outcome, self._wallet.now_ms())
+            earlier = to_earlier_transaction(outcome, self._wallet.now_ms())
             decline = None if earlier.note else await self._wallet.explain_decline(outcome)
             return replace(earlier, verdict=bank_decline_status(decline)) if decline else earlier
         if outcome.ever:
@@ -222,7 +222,7 @@ def unknown_result(reason: str) -> EarlierTransaction:
     return EarlierTransaction(Verdict(PENDING, None, reason))
 
 
-def earlier_from_outcome(outcome: ReceiptOutcome, now_ms: int) -> EarlierTransaction:
+def to_earlier_transaction(outcome: ReceiptOutcome, now_ms: int) -> EarlierTransaction:
     """Extract a transaction's status, payee and amount from its ledger receipt."""
     receipt = require_present(outcome.receipt, "the outcome has no receipt")
     transaction = decode(receipt.transaction)

@@ -68,7 +68,7 @@ class FileStamp(NamedTuple):
     inode: int
 
 
-class _Changed(Exception):
+class _FileChanged(Exception):
     """The file changed while it was being read."""
 
 
@@ -237,7 +237,7 @@ class Inbox:
                     errors[file] = error
             elif isinstance(result, IntakeResult):
                 accepted[file] = result
-            elif not isinstance(result, _Changed):
+            elif not isinstance(result, _FileChanged):
                 errors[file] = result
         if accepted:
             self._wake_worker()
@@ -385,14 +385,14 @@ def _retire_file(file: Path, read_stamp: FileStamp, unchanged_s: float) -> None:
 
 
 def _read_unchanged_chunks(file: Path, stamp: FileStamp) -> Iterator[bytes]:
-    """Yield the file's content in chunks, and raise `_Changed` if it was modified meanwhile."""
+    """Yield the file's content in chunks, and raise `_FileChanged` if it was modified meanwhile."""
     size = 0
     for chunk in _read_chunks(file):
         if (size := size + len(chunk)) > stamp.size:
-            raise _Changed
+            raise _FileChanged
         yield chunk
     if _stat_file(file) != stamp:
-        raise _Changed
+        raise _FileChanged
 
 
 def _read_chunks(file: Path) -> Iterator[bytes]:

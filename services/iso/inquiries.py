@@ -43,7 +43,7 @@ from tallystick.services.iso.message_ids import (
     response_message_id,
 )
 from tallystick.services.iso.payment_finder import COVERED, FoundPayment, PaymentFinder
-from tallystick.services.iso.payment_lookup import find_settled_payments, settled_with_uetr
+from tallystick.services.iso.payment_lookup import find_settled_by_uetr, find_settled_payments
 from tallystick.services.iso.payment_processor import Ledger
 from tallystick.services.iso.payment_status import (
     DUPLICATE_UETR,
@@ -124,13 +124,13 @@ class InquiryHandler:
         results = InquiryResults()
         for row, message in inquiries:
             try:
-                await self._answer_inquiry(row, message, results)
+                await self._handle_inquiry(row, message, results)
             except Refused as error:
                 log.warning("inquiry postponed until the books service is ready", why=error.detail)
                 results.later.append(row.number)
         return results
 
-    async def _answer_inquiry(
+    async def _handle_inquiry(
         self, row: store.MessageRow, message: Message, results: InquiryResults
     ) -> None:
         match message.content:
@@ -147,7 +147,7 @@ class InquiryHandler:
             case ReportRequest():
                 results.final += await self._build_report_replies(row, message)
             case BusinessDayRequest() as query:
-                await self._answer_business_day_request(row, message, query, results)
+                await self._handle_business_day_request(row, message, query, results)
             case _:  # a status report needs no response
                 results.silent.append(row.number)
 
@@ -192,7 +192,7 @@ class InquiryHandler:
         )
         results.final.append(Reply(row, REJECTED, message_id, content))
 
-    async def _answer_business_day_request(
+    async def _handle_business_day_request(
         self,
         row: store.MessageRow,
         message: Message,
@@ -250,7 +250,9 @@ class InquiryHandler:
                 Verdict(PENDING, None, UNKNOWN_UETR_TEXT) if payment is None else payment.verdict
             )
             message_id = response_message_id(row.key, str(index))
-            content = self._status_report(message, index, verdict, _received_at(row), message_id)
+            content = self._build_status_report(
+                message, index, verdict, _received_at(row), message_id
+            )
             replies.append(Reply(row, "STAT", message_id, content))
         return replies
 
@@ -358,7 +360,7 @@ class InquiryHandler:
         uetr = recalled.original.ids.uetr or ""
         payments = await books.run_query(find_settled_payments, [key], self.account)
         bank = payments[0].payee_bank if payments else None
-        returns = await books.run_query(settled_with_uetr, uetr, "pacs.004") if payments else []
+        returns = await books.run_query(find_settled_by_uetr, uetr, "pacs.004") if payments else []
         for returned in returns:
             is_from_payee = returned.payer_bank == bank and returned.payee == self.account
             if is_from_payee and returned.asset == payments[0].asset:
@@ -410,9 +412,9 @@ class InquiryHandler:
             return None
         verdict = payment.verdict
         message_id = response_message_id(payment.key, f"ledger {verdict.status}")
-        return self._status_report(message, 1, verdict, now, message_id)
+        return self._build_status_report(message, 1, verdict, now, message_id)
 
-    def _status_report(
+    def _build_status_report(
         self, request: Message, position: int, verdict: Verdict, now: datetime, message_id: str
     ) -> bytes:
         """Return the pacs.002 for the payment at this position in a status request."""

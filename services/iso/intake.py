@@ -38,7 +38,7 @@ from tallystick.services.iso.message_ids import (
 from tallystick.services.iso.order_files import (
     REUSED_ID,
     REUSED_ID_TEXT,
-    Known,
+    MessagesByKey,
     add_file_summaries,
     is_summary,
 )
@@ -311,7 +311,7 @@ class Intake:
                     )
                 )
 
-    async def _read_stored_messages(self, keys: Iterable[bytes]) -> Known:
+    async def _read_stored_messages(self, keys: Iterable[bytes]) -> MessagesByKey:
         """Return the stored messages with these keys.
 
         Messages that can no longer be decrypted are deleted. This happens after the store or its
@@ -377,7 +377,7 @@ def _add_released_messages(
 
 
 def _resolve_duplicates(
-    new_rows: Sequence[NewMessage], messages: Sequence[Message], stored: Known
+    new_rows: Sequence[NewMessage], messages: Sequence[Message], stored: MessagesByKey
 ) -> list[_Resolved]:
     """Replace the messages that were already received. A message that has the same id as an earlier
     one but different content is kept, under a new database key.

@@ -18,7 +18,7 @@ from tallystick.services.iso.duplicate_check import (
     EarlierTransaction,
 )
 from tallystick.services.iso.message_ids import get_uetr, list_message_keys
-from tallystick.services.iso.payment_routes import Paid, Route, Routing, Verdicts
+from tallystick.services.iso.payment_routes import PaymentWithRow, Route, Routing, StatusesByMessage
 from tallystick.services.iso.payment_status import (
     DUPLICATE_UETR,
     PENDING,
@@ -45,7 +45,7 @@ class LedgerStatus:
         self._routing = routing
 
     async def find_earlier_transactions(
-        self, payments: Sequence[Paid]
+        self, payments: Sequence[PaymentWithRow]
     ) -> dict[bytes, EarlierTransaction]:
         """Look up the ledger transactions that have already used these payments' ids, and return
         them by each payment's database key.
@@ -73,12 +73,12 @@ class LedgerStatus:
         return used
 
     async def resolve_statuses(
-        self, payments: Sequence[Paid], used: Mapping[bytes, EarlierTransaction]
-    ) -> Verdicts:
+        self, payments: Sequence[PaymentWithRow], used: Mapping[bytes, EarlierTransaction]
+    ) -> StatusesByMessage:
         """Determine the status of each payment from the ledger transaction that has already used
         its id.
         """
-        verdicts: Verdicts = {}
+        verdicts: StatusesByMessage = {}
         unsigned = []
         for row, message in payments:
             earlier = used[row.key]
@@ -96,7 +96,7 @@ class LedgerStatus:
         return verdicts
 
     async def resolve_payments(
-        self, payments: Sequence[Paid]
+        self, payments: Sequence[PaymentWithRow]
     ) -> list[tuple[store.MessageRow, Message, Route | Verdict, Amount | Verdict]]:
         """Return each payment with its destination account and its amount in the ledger's minor
         units. If a currency is unknown, the ledger's asset list is reloaded first.

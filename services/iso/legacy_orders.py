@@ -24,7 +24,7 @@ from tallystick.services.iso.message_ids import (
     duplicate_hash,
     get_uetr,
 )
-from tallystick.services.iso.order_files import Known
+from tallystick.services.iso.order_files import MessagesByKey
 from tallystick.services.iso.stored_messages import NewMessage, decrypt_messages
 from tallystick.services.iso.tables import LEGACY_ORDERS
 from tallystick.services.personal_data.vault import Vault
@@ -67,7 +67,7 @@ class LegacyOrders:
     """
 
     def __init__(
-        self, database: Database, load_stored: Callable[[Iterable[bytes]], Awaitable[Known]]
+        self, database: Database, load_stored: Callable[[Iterable[bytes]], Awaitable[MessagesByKey]]
     ) -> None:
         """Set up the matching. `load_stored_range` returns the stored messages that have the given
         keys.
@@ -125,7 +125,9 @@ class LegacyOrders:
         return rows, None
 
 
-def _find_matching_key(order: Message, keys: Iterable[bytes], stored: Known) -> bytes | None:
+def _find_matching_key(
+    order: Message, keys: Iterable[bytes], stored: MessagesByKey
+) -> bytes | None:
     """Return the first candidate key whose stored message is the same as this payment order, or
     None.
     """

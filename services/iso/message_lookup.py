@@ -21,7 +21,7 @@ from tallystick.services.iso.interbank.store import Key, Side, State
 from tallystick.services.iso.message_ids import PAYMENT_CONTENT_TYPES
 from tallystick.services.iso.report_entries import ReportedPayment
 from tallystick.services.iso.stored_messages import decrypt_messages
-from tallystick.services.personal_data.identifiers import account_mark
+from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tallystick.services.personal_data.payee_directory import find_account, find_entries
 from tallystick.services.personal_data.vault import Vault
 
@@ -108,7 +108,7 @@ class StoredMessages:
         """Return the IBAN or number of each ledger account, omitting those that have more than
         one.
         """
-        marks = {account_mark(account): account for account in accounts}
+        marks = {ledger_account_identifier(account): account for account in accounts}
         account_numbers = {}
         for mark, entries in find_entries(connection, self.vault, self.bank, marks).items():
             numbers = {(entry.payee.iban or None, entry.payee.number or None) for entry in entries}

@@ -9,8 +9,8 @@ from xml.etree.ElementTree import Element, fromstring
 
 from tallystick.network.country_names import find_country_code
 from tallystick.services.books.compliance.screening.hits import REMITTANCE_TEXT, ScreenedParty
-from tallystick.services.personal_data.identifiers import iban_mark, number_mark
-from tallystick.services.personal_data.payee_entry import bank_mark
+from tallystick.services.personal_data.identifiers import account_number_identifier, iban_identifier
+from tallystick.services.personal_data.payee_entry import bic_identifier
 
 _ROLES: Final = {
     "Dbtr": "debtor",
@@ -63,12 +63,12 @@ def _parse_party(parent: Element, element: Element) -> ScreenedParty:
         iban = _index_texts(account).get("IBAN", "")
         number = account.findtext("Id/Othr/Id")
         if iban:
-            mark = iban_mark(iban)
+            mark = iban_identifier(iban)
         elif number and (code := _parse_bank_code(parent.find(f"{element.tag}Agt"))):
-            mark = number_mark(code, number)
+            mark = account_number_identifier(code, number)
     is_bank = next(element.iter("FinInstnId"), None) is not None
     if (bic or lei) and (is_bank or not (name or mark)):
-        mark = bank_mark(bic or lei)
+        mark = bic_identifier(bic or lei)
     identifiers = tuple(filter(None, (iban, bic, lei)))
     return ScreenedParty(
         name,

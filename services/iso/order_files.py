@@ -24,7 +24,7 @@ REUSED_ID_TEXT: Final = (
 
 _HALF_BYTES: Final = 16
 
-Known = dict[bytes, tuple[store.MessageRow, Message]]
+MessagesByKey = dict[bytes, tuple[store.MessageRow, Message]]
 """Stored messages by their keys."""
 
 

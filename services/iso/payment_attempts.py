@@ -29,7 +29,7 @@ from tallystick.services.iso.message_ids import (
     get_uetr,
     list_message_keys,
 )
-from tallystick.services.iso.payment_routes import Paid, Verdicts
+from tallystick.services.iso.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.payment_status import DUPLICATE_UETR, Verdict, gateway_rejection_status
 from tallystick.services.iso.refusal_markers import RefusalRecorder
 from tallystick.services.iso.stored_messages import decrypt_messages
@@ -61,9 +61,9 @@ class Attempt(NamedTuple):
 class Assignments:
     """The results of `PaymentAttempts.assign`. Messages that it omits must be passed again."""
 
-    moved: list[Paid] = field(default_factory=list)
+    moved: list[PaymentWithRow] = field(default_factory=list)
     """Messages that now have the id of their attempt, and are ready to be processed."""
-    rejections: Verdicts = field(default_factory=dict)
+    rejections: StatusesByMessage = field(default_factory=dict)
 
 
 def needs_assignment(message: Message, verdict: Verdict) -> bool:
@@ -86,7 +86,9 @@ class PaymentAttempts:
         self._move_lock = asyncio.Lock()
         """Keeps concurrent batches from moving two messages to the same key."""
 
-    async def assign(self, payments: Sequence[Paid], rejections: Verdicts) -> Assignments:
+    async def assign(
+        self, payments: Sequence[PaymentWithRow], rejections: StatusesByMessage
+    ) -> Assignments:
         """Move each message to its attempt, or determine its rejection.
 
         Args:
@@ -113,7 +115,7 @@ class PaymentAttempts:
         result.rejections |= await self._reject_conflicts(conflicts)
         return result
 
-    async def _find_attempts(self, payments: Sequence[Paid]) -> dict[int, Attempt]:
+    async def _find_attempts(self, payments: Sequence[PaymentWithRow]) -> dict[int, Attempt]:
         """Return each message's attempt by row number, omitting those that are not known yet.
 
         It is the first attempt that has not missed a value date before the message's own.
@@ -185,7 +187,7 @@ class PaymentAttempts:
             await self._database.write_durably(store.delete_messages, [row.key])
         return is_copy
 
-    async def _reject_conflicts(self, conflicts: Mapping[int, Attempt]) -> Verdicts:
+    async def _reject_conflicts(self, conflicts: Mapping[int, Attempt]) -> StatusesByMessage:
         """Return AM05 for each message whose attempt has a final outcome on the ledger.
 
         Until then, a restored database could mistake the message for the attempt's first one, and

@@ -114,7 +114,7 @@ class PaymentFinder:
         """
         uetr = original.ids.uetr or ""
         name = (original.message_name or "")[:8]
-        payments = await self._latest_attempts(uetr)
+        payments = await self._find_latest_attempts(uetr)
         named_id = derive_payment_id(name, uetr)
         return_id = derive_payment_id("pacs.004", uetr)
         if named_id in payments and payments[named_id].verdict.reason != COVERED:
@@ -126,7 +126,7 @@ class PaymentFinder:
         ]
         return min(candidates, key=lambda payment: payment.verdict.status == REJECTED, default=None)
 
-    async def _latest_attempts(self, uetr: str) -> dict[bytes, FoundPayment]:
+    async def _find_latest_attempts(self, uetr: str) -> dict[bytes, FoundPayment]:
         """Return the latest attempt of each payment with a UETR, by its first attempt's id."""
         rows = await self.database.read(store.find_messages, ids_for_uetr(uetr))
         rows = {key: row for key, row in rows.items() if row.state is not State.CHECKED}
@@ -138,7 +138,7 @@ class PaymentFinder:
             )
             next_ids = []
             for id_ in ids:
-                verdict = await self._stored_status(rows[id_]) if id_ in rows else None
+                verdict = await self._load_stored_status(rows[id_]) if id_ in rows else None
                 verdict = used[id_].verdict if id_ in used else verdict
                 if verdict is not None:
                     latest[derive_attempt_id(id_, 1)] = FoundPayment(id_, verdict, rows.get(id_))
@@ -148,7 +148,7 @@ class PaymentFinder:
             ids = next_ids
         return latest
 
-    async def _stored_status(self, row: store.MessageRow) -> Verdict:
+    async def _load_stored_status(self, row: store.MessageRow) -> Verdict:
         """Return a stored payment's final response, or else its status on the ledger."""
         responses = (await self.answers.load_responses([row.number])).get(row.number, ())
         status = next(filter(None, (parse_status(content) for _, content in responses)), None)

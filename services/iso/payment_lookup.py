@@ -14,7 +14,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import (
     LedgerPosition,
     decode_position,
-    first_position_in,
+    first_block_position,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
@@ -80,7 +80,7 @@ def find_settled_payments(
     return [SettledPayment(*row) for row in rows]
 
 
-def settled_with_uetr(
+def find_settled_by_uetr(
     snapshot: ReadSnapshot, uetr: str, *message_types: str
 ) -> list[SettledPayment]:
     """Return the settled payments of these message types with a UETR, in whichever attempt."""
@@ -123,7 +123,7 @@ def find_id_use(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | N
             blocks.time_ms,
         )
         .select_from(snapshot.tables.payments)
-        .join(snapshot.tables.blocks, blocks.height == payments.position // first_position_in(1))
+        .join(snapshot.tables.blocks, blocks.height == payments.position // first_block_position(1))
         .join(payer, payer.c.number == payments.payer)
         .outerjoin(payee, payee.c.number == payments.payee)
         .outerjoin(snapshot.tables.assets, assets.number == payments.asset)

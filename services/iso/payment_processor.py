@@ -47,7 +47,13 @@ from tallystick.services.iso.message_ids import (
 )
 from tallystick.services.iso.network_rules import QUEUES_LEVEL, NetworkRules
 from tallystick.services.iso.pacs008_builder import build_pacs008
-from tallystick.services.iso.payment_routes import Paid, Report, Route, Routing, Verdicts
+from tallystick.services.iso.payment_routes import (
+    PaymentWithRow,
+    Report,
+    Route,
+    Routing,
+    StatusesByMessage,
+)
 from tallystick.services.iso.payment_signer import PaymentSigner, SigningTerms
 from tallystick.services.iso.payment_status import (
     BANK_UNREACHABLE,
@@ -138,7 +144,9 @@ class PaymentProcessor:
         self._zone = zone
         self._screening = screening
 
-    async def pay(self, payments: Sequence[Paid]) -> AsyncGenerator[Verdicts, None]:
+    async def pay(
+        self, payments: Sequence[PaymentWithRow]
+    ) -> AsyncGenerator[StatusesByMessage, None]:
         """Submit new payments, resubmit those that were signed earlier, and yield their statuses as
         they become known.
 
@@ -163,12 +171,12 @@ class PaymentProcessor:
                 signed.append((row, message))
         if on_ledger:
             used |= await self._value_dates.revoke_withdrawn(on_ledger, used, lookup_ms)
-            yield await self._known_statuses(on_ledger, used)
+            yield await self._resolve_used_id_statuses(on_ledger, used)
         if blocked := await self._ledger.claims.claim_msg_ids(unsigned):
             yield blocked
         unsigned = [payment for payment in unsigned if payment[0].number not in blocked]
         by_bank, refusals = await self._route_payments(unsigned, lookup_ms)
-        reports = asyncio.Queue[Verdicts | None]()
+        reports = asyncio.Queue[StatusesByMessage | None]()
         report = reports.put_nowait
         # Each bank's payments proceed on their own, so a slow bank delays no others.
         jobs = [
@@ -186,15 +194,15 @@ class PaymentProcessor:
         finally:
             task.cancel()
 
-    async def status(self, payment: Paid) -> Verdict | None:
+    async def status(self, payment: PaymentWithRow) -> Verdict | None:
         """Return a payment's status on the ledger, or None if its id is unused."""
         row, _ = payment
         used = await self._statuses.find_earlier_transactions([payment])
-        return (await self._known_statuses([payment], used))[row.number] if used else None
+        return (await self._resolve_used_id_statuses([payment], used))[row.number] if used else None
 
-    async def _known_statuses(
-        self, payments: Sequence[Paid], used: Mapping[bytes, EarlierTransaction]
-    ) -> Verdicts:
+    async def _resolve_used_id_statuses(
+        self, payments: Sequence[PaymentWithRow], used: Mapping[bytes, EarlierTransaction]
+    ) -> StatusesByMessage:
         """Return the statuses of payments whose ids are used on the ledger."""
         verdicts = await self._statuses.resolve_statuses(payments, used)
         now_ms = self._wallet.now_ms()
@@ -256,8 +264,8 @@ class PaymentProcessor:
         )
 
     async def _route_payments(
-        self, unsigned: Sequence[Paid], lookup_ms: int
-    ) -> tuple[dict[int, list[RoutedPayment]], list[tuple[Paid, Verdict]]]:
+        self, unsigned: Sequence[PaymentWithRow], lookup_ms: int
+    ) -> tuple[dict[int, list[RoutedPayment]], list[tuple[PaymentWithRow, Verdict]]]:
         """Return the payable messages grouped by the payee's bank, and the statuses of the
         others.
         """
@@ -294,7 +302,7 @@ class PaymentProcessor:
         return by_bank, unpayable
 
     async def _report_unpaid(
-        self, stopped: Sequence[tuple[Paid, Verdict]], lookup_ms: int, report: Report
+        self, stopped: Sequence[tuple[PaymentWithRow, Verdict]], lookup_ms: int, report: Report
     ) -> None:
         """Report why payments were not made. A final rejection is first recorded on the ledger."""
         report({row.number: verdict for (row, _), verdict in stopped if not verdict.is_final})
@@ -346,7 +354,7 @@ class PaymentProcessor:
 
     async def _reserve_returns(
         self, routed: Sequence[RoutedPayment]
-    ) -> tuple[list[RoutedPayment], list[tuple[Paid, Verdict]]]:
+    ) -> tuple[list[RoutedPayment], list[tuple[PaymentWithRow, Verdict]]]:
         """Reserve the amount of each payment return (pacs.004) against its original payment. Return
         the payments that may proceed, and the blocked returns with their statuses.
         """

@@ -13,10 +13,10 @@ from tallystick.services.iso.payment_status import (
     Verdict,
 )
 
-Paid = tuple[store.MessageRow, Message]
-Verdicts = dict[int, Verdict]
+PaymentWithRow = tuple[store.MessageRow, Message]
+StatusesByMessage = dict[int, Verdict]
 """Payment statuses by row number."""
-Report = Callable[[Verdicts], None]
+Report = Callable[[StatusesByMessage], None]
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from tallystick.services.iso.duplicate_check import (
     status_for_outcome,
 )
 from tallystick.services.iso.ledger_status import LedgerStatus
-from tallystick.services.iso.payment_routes import Paid, Report, Verdicts
+from tallystick.services.iso.payment_routes import PaymentWithRow, Report, StatusesByMessage
 from tallystick.services.iso.payment_status import (
     NEEDS_SECOND_SIGNATURE,
     PENDING,
@@ -53,7 +53,7 @@ class PaymentSubmitter:
     """The age at which a payment that has not reached the ledger is rejected."""
 
     async def submit(
-        self, payments: Sequence[Paid], report: Report, is_repeat: bool = False
+        self, payments: Sequence[PaymentWithRow], report: Report, is_repeat: bool = False
     ) -> None:
         """Submit stored, signed payments, and report each outcome as soon as it is known."""
         if not payments:
@@ -79,14 +79,14 @@ class PaymentSubmitter:
         finally:
             task.cancel()
 
-    def _decode_signed_payments(self, payments: Sequence[Paid]) -> list[Signed]:
+    def _decode_signed_payments(self, payments: Sequence[PaymentWithRow]) -> list[Signed]:
         return [decode_signed(row.signed or b"", self.wallet.digester) for row, _ in payments]
 
     async def _resolve_statuses(
-        self, outcomes: Sequence[tuple[Paid, ReceiptOutcome | WalletError]]
-    ) -> Verdicts:
+        self, outcomes: Sequence[tuple[PaymentWithRow, ReceiptOutcome | WalletError]]
+    ) -> StatusesByMessage:
         """Convert the results of submitted transactions to payment statuses."""
-        verdicts: Verdicts = {}
+        verdicts: StatusesByMessage = {}
         duplicates, abandoned = [], []
         refusals: dict[bytes, Verdict] = {}
         for payment, outcome in outcomes:

@@ -13,7 +13,7 @@ from sqlalchemy import and_, literal, or_, select, tuple_
 from tallystick.network.iso20022.camt_writer import Entry
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.proofs.receipts import Cause, Status
-from tallystick.services.books.database.cursor import decode_position, last_position_in
+from tallystick.services.books.database.cursor import decode_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, LegDetail, Line
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
@@ -59,7 +59,7 @@ def read_pending_entries(
     tables = snapshot.tables
     own_number = lookup_account_number(snapshot, scope.account)
     party_columns, waits, payments = tables.pending.parties.c, tables.waits.c, tables.payments.c
-    last_position = last_position_in(scope.height)
+    last_position = last_block_position(scope.height)
     rows = snapshot.connection.execute(
         select(tables.waits, payments.id, tables.blocks.c.time_ms)
         .join_from(tables.pending.parties, tables.waits, waits.digest == party_columns.digest)

@@ -13,7 +13,7 @@ from typing import Final
 from sqlalchemy import select
 
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.queries.name_lookup import lookup_account_number
 from tallystick.services.iso import store
@@ -54,7 +54,7 @@ class PendingWatch:
 
     def _read_ended_payments(self, snapshot: ReadSnapshot) -> tuple[list[bytes], int]:
         """Return the ids of the payments that have ended, and the position to continue from."""
-        newest_position = last_position_in(snapshot.as_of.height)
+        newest_position = last_block_position(snapshot.as_of.height)
         if self._position is None or newest_position <= self._position:
             return [], newest_position
         waits, payments = snapshot.tables.waits.c, snapshot.tables.payments.c

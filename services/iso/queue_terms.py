@@ -89,7 +89,7 @@ def compute_queue_terms(
     day = value_date(message)
     time_of_day = _start_clock(message)
     earliest_ms = to_unix_ms(day, time_of_day, zone) if time_of_day else 0
-    is_instant = _names_an_instant(message)
+    is_instant = _has_execution_time(message)
     if is_instant and now_ms < earliest_ms < now_ms + WAIT_MS_MAX:
         day = datetime.fromtimestamp(earliest_ms / 1_000, zone).date()
     is_firm = not allow_past_dates and (day != NO_DATE or not isinstance(content, Initiation))
@@ -160,7 +160,7 @@ def is_date_withdrawn(
     first = calendar.days[0]
     if first.date > date_to_number(day) and first.close_ms <= now_ms:
         return False  # the calendar drops old business days too
-    return not _names_an_instant(message) or earliest_ms < replacement.open_ms
+    return not _has_execution_time(message) or earliest_ms < replacement.open_ms
 
 
 def _start_clock(message: Message) -> str:
@@ -169,7 +169,7 @@ def _start_clock(message: Message) -> str:
     return start.partition("T")[2]
 
 
-def _names_an_instant(message: Message) -> bool:
+def _has_execution_time(message: Message) -> bool:
     """Return whether a message is an order for a point in time, rather than for a value date."""
     return isinstance(message.content, Initiation) and bool(_start_clock(message))
 

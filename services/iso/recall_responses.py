@@ -23,7 +23,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.iso.interbank import store as passed
 from tallystick.services.iso.interbank.sender import OutboundNotice
 from tallystick.services.iso.interbank.tables import PASSED
-from tallystick.services.iso.payment_lookup import settled_with_uetr
+from tallystick.services.iso.payment_lookup import find_settled_by_uetr
 from tallystick.services.personal_data.vault import Vault
 
 DECLINED: Final = "RJCR"
@@ -69,7 +69,7 @@ def _find_first_received(
     """
     received = [
         (payment.position, payment.payer_bank, payment.id)
-        for payment in settled_with_uetr(snapshot, uetr, "pacs.008", "pacs.009")
+        for payment in find_settled_by_uetr(snapshot, uetr, "pacs.008", "pacs.009")
         if payment.payee_bank == own_bank and payment.payer_bank not in (None, own_bank)
     ]
     if not received:

@@ -26,12 +26,12 @@ from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.queries.name_lookup import bank_name, parties_by_account
 from tallystick.services.iso.bank_codes import BankCodes, is_same_bank
 from tallystick.services.iso.data_subjects import bank_identifier
-from tallystick.services.iso.payment_lookup import settled_with_uetr
+from tallystick.services.iso.payment_lookup import find_settled_by_uetr
 from tallystick.services.iso.payment_routes import Route
 from tallystick.services.iso.payment_status import PENDING, Verdict, gateway_rejection_status
-from tallystick.services.personal_data.identifiers import iban_mark, number_mark
+from tallystick.services.personal_data.identifiers import account_number_identifier, iban_identifier
 from tallystick.services.personal_data.payee_directory import find_entries
-from tallystick.services.personal_data.payee_entry import bank_mark
+from tallystick.services.personal_data.payee_entry import bic_identifier
 from tallystick.services.personal_data.vault import Vault
 
 MISSING_BIC: Final = "RC07"
@@ -140,7 +140,7 @@ class DirectoryRouter:
         """
         uetr = returned.original.ids.uetr or ""
         # A return that was received is not returned again.
-        payments = settled_with_uetr(snapshot, uetr, "pacs.008", "pacs.009")
+        payments = find_settled_by_uetr(snapshot, uetr, "pacs.008", "pacs.009")
         received = [
             payment
             for payment in payments
@@ -200,7 +200,7 @@ class DirectoryRouter:
         bic = None if self._own_agent is None else self._own_agent.bic
         if iban is None:
             return None
-        if (entry := directory.get(iban_mark(iban))) is not None:
+        if (entry := directory.get(iban_identifier(iban))) is not None:
             is_foreign = entry.bank != self._bank
         else:
             is_foreign = bic is not None and self._bank_codes.is_foreign_iban(iban, bic)
@@ -282,8 +282,12 @@ def _account_identifiers(target: Target) -> list[str]:
     account = target.account
     code = bank_identifier(target.creditor_agent)
     if account is not None and account.iban:
-        return [iban_mark(account.iban)]
-    return [number_mark(code, account.number)] if account and account.number and code else []
+        return [iban_identifier(account.iban)]
+    return (
+        [account_number_identifier(code, account.number)]
+        if account and account.number and code
+        else []
+    )
 
 
 def _bank_identifiers(agent: Agent | None) -> list[str]:
@@ -291,7 +295,7 @@ def _bank_identifiers(agent: Agent | None) -> list[str]:
     if agent is None:
         return []
     codes = agent.bic, (agent.bic or "")[:8], bank_identifier(replace(agent, bic=None))
-    return [bank_mark(code) for code in codes if code]
+    return [bic_identifier(code) for code in codes if code]
 
 
 def _get_debit_side(

@@ -30,7 +30,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMetrics
-from tallystick.server.http.middleware import Handler, MiddlewareParts
+from tallystick.server.http.middleware import Handler, MiddlewareDependencies
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import Supervisor, run_service, tune_garbage_collector
 from tallystick.server.ratelimit.quotas import Quotas
@@ -48,7 +48,7 @@ from tallystick.services.books.database.shard_access import check_service_bank
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.iso import store_ownership
 from tallystick.services.iso.account_reports import Reporter
-from tallystick.services.iso.api import ERROR_STYLE, ApiParts, make_iso_app
+from tallystick.services.iso.api import ERROR_STYLE, GatewayApiDependencies, make_iso_app
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.duplicate_check import DuplicateCheck
@@ -81,7 +81,7 @@ from tallystick.services.iso.routing import DirectoryRouter
 from tallystick.services.iso.screening import MessageScreening
 from tallystick.services.iso.store_setup import prepare_store
 from tallystick.services.iso.token_file import TokenFile
-from tallystick.services.iso.worker import GatewayWorker, WorkerParts
+from tallystick.services.iso.worker import GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.payee_directory import find_accounts
 from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.wallet.client import Wallet
@@ -224,7 +224,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         await responses.begin()
         inbox = Inbox(config.folder / "in", intake, responses, worker.wake)
         components = bank, database, intake, inbox, responses, worker, metrics, registry
-        api_parts = ApiParts(
+        api_parts = GatewayApiDependencies(
             *components, config.answer_s, config.token, inquiries.build_status_report
         )
         interbank_handler = (
@@ -277,7 +277,7 @@ def _build_worker(
 ) -> GatewayWorker:
     ledger, paying = inquiries.ledger, inquiries.finder.processor
     attempts = PaymentAttempts(ledger.before, ledger.refusals, database, vault)
-    parts = WorkerParts(database, vault, paying, attempts, responses, inquiries, unix_ms)
+    parts = WorkerDependencies(database, vault, paying, attempts, responses, inquiries, unix_ms)
     return GatewayWorker(parts, config.open_after_s * 1_000)
 
 
@@ -401,13 +401,13 @@ def _build_server(
     books: BooksConfig,
     config: IsoConfig,
     source: Path,
-    parts: ApiParts,
+    parts: GatewayApiDependencies,
     genesis: Genesis,
     interbank_handler: Handler,
 ) -> ApiServer:
     """Create the HTTPS server, with the books service's certificate and authentication settings."""
     credentials = load_credentials(books, source, chain_of(genesis_hash(genesis)), parts.registry)
-    middleware = MiddlewareParts(
+    middleware = MiddlewareDependencies(
         credentials.create_access_control(books.metrics_open),
         Quotas(REQUESTS_PER_S, 1, 1, time.monotonic, ERROR_STYLE.no_effect_note),
         RequestMetrics(parts.registry),

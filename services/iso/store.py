@@ -64,7 +64,7 @@ class Answer:
 
 
 @dataclass(frozen=True, slots=True)
-class SealedAnswer:
+class EncryptedResponse:
     """A stored response, with the data subjects whose keys encrypt it."""
 
     id: str
@@ -261,9 +261,11 @@ def mark_published(connection: Connection, ids: Sequence[str]) -> None:
         connection.execute(update(ANSWERS).where(ANSWERS.c.id.in_(chunk)).values(staged=0))
 
 
-def read_responses(connection: Connection, numbers: Sequence[int]) -> dict[int, list[SealedAnswer]]:
+def read_responses(
+    connection: Connection, numbers: Sequence[int]
+) -> dict[int, list[EncryptedResponse]]:
     """Return each message's final responses, or its interim ones if there is no final one."""
-    by_message: dict[int, list[SealedAnswer]] = defaultdict(list)
+    by_message: dict[int, list[EncryptedResponse]] = defaultdict(list)
     for group in _iter_chunks(numbers):
         query = (
             select(
@@ -279,7 +281,7 @@ def read_responses(connection: Connection, numbers: Sequence[int]) -> dict[int, 
         )
         for row in connection.execute(query):
             by_message[row.message].append(
-                SealedAnswer(
+                EncryptedResponse(
                     row.id, row.message, row.status, split_subject_ids(row.people), row.sealed
                 )
             )

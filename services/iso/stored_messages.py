@@ -12,7 +12,7 @@ import msgspec
 
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import Content, Header
-from tallystick.services.iso.data_subjects import Originals, resolve_data_subjects
+from tallystick.services.iso.data_subjects import SubjectsByUetr, resolve_data_subjects
 from tallystick.services.iso.message_ids import (
     PAYMENT_CONTENT_TYPES,
     derive_message_key,
@@ -52,7 +52,7 @@ class NewMessage:
 
 
 def encrypt_messages(
-    vault: Vault, messages: Sequence[Message], originals: Originals
+    vault: Vault, messages: Sequence[Message], originals: SubjectsByUetr
 ) -> list[NewMessage]:
     """Encrypt messages for storage, registering any new data subjects."""
     contents = [(item.content, item.canonical) for item in messages if item.content is not None]

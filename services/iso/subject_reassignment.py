@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 from tallystick.services.personal_data.identifiers import (
     NUMBER_MARK,
-    iban_mark,
+    iban_identifier,
     normalize_account_number,
 )
 from tallystick.services.personal_data.record_kinds import Separation
@@ -48,7 +48,7 @@ def find_new_subjects(
 
 
 def _find_named_subjects(separation: Separation, text: str) -> set[PersonId]:
-    ibans = set(map(iban_mark, _IBAN.findall(text)))
+    ibans = set(map(iban_identifier, _IBAN.findall(text)))
     numbers = set(map(normalize_account_number, _NUMBER.findall(text)))
     return {
         owner

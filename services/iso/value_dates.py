@@ -19,7 +19,7 @@ from tallystick.services.iso.amounts import get_currency
 from tallystick.services.iso.duplicate_check import CONCURRENT_LOOKUPS_MAX, EarlierTransaction
 from tallystick.services.iso.execution_dates import till_time, value_date
 from tallystick.services.iso.network_rules import NetworkRules
-from tallystick.services.iso.payment_routes import Paid
+from tallystick.services.iso.payment_routes import PaymentWithRow
 from tallystick.services.iso.payment_status import NOT_FUNDED, Verdict
 from tallystick.services.iso.queue_terms import is_date_withdrawn, till_time_ms
 from tallystick.services.iso.refusal_markers import RefusalRecorder
@@ -37,7 +37,10 @@ class ValueDates:
     zone: tzinfo
 
     async def revoke_withdrawn(
-        self, payments: Sequence[Paid], used: Mapping[bytes, EarlierTransaction], now_ms: int
+        self,
+        payments: Sequence[PaymentWithRow],
+        used: Mapping[bytes, EarlierTransaction],
+        now_ms: int,
     ) -> dict[bytes, EarlierTransaction]:
         """Revoke the payments that were queued for a date that is no longer a business day, and
         return their new outcomes by id. One that has expired since only gets its date recorded.

@@ -21,7 +21,7 @@ from tallystick.services.iso.inquiries import InquiryResults
 from tallystick.services.iso.message_ids import is_payment_message, list_message_keys
 from tallystick.services.iso.payment_attempts import PaymentAttempts, needs_assignment
 from tallystick.services.iso.payment_processor import PaymentProcessor
-from tallystick.services.iso.payment_routes import Paid, Verdicts
+from tallystick.services.iso.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.payment_status import PENDING, Verdict
 from tallystick.services.iso.responses import GatewayResponses
 from tallystick.services.iso.stored_messages import decrypt_messages
@@ -56,13 +56,13 @@ log = structlog.get_logger("iso")
 class InquiryResponder(Protocol):
     """Answers non-payment messages, such as status requests and recalls."""
 
-    async def answer(self, inquiries: Sequence[Paid]) -> InquiryResults:
+    async def answer(self, inquiries: Sequence[PaymentWithRow]) -> InquiryResults:
         """Return the responses that are available now. Messages without a final one are retried."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class WorkerParts:
+class WorkerDependencies:
     """The dependencies of the gateway's worker."""
 
     database: Database
@@ -77,7 +77,7 @@ class WorkerParts:
 class GatewayWorker:
     """The gateway's main loop, which pays or answers each due message."""
 
-    def __init__(self, parts: WorkerParts, open_after_ms: int) -> None:
+    def __init__(self, parts: WorkerDependencies, open_after_ms: int) -> None:
         """Set up the worker. A payment that has no outcome after `open_after_ms` is reported as
         PDNG.
         """
@@ -186,9 +186,9 @@ class GatewayWorker:
         pairs = [(row.people, row.sealed) for row in rows]
         messages = await asyncio.to_thread(decrypt_messages, parts.vault, pairs)
         no_response: list[int] = []
-        payments: dict[int, Paid] = {}
-        inquiries: list[Paid] = []
-        conflicting: list[Paid] = []
+        payments: dict[int, PaymentWithRow] = {}
+        inquiries: list[PaymentWithRow] = []
+        conflicting: list[PaymentWithRow] = []
         for row, message in zip(rows, messages, strict=True):
             # A data subject was erased, or this is a whole pain.001, whose orders are answered.
             if message is None or message.content is None:
@@ -206,13 +206,15 @@ class GatewayWorker:
             )
         await parts.answers.end_without_response(no_response)
         if inquiries:  # first, so that a recall finds its payment unsigned
-            await self._answer_inquiries(inquiries)
+            await self._handle_inquiries(inquiries)
         if payments:
             await self._process_payments(payments)
         if conflicting:
             await self._assign_attempts(conflicting, {})
 
-    async def _assign_attempts(self, payments: Sequence[Paid], rejections: Verdicts) -> None:
+    async def _assign_attempts(
+        self, payments: Sequence[PaymentWithRow], rejections: StatusesByMessage
+    ) -> None:
         """Pay the messages that are later attempts of a payment, and reject the others."""
         parts = self._parts
         result = await parts.attempts.assign(payments, rejections)
@@ -227,7 +229,7 @@ class GatewayWorker:
                 {row.number: (row, message) for row, message in result.moved}
             )
 
-    async def _answer_inquiries(self, inquiries: Sequence[Paid]) -> None:
+    async def _handle_inquiries(self, inquiries: Sequence[PaymentWithRow]) -> None:
         """Answer non-payment messages, and reschedule those that have no final response yet."""
         parts = self._parts
         results = await parts.inquiries.answer(inquiries)
@@ -241,11 +243,11 @@ class GatewayWorker:
             store.reschedule, list(interim_numbers), now_ms + RECALL_RECHECK_MS
         )
 
-    async def _process_payments(self, payments: Mapping[int, Paid]) -> None:
+    async def _process_payments(self, payments: Mapping[int, PaymentWithRow]) -> None:
         parts = self._parts
         unfinished = dict(payments)
-        latest_statuses: Verdicts = {}
-        unassigned: list[Paid] = []
+        latest_statuses: StatusesByMessage = {}
+        unassigned: list[PaymentWithRow] = []
         async with aclosing(parts.processor.pay(list(payments.values()))) as reports:
             async for verdicts in reports:
                 latest_statuses |= verdicts

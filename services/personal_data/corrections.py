@@ -9,7 +9,7 @@ entry made with another payee's account stops joining the two once it is correct
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
-from tallystick.services.personal_data.identifiers import NAME, name_mark
+from tallystick.services.personal_data.identifiers import NAME, name_identifier
 from tallystick.services.personal_data.payee_directory import Entry
 from tallystick.services.personal_data.person_keys import select_unique_marks
 
@@ -39,7 +39,7 @@ def partition_identifiers(marks: Collection[str], entries: Sequence[Entry]) -> l
     }
     aliases = _group_name_aliases(marks, entries)
     for entry in sorted(entries, key=_entry_sort_key):
-        name = name_mark(entry.payee.name)
+        name = name_identifier(entry.payee.name)
         parts = [part_by_mark[identifier] for identifier in find_entry_marks(entry, marks)]
         if entry.ended_ms is not None:
             parts = [part for part in parts if not part.names or part.names & aliases[name]]
@@ -69,7 +69,7 @@ def find_owning_mark(entry: Entry, parts: Sequence[PersonIdentity]) -> str | Non
     """Find which person a payee entry belongs to. Return the entry's first identifier that is owned
     by a person with the same name, or None.
     """
-    name = name_mark(entry.payee.name)
+    name = name_identifier(entry.payee.name)
     owned_marks = {
         identifier for part in parts if name in part.names for identifier in part.identifiers
     }
@@ -80,12 +80,12 @@ def _group_name_aliases(marks: Collection[str], entries: Sequence[Entry]) -> dic
     """Map each payee name to all names of the same person. Entries with the same IBAN and account
     but different names are treated as one person who was renamed.
     """
-    names = (name_mark(entry.payee.name) for entry in entries)
+    names = (name_identifier(entry.payee.name) for entry in entries)
     aliases = {name: {name} for name in names}
     first_name: dict[tuple[str, ...], str] = {}
     for entry in entries:
         entry_marks = tuple(find_entry_marks(entry, marks))
-        name = name_mark(entry.payee.name)
+        name = name_identifier(entry.payee.name)
         if len(entry_marks) > 1:
             merged = aliases[name] | aliases[first_name.setdefault(entry_marks, name)]
             aliases |= dict.fromkeys(merged, merged)

@@ -29,16 +29,16 @@ HEAD_OFFICE: Final = "X" * 3
 _FOLDED_MAX: Final = 280
 
 
-def account_mark(account: bytes) -> str:
+def ledger_account_identifier(account: bytes) -> str:
     return f"account:{account.hex()}"
 
 
-def iban_mark(iban: str) -> str:
+def iban_identifier(iban: str) -> str:
     """Return the identifier for an IBAN, ignoring case and spacing."""
     return f"iban:{_alphanumeric_upper(iban)}"
 
 
-def number_mark(bic: str, number: str) -> str:
+def account_number_identifier(bic: str, number: str) -> str:
     """Return the identifier for an account number at a bank. A head office's BIC8 and BIC11
     match.
     """
@@ -46,7 +46,7 @@ def number_mark(bic: str, number: str) -> str:
     return f"number:{bank.removesuffix(HEAD_OFFICE) if len(bank) == 11 else bank}/{_alphanumeric_upper(number)}"
 
 
-def name_mark(name: str) -> str:
+def name_identifier(name: str) -> str:
     """Return the identifier for a name, ignoring case, character width and extra spaces."""
     return NAME + fold_text(name)
 
@@ -64,15 +64,15 @@ def identifiers_for_query(text: str) -> list[str]:
     It is always treated as a name and a user, and may also be a ledger account, an IBAN or
     `BIC/number`.
     """
-    marks = [name_mark(text), USER + text.strip().removeprefix("token:")]
+    marks = [name_identifier(text), USER + text.strip().removeprefix("token:")]
     compacted = _alphanumeric_upper(text)
     bank, slash, number = text.partition("/")
     if re.fullmatch(r"(0X)?[0-9A-F]{40}", compacted):
-        marks.insert(0, account_mark(bytes.fromhex(compacted[-40:])))
+        marks.insert(0, ledger_account_identifier(bytes.fromhex(compacted[-40:])))
     elif re.fullmatch(r"[A-Z]{2}[0-9]{2}[A-Z0-9]{8,30}", compacted):
-        marks.insert(0, iban_mark(text))
+        marks.insert(0, iban_identifier(text))
     if slash and _alphanumeric_upper(bank) and _alphanumeric_upper(number):
-        marks.insert(0, number_mark(bank, number))
+        marks.insert(0, account_number_identifier(bank, number))
     return marks
 
 

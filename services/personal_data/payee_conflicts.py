@@ -7,7 +7,7 @@ unless the user states that the payee has several accounts.
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from tallystick.services.personal_data.identifiers import name_mark
+from tallystick.services.personal_data.identifiers import name_identifier
 from tallystick.services.personal_data.payee_entry import Payee
 
 ExistingPayees = Mapping[str, Mapping[bytes, Payee]]
@@ -45,10 +45,10 @@ def plan_additions(
     """
     plan = AdditionPlan()
     first_by_key = dict[object, Payee]()
-    listed_accounts = {(name_mark(payee.name), payee.account) for payee in payees}
+    listed_accounts = {(name_identifier(payee.name), payee.account) for payee in payees}
     seen: set[Payee] = set()
     for index, payee in enumerate(payees):
-        name = name_mark(payee.name)
+        name = name_identifier(payee.name)
         same_name = existing.get(name, {})
         if payee in seen or any(_contains(entry, payee) for entry in same_name.values()):
             continue

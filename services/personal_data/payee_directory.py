@@ -34,13 +34,13 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.personal_data.authors import resolve_pseudonyms
 from tallystick.services.personal_data.identifiers import (
-    account_mark,
-    iban_mark,
-    name_mark,
-    number_mark,
+    account_number_identifier,
+    iban_identifier,
+    ledger_account_identifier,
+    name_identifier,
 )
 from tallystick.services.personal_data.payee_conflicts import PayeeConflict, plan_additions
-from tallystick.services.personal_data.payee_entry import Payee, bank_mark
+from tallystick.services.personal_data.payee_entry import Payee, bic_identifier
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.tables import NUMBER, STORE, link_records, relink_record
 from tallystick.services.personal_data.vault import PersonId, Vault
@@ -146,9 +146,9 @@ def build_lookup_mark(iban: str | None, bic: str | None, number: str | None) -> 
     BIC alone. Return None if there is neither an IBAN nor a BIC.
     """
     if iban:
-        return iban_mark(iban)
+        return iban_identifier(iban)
     if bic:
-        return number_mark(bic, number) if number else bank_mark(bic)
+        return account_number_identifier(bic, number) if number else bic_identifier(bic)
     return None
 
 
@@ -233,7 +233,7 @@ def find_payee_names(
     An account without a current entry gets its most recent name, since earlier payments went to
     that payee. An account with several payees gets a text that covers them all.
     """
-    marks = {account_mark(account): account for account in accounts}
+    marks = {ledger_account_identifier(account): account for account in accounts}
     entries_by_mark = find_entries(connection, vault, bank, marks, ended=True)
     names = {}
     for identifier, entries in entries_by_mark.items():
@@ -300,7 +300,7 @@ def add_payees(
     marks = {
         identifier
         for payee in payees
-        for identifier in (name_mark(payee.name), *payee.unique_identifiers)
+        for identifier in (name_identifier(payee.name), *payee.unique_identifiers)
     }
     existing = {
         identifier: {entry.id: entry.payee for entry in entries}
@@ -443,5 +443,7 @@ def _person_identifiers(payee: Payee, shared_accounts: Collection[bytes]) -> tup
     """Return the name and account identifiers that identify a payee as a person. A ledger account
     that several payees share is omitted.
     """
-    account = () if payee.account in shared_accounts else (account_mark(payee.account),)
-    return (name_mark(payee.name), *payee.unique_identifiers, *account)
+    account = (
+        () if payee.account in shared_accounts else (ledger_account_identifier(payee.account),)
+    )
+    return (name_identifier(payee.name), *payee.unique_identifiers, *account)

@@ -23,10 +23,10 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import is_printable, plain
 from tallystick.services.personal_data.identifiers import (
     HEAD_OFFICE,
-    account_mark,
-    iban_mark,
-    name_mark,
-    number_mark,
+    account_number_identifier,
+    iban_identifier,
+    ledger_account_identifier,
+    name_identifier,
 )
 
 NAME_MAX: Final = 140
@@ -76,14 +76,22 @@ class Payee:
     def unique_identifiers(self) -> tuple[str, ...]:
         """The identifiers that must be unique within a directory."""
         if self.is_bank:
-            return (bank_mark(self.bic),)
-        marks = [iban_mark(self.iban)] if self.iban else []
-        return (*marks, number_mark(self.bic, self.number)) if self.number else tuple(marks)
+            return (bic_identifier(self.bic),)
+        marks = [iban_identifier(self.iban)] if self.iban else []
+        return (
+            (*marks, account_number_identifier(self.bic, self.number))
+            if self.number
+            else tuple(marks)
+        )
 
     @property
     def identifiers(self) -> tuple[str, ...]:
         """All identifiers by which the payee can be found."""
-        return (name_mark(self.name), *self.unique_identifiers, account_mark(self.account))
+        return (
+            name_identifier(self.name),
+            *self.unique_identifiers,
+            ledger_account_identifier(self.account),
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,20 +149,20 @@ def parse_payee_query(text: str) -> PayeeQuery:
     example.
     """
     text = plain(text[:TEXT_MAX])
-    marks = [name_mark(text)]
+    marks = [name_identifier(text)]
     error = ""
     if _IBAN.fullmatch(iban := compact_iban(text)):
         error = find_iban_error(iban) or ""
         if not error:
-            marks.append(iban_mark(iban))
+            marks.append(iban_identifier(iban))
     uppercase = text.upper()
     is_bank = _BANK.fullmatch(uppercase) or parse_typed_bic(uppercase)
     if is_bank and not _find_bank_code_error(bank := normalize_bank_code(uppercase)):
-        marks.append(bank_mark(bank))
+        marks.append(bic_identifier(bank))
     if match := _AT_BANK.fullmatch(uppercase):
         bank_code, number = match.group(1, 2)
         if any(map(str.isdigit, number)) and not _find_bank_code_error(bank_code):
-            marks.append(number_mark(normalize_bank_code(bank_code), number))
+            marks.append(account_number_identifier(normalize_bank_code(bank_code), number))
     return PayeeQuery(tuple(marks), error)
 
 
@@ -171,7 +179,7 @@ def normalize_bank_code(text: str) -> str:
     return code.removesuffix(HEAD_OFFICE) if is_bic11 else code
 
 
-def bank_mark(bic: str) -> str:
+def bic_identifier(bic: str) -> str:
     """Return the identifier of a bank itself, which maps its BIC to its root account."""
     return f"bank:{normalize_bank_code(bic)}"
 

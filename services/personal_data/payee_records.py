@@ -5,7 +5,11 @@ from typing import Final
 
 from sqlalchemy import Connection, delete, select
 
-from tallystick.services.personal_data.identifiers import account_mark, iban_mark, number_mark
+from tallystick.services.personal_data.identifiers import (
+    account_number_identifier,
+    iban_identifier,
+    ledger_account_identifier,
+)
 from tallystick.services.personal_data.payee_directory import (
     KIND,
     PAYEE_MARKS,
@@ -47,9 +51,9 @@ def _list_records(connection: Connection, vault: Vault, subject: DataSubject) ->
         }
         if entry.ended_ms is not None:  # a corrected entry may name another person's account
             marks = {
-                "account": account_mark(payee.account),
-                "iban": iban_mark(payee.iban),
-                "number": number_mark(payee.bic, payee.number),
+                "account": ledger_account_identifier(payee.account),
+                "iban": iban_identifier(payee.iban),
+                "number": account_number_identifier(payee.bic, payee.number),
             }
             fields |= {
                 field: ""

@@ -1,8 +1,8 @@
 """Encrypts personal data with a key per data subject, so that destroying the key erases every copy.
 
     vault = open_vault(config, source)
-    payer = vault.person(iban_mark("DE89 …"), name_mark("Erika Mustermann"))
-    payee = vault.person(account_mark(account))
+    payer = vault.person(iban_identifier("DE89 …"), name_identifier("Erika Mustermann"))
+    payee = vault.person(ledger_account_identifier(account))
     sealed = vault.seal([payer, payee], document, "message")
     vault.open([payer, payee], sealed, "message")  # None once either has been erased
 
@@ -32,7 +32,7 @@ from tallystick.services.personal_data.identifiers import (
     NAME,
     USER,
     identifiers_for_query,
-    name_mark,
+    name_identifier,
     normalize_account_number,
 )
 from tallystick.services.personal_data.key_database import (
@@ -53,7 +53,7 @@ from tallystick.services.personal_data.person_keys import (
 
 PersonId = NewType("PersonId", bytes)
 """The opaque id of a data subject: 16 random bytes."""
-Sealing = tuple[Sequence[PersonId], bytes, str]
+EncryptionInput = tuple[Sequence[PersonId], bytes, str]
 """The data subjects, the bytes to encrypt or decrypt, and the purpose (associated data)."""
 
 KEY_CACHE_S: Final = 5.0
@@ -68,7 +68,7 @@ _HEADER_BYTES: Final = len(_FORMAT_BYTE) + _NONCE_BYTES
 _HKDF_INFO: Final = b"tallystick/people/1"
 
 
-class Erased(OperationalError):
+class SubjectErased(OperationalError):
     """A data subject of the record has just been erased. Look up its subjects again and retry."""
 
 
@@ -229,7 +229,7 @@ class Vault:
         def read_matches(connection: Connection) -> list[PersonId]:
             if text.startswith(NAME):
                 by_name = persons.find_person_ids(
-                    connection, cipher, [[name_mark(text.removeprefix(NAME))]]
+                    connection, cipher, [[name_identifier(text.removeprefix(NAME))]]
                 )
                 return [PersonId(id_) for id_ in by_name if id_ is not None]
             marks = [text] if text.startswith(USER) else identifiers_for_query(text)
@@ -349,18 +349,18 @@ class Vault:
         context cannot be decrypted.
 
         Raises:
-            Erased: One of the people has been erased.
+            SubjectErased: One of the people has been erased.
         """
         return self.encrypt_many([(people, data, purpose)])[0]
 
-    def encrypt_many(self, records: Iterable[Sealing]) -> list[bytes]:
+    def encrypt_many(self, records: Iterable[EncryptionInput]) -> list[bytes]:
         """Encrypt many records like `encrypt`, reading all of their keys together."""
         records = list(records)
         ciphers = self._get_ciphers([people for people, _, _ in records])
         sealed = []
         for cipher, (_, data, purpose) in zip(ciphers, records, strict=True):
             if cipher is None:
-                raise Erased(
+                raise SubjectErased(
                     "cannot encrypt the record: the personal data of someone named in it has just "
                     "been erased"
                 )
@@ -376,7 +376,7 @@ class Vault:
         """
         return self.decrypt_many([(people, sealed, purpose)])[0]
 
-    def decrypt_many(self, records: Iterable[Sealing]) -> list[bytes | None]:
+    def decrypt_many(self, records: Iterable[EncryptionInput]) -> list[bytes | None]:
         """Decrypt many records like `open`, reading all of their keys together."""
         records = list(records)
         ciphers = self._get_ciphers([people for people, _, _ in records])
@@ -388,10 +388,12 @@ class Vault:
     def reencrypt(
         self, old: Sequence[PersonId], new: Sequence[PersonId], sealed: bytes, purpose: str
     ) -> bytes:
-        """Re-encrypt a record for different data subjects, raising `Erased` if any was erased."""
+        """Re-encrypt a record for different data subjects, raising `SubjectErased` if any was
+        erased.
+        """
         data = self.open(old, sealed, purpose)
         if data is None:
-            raise Erased(
+            raise SubjectErased(
                 "cannot re-encrypt the record: the personal data of someone named in it has just "
                 "been erased"
             )

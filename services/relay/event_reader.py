@@ -25,7 +25,7 @@ from tallystick.services.books.database.cursor import (
     Cursor,
     LedgerPosition,
     decode_position,
-    last_position_in,
+    last_block_position,
     parse_position,
 )
 from tallystick.services.books.database.markers import is_marker_row
@@ -115,7 +115,7 @@ def read_events_after(
     """Return the events of up to `payments_max` payments after position `after`."""
     check_service_bank(snapshot, event_filter.participant)
     payments = snapshot.tables.payments.c
-    newest_position = last_position_in(snapshot.as_of.height)
+    newest_position = last_block_position(snapshot.as_of.height)
     if newest_position <= after.position:
         return EventBatch(
             (), decode_position(newest_position), snapshot.as_of.time_ms, snapshot.as_of

@@ -3,7 +3,11 @@
 from tallystick.services.books.database.store import notes, payment_references
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.webhooks import subscriptions
-from tallystick.services.personal_data.identifiers import account_mark, iban_mark, name_mark
+from tallystick.services.personal_data.identifiers import (
+    iban_identifier,
+    ledger_account_identifier,
+    name_identifier,
+)
 from tests.books.ledgers import ALDER, FakeLedger, load_books
 
 BANK_VIEWER = Viewer("token:alder", participant=ALDER)
@@ -23,9 +27,14 @@ async def build_books_with_two_customers(database, vault):
     )
     network.seal(network.make_transfer(erika, max_, 20_00, payment_id=b"\4" * 32))
     books = await load_books(database, network, vault)
-    erika_marks = [name_mark("Erika Mustermann"), iban_mark("DE89 3704 0044 0532 0130 00")]
-    vault.get_or_create_person(account_mark(erika.account), *erika_marks)
-    vault.get_or_create_person(account_mark(max_.account), name_mark("Max Muster"))
+    erika_marks = [
+        name_identifier("Erika Mustermann"),
+        iban_identifier("DE89 3704 0044 0532 0130 00"),
+    ]
+    vault.get_or_create_person(ledger_account_identifier(erika.account), *erika_marks)
+    vault.get_or_create_person(
+        ledger_account_identifier(max_.account), name_identifier("Max Muster")
+    )
     references = [
         ((erika.account, b"\1" * 32), "Mustermann, Miete"),
         ((max_.account, b"\2" * 32), "Rückzahlung an Erika"),

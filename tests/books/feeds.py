@@ -27,7 +27,7 @@ from tallystick.services.books.index.certified_block import VerifiedRange, block
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.block_follower import BlockFollower
 from tallystick.services.books.sync.feed_source import BankFeed
-from tallystick.services.books.sync.node_client import NoAnswer
+from tallystick.services.books.sync.node_client import NodeRequestError
 from tallystick.services.books.sync.node_selection import NodeSelector
 from tests.sim.crypto import Signer, VoteKeys
 
@@ -85,7 +85,7 @@ class FeedValidator:
 
     async def blocks(self, first: int, wait_ms: int) -> BlockRangeResponse:
         if self.is_down:
-            raise NoAnswer(f"{self.name} is down")
+            raise NodeRequestError(f"{self.name} is down")
         while wait_ms and self.ledger.height < first:
             await asyncio.sleep(0.01)
         page = build_page(self.reader, self.bank, first)
@@ -96,7 +96,7 @@ class FeedValidator:
 
     def cosign(self, first: int, last: int) -> SignedFeedSummary:
         if self.is_down:
-            raise NoAnswer(f"{self.name} is down")
+            raise NodeRequestError(f"{self.name} is down")
         summary = _run_builder(self.reader, self.bank, first, last).summarize()
         return self.sign(replace(summary, digest=bytes(32)) if self.cosigns_falsely else summary)
 

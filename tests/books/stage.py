@@ -21,7 +21,7 @@ from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMetrics
-from tallystick.server.http.middleware import MiddlewareParts
+from tallystick.server.http.middleware import MiddlewareDependencies
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.dependencies import BooksDependencies
@@ -84,7 +84,7 @@ class BooksHarness:
         self.credentials = CredentialStore(
             self.jwks, None, self.chain, self.clock.now_ms, registry, issuers
         )
-        self.middleware_parts = MiddlewareParts(
+        self.middleware_parts = MiddlewareDependencies(
             self.credentials.create_access_control(),
             Quotas(requests_per_s, 1, 1, time.monotonic, RETRY_ADVICE),
             RequestMetrics(registry),

@@ -18,7 +18,7 @@ from urllib.parse import urlencode
 from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.app.pages import add_pages
 from tallystick.services.books.payments.form import TransactionSubmitter
-from tallystick.services.books.web import IssuerSignIn, TokenSignIn
+from tallystick.services.books.web import OidcSignIn, TokenSignIn
 from tests.books.ledgers import FakeLedger
 from tests.books.stage import BooksHarness
 
@@ -38,7 +38,7 @@ class PagesHarness(BooksHarness):
     ) -> None:
         super().__init__(folder, network, zone=zone, **options)
         tokens, now_ms = self.credentials.tokens, self.clock.now_ms
-        issuers = IssuerSignIn(self.credentials.issuers, tokens, build_viewer, now_ms)
+        issuers = OidcSignIn(self.credentials.issuers, tokens, build_viewer, now_ms)
         sign_in = TokenSignIn(tokens, build_viewer)
         add_pages(self.app, self.books, sign_in, SECRET, zone, now_ms, submitter, issuers)
 

@@ -25,7 +25,7 @@ from localnet.releases import (
 )
 from tallystick import Settled
 from tallystick.cli.recover.commands import recover_app
-from tallystick.consensus.accountability.double_sign_guard import generation_of
+from tallystick.consensus.accountability.double_sign_guard import generation_for_view
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Receipt
 
@@ -104,8 +104,8 @@ def test_every_validator_has_the_receipts_from_before_and_after_the_loss(recover
     network = recovery.network
     network.wait_for_same_state(network.members)
     assert not find_missing_receipts(network, [recovery.before, recovery.after])
-    assert generation_of(recovery.after.block.certificate.view) == 1
-    assert generation_of(int(network.fetch_metrics("bank-a")["tallystick_view"])) == 1
+    assert generation_for_view(recovery.after.block.certificate.view) == 1
+    assert generation_for_view(int(network.fetch_metrics("bank-a")["tallystick_view"])) == 1
 
 
 def test_released_verifier_accepts_a_receipt_of_the_new_generation(recovery: Recovery, tmp_path):
@@ -166,7 +166,7 @@ def test_lost_validators_download_the_ledger_from_pruned_survivors(tmp_path: Pat
             300,
         )
         lose_and_recover(network)
-        assert generation_of(issue(network).block.certificate.view) == 1
+        assert generation_for_view(issue(network).block.certificate.view) == 1
         assert all(network.status(name, BUSY_S)["first"] > height for name in LOST)
     finally:
         network.stop()

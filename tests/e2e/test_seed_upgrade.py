@@ -21,7 +21,7 @@ from localnet.network import wait_until
 from tallystick import LocalSigner, Settled
 from tallystick.__main__ import app
 from tallystick.network.proofs.aml_findings import blinds_for
-from tallystick.network.proofs.state_proof import blind_of
+from tallystick.network.proofs.state_proof import derive_blinding_salt
 from tallystick.network.wire.transactions import ReplaceSeed
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.testing import RunningNetwork, running_network
@@ -181,7 +181,7 @@ def test_no_route_shows_new_seed_to_another_bank_or_customer(network: RunningNet
     transactions = [decode(outcome.receipt.transaction) for outcome in replacements]
     assert all(isinstance(transaction, ReplaceSeed) for transaction in transactions)
     seeds = [proof.controls.key[-16:] for proof in proofs]
-    assert proofs[0].account.blind == blind_of(seeds[0], proofs[0].written_height)
+    assert proofs[0].account.blind == derive_blinding_salt(seeds[0], proofs[0].written_height)
     assert payment.receipt.findings.blind == blinds_for([seeds[0] + outcomes[-1].digest])[0]
     secrets = [*seeds, *(transaction.seed for transaction in transactions)]
     values = {

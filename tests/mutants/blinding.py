@@ -22,7 +22,7 @@ def leaves_are_not_blinded(patch: pytest.MonkeyPatch) -> None:
         return {sha256(key).digest(): leaf_hash(key, value, ZERO) for key, value, _, _ in records}
 
     patch.setattr(accounts, "blinded_leaves", unblinded_leaves)
-    patch.setattr(test_proofs_blinding, "blind_of", lambda *_: ZERO)
+    patch.setattr(test_proofs_blinding, "derive_blinding_salt", lambda *_: ZERO)
 
 
 BLINDING = {each.name for each in MUTANTS if each.apply.__module__ == __name__}

@@ -85,7 +85,7 @@ def reads_believe_f_plus_1_equal_answers(patch: pytest.MonkeyPatch) -> None:
         heights = list(pbft_state.reads[round_].values())
         for height in heights:
             if heights.count(height) > pbft_state.max_faulty:
-                pbft_state.effects.append(engine_api.IndexKnown(round_, height))
+                pbft_state.effects.append(engine_api.ReadIndexResult(round_, height))
                 pbft_state.reads = {}
                 return
 

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tallystick.contracts.state import account_key
-from tallystick.network.proofs.state_map import blind_of, leaf_hash
+from tallystick.network.proofs.state_map import derive_blinding_salt, leaf_hash
 from tallystick.network.proofs.state_proof import STATE_PROOF
 from tallystick.network.wire.digest import ZERO
 from tests.unit.node.core.lab import ReplicaNetwork
@@ -41,13 +41,18 @@ def test_account_proof_hides_neighbor_values(amount: int) -> None:
         height, seed, value = row.height, row.seed, row.value
         key = account_key(lab.root(bank))
         # the neighbour's leaf is in the proof
-        assert leaf_hash(key, value, blind_of(seed, height)) in proof
-        assert not any(secret in proof for secret in (value, seed, blind_of(seed, height)))
+        assert leaf_hash(key, value, derive_blinding_salt(seed, height)) in proof
+        assert not any(
+            secret in proof for secret in (value, seed, derive_blinding_salt(seed, height))
+        )
         # A correct guess of the value cannot be confirmed without the seed, and no known value can
         # replace the seed.
         known_blinds = (
             ZERO,
-            *(blind_of(reader_row.seed, blind_height) for blind_height in range(ledger.height + 1)),
+            *(
+                derive_blinding_salt(reader_row.seed, blind_height)
+                for blind_height in range(ledger.height + 1)
+            ),
         )
         assert not any(leaf_hash(key, value, blind) in proof for blind in known_blinds)
         assert rows_before[bank] != row
@@ -62,7 +67,7 @@ def test_returning_to_earlier_balance_gives_different_leaf_hash() -> None:
     first_row = ledger.state.accounts.get_row(payer)
     assert first_row is not None
     old_leaf = leaf_hash(
-        account_key(payer), first_row.value, blind_of(first_row.seed, first_row.height)
+        account_key(payer), first_row.value, derive_blinding_salt(first_row.seed, first_row.height)
     )
     assert old_leaf in encode_reader_proof(lab)
     for issued in range(2):

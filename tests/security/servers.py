@@ -25,7 +25,7 @@ from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.web import TokenSignIn
 from tallystick.services.fraud import http as fraud
 from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
-from tallystick.services.iso.api import ApiParts, make_iso_app
+from tallystick.services.iso.api import GatewayApiDependencies, make_iso_app
 from tallystick.services.relay import health as relay
 from tallystick.services.relay.publisher import RelayStatus as RelayProgress
 from tests.books.ledgers import ALDER, CEDAR
@@ -179,7 +179,9 @@ def _build_gateway_app(folder: Path, harness: BooksHarness, stack: ExitStack) ->
         harness.token("submit read:own", ALDER, sub=GATEWAY_SUBJECT, exp=1) + "\n"
     )
     workers = gateway.intake, gateway.inbox, gateway.answers, gateway.worker, gateway.metrics
-    parts = ApiParts(ALDER, gateway.database, *workers, CollectorRegistry(), 1, token_file)
+    parts = GatewayApiDependencies(
+        ALDER, gateway.database, *workers, CollectorRegistry(), 1, token_file
+    )
 
     async def handle_interbank(_: web.Request) -> web.Response:
         """Replace the handler that authenticates other banks by their encrypted envelopes."""

@@ -60,7 +60,7 @@ from tallystick.node.api.dependencies import ApiDependencies, Network
 from tallystick.node.api.metrics import NodeGauges, NodeRequestMetrics
 from tallystick.node.api.routes import ROUTES, observer_routes
 from tallystick.node.core.effects import Answer
-from tallystick.node.core.events import BadBody, Wait
+from tallystick.node.core.events import InvalidBody, Wait
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.server import bounds
 from tallystick.server.http.credential_store import CredentialStore
@@ -355,7 +355,7 @@ class FakeNode:
                 return Answer("refused", body_id(raw), RejectReason.FOREIGN_ACCOUNT)
             return Answer("final", body_id(raw), height=1, index=self.ledger.raws.index(raw))
         verdict = CHECKER.check(raw)
-        if isinstance(verdict, BadBody):
+        if isinstance(verdict, InvalidBody):
             return Answer("refused", body_id(raw), verdict.reason, verdict.detail)
         until_ms, validity_ms = (
             verdict.transaction.valid_until_ms,

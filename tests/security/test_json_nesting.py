@@ -16,7 +16,7 @@ from tallystick.wallet.transport.endpoints import HttpAnswer
 from tallystick.wallet.transport.responses import (
     BRACKETS_MAX,
     StatusAnswer,
-    SubmitAnswer,
+    SubmitResponse,
     read_bulk,
     read_json,
 )
@@ -24,14 +24,14 @@ from tallystick.wallet.transport.responses import (
 _RAISED_LIMIT_SCRIPT = """
 import sys
 from pathlib import Path
-from tallystick.wallet.transport.responses import SubmitAnswer, error_from_http_response, read_bulk, read_json
+from tallystick.wallet.transport.responses import SubmitResponse, error_from_http_response, read_bulk, read_json
 from tallystick.wallet.transport.endpoints import HttpAnswer
 from tallystick.wallet.errors import BadKeystore, Untrusted
 from tallystick.wallet.keys.keystore import load
 sys.setrecursionlimit(1_000_000)  # what an app's libraries may do
 deep = 400_000
 receipt = HttpAnswer("n", 200, "application/json", b'{"results":[{"state":"final","receipt":{"a":' + b"[" * deep)
-for read in (lambda: read_json(receipt, SubmitAnswer), lambda: read_json(receipt, dict),
+for read in (lambda: read_json(receipt, SubmitResponse), lambda: read_json(receipt, dict),
              lambda: read_bulk(HttpAnswer("n", 200, "application/msgpack", b"\\x93\\x90\\x90" + b"\\x91" * deep))):
     try:
         read()
@@ -82,10 +82,10 @@ def test_response_with_too_many_brackets_is_refused(openings: int, taken: bool) 
     padding = msgspec.json.encode([[] for _ in range(openings - 3)])
     response = _json_response(b'{"results":[],"news":' + padding + b"}")
     if taken:
-        assert read_json(response, SubmitAnswer).results == ()
+        assert read_json(response, SubmitResponse).results == ()
     else:
         with pytest.raises(Untrusted, match="brackets"):
-            read_json(response, SubmitAnswer)
+            read_json(response, SubmitResponse)
 
 
 def test_keystore_with_too_many_brackets_is_refused(tmp_path: Path) -> None:
@@ -110,5 +110,6 @@ def test_json_response_ignores_unknown_fields() -> None:
     with pytest.raises(Untrusted, match="missing required"):
         read_json(_json_response(b'{"news":[1]}'), StatusAnswer)
     assert (
-        responses.read_json(_json_response(b'{"results":[],"news":1}'), SubmitAnswer).results == ()
+        responses.read_json(_json_response(b'{"results":[],"news":1}'), SubmitResponse).results
+        == ()
     )

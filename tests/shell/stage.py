@@ -12,7 +12,7 @@ from typing import TypeVar
 from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.effects import DiskBatch, Effects
-from tallystick.node.core.events import BadBody, BodyVerdict, Event, Tick
+from tallystick.node.core.events import BodyVerdict, Event, InvalidBody, Tick
 from tallystick.node.runtime.disk_writer import GroupCommit
 from tallystick.node.runtime.event_loop import Driver
 from tallystick.node.runtime.signature_workers import CheckCounters
@@ -113,7 +113,7 @@ class RejectingVerifiers:
         self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
     ) -> tuple[BodyVerdict, ...]:
         self.rounds.append(tuple(bodies))
-        return tuple(BadBody(body_id, RejectReason.MALFORMED) for body_id in ids)
+        return tuple(InvalidBody(body_id, RejectReason.MALFORMED) for body_id in ids)
 
     async def close(self) -> None:
         """Do nothing, because there are no workers to stop."""

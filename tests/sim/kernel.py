@@ -30,12 +30,12 @@ from tallystick.node.core.effects import (
     TraceEvent,
 )
 from tallystick.node.core.events import (
-    BadBody,
     BodiesChecked,
     BodyVerdict,
     ClientGone,
     ClockSet,
     Event,
+    InvalidBody,
     PeerDown,
     PeerFrame,
     PeerUp,
@@ -435,7 +435,7 @@ class Kernel(Timeline):
         hosts on one release agree.
         """
         if not self.supports_transaction(host, raw):
-            return BadBody(body_id(raw), RejectReason.MALFORMED, "an unknown kind")
+            return InvalidBody(body_id(raw), RejectReason.MALFORMED, "an unknown kind")
         return self.bodies.check(raw)
 
     def _send(self, host: Host, to: NodeId | None, frame: bytes) -> None:

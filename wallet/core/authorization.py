@@ -14,11 +14,11 @@ from tallystick.network.wire.transactions import Instruction
 from tallystick.wallet.core.instruction_builder import PendingKey, derive_pending_key
 from tallystick.wallet.core.outcomes import Interim, Outcome, get_instruction
 from tallystick.wallet.core.payment_request import PaymentRequest, match_payment
-from tallystick.wallet.core.text_token import ShortText
+from tallystick.wallet.core.text_token import TextTokenCodec
 from tallystick.wallet.core.tx_builder import VALID_FOR_MS, Terms
 from tallystick.wallet.errors import NotSent
 
-AUTHORIZATION_TEXT: Final = ShortText(
+AUTHORIZATION_TEXT: Final = TextTokenCodec(
     Codec(PendingKey, bytes_max=128), "TALLYSTICK-AUTH", "an authorization"
 )
 

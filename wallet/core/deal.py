@@ -32,7 +32,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
 from tallystick.network.wire.transactions import AssetCode, Bytes20, Instruction, Leg
 from tallystick.wallet.core.instruction_builder import check_leg_count, to_deadline_ms
-from tallystick.wallet.core.text_token import ShortText
+from tallystick.wallet.core.text_token import TextTokenCodec
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import raises_sdk_errors
 
@@ -67,7 +67,7 @@ class _EncodedDeal(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
     settle_by_ms: Annotated[int, Meta(ge=0, le=_TIME_MS_MAX)]
 
 
-_TEXT: Final = ShortText(Codec(_EncodedDeal, bytes_max=2_304), "TALLYSTICK-DEAL", "a deal")
+_TEXT: Final = TextTokenCodec(Codec(_EncodedDeal, bytes_max=2_304), "TALLYSTICK-DEAL", "a deal")
 
 
 @dataclass(frozen=True, slots=True, init=False)

@@ -24,7 +24,7 @@ from tallystick.network.wire.membership import Name
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.network.wire.transactions import Bytes20, SignatureBytes
-from tallystick.wallet.core.text_token import ShortText
+from tallystick.wallet.core.text_token import TextTokenCodec
 from tallystick.wallet.errors import raises_sdk_errors
 
 NAME_LENGTH_MAX: Final = 64
@@ -78,7 +78,9 @@ class PayeeCredential(Struct, array_like=True, frozen=True, forbid_unknown_field
 Badge = PayeeCredential
 
 
-_TEXT: Final = ShortText(Codec(PayeeCredential, bytes_max=1_024), "TALLYSTICK-BADGE", "a badge")
+_TEXT: Final = TextTokenCodec(
+    Codec(PayeeCredential, bytes_max=1_024), "TALLYSTICK-BADGE", "a badge"
+)
 
 
 class RootKeys(NamedTuple):

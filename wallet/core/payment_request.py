@@ -50,7 +50,7 @@ from tallystick.wallet.core.payee_credential import (
     get_issuing_bank,
 )
 from tallystick.wallet.core.split_signature import split_digest
-from tallystick.wallet.core.text_token import ShortText
+from tallystick.wallet.core.text_token import TextTokenCodec
 from tallystick.wallet.errors import raises_sdk_errors
 
 _COMMITMENT: Final = Tag(b"tallystick/payment-request")
@@ -429,7 +429,7 @@ class _VersionedRequestCodec(Codec[PaymentRequest]):
         return super().decode(data)
 
 
-_TEXT: Final = ShortText(
+_TEXT: Final = TextTokenCodec(
     _VersionedRequestCodec(PaymentRequest, 2_048), "TALLYSTICK", "a payment request"
 )
 

@@ -35,7 +35,7 @@ characters per line.
 """
 
 
-class ShortText(Generic[T]):
+class TextTokenCodec(Generic[T]):
     """Codec between values of one type and their checksummed text form."""
 
     __slots__ = ("_codec", "_pattern", "_tag", "description", "scheme")

@@ -243,7 +243,7 @@ def _find_signature_error(
     return None if verify_vote(key, message, signature) else "its signature is invalid"
 
 
-def to_ready_answers(upgrade_readiness: Readiness) -> tuple[ReadyAnswer, ...]:
+def to_readiness_responses(upgrade_readiness: Readiness) -> tuple[ReadyAnswer, ...]:
     """Convert verified readiness signatures back to the form that nodes return."""
     return tuple(
         ReadyAnswer(

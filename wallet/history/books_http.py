@@ -32,31 +32,31 @@ from tallystick.wallet.history.entries import (
     STATUSES,
     UNKNOWN,
     ChangeAnswer,
-    ChangesAnswer,
+    ChangesResponse,
     Entry,
     Filters,
+    HistoryPageResponse,
     LineAnswer,
-    PageAnswer,
-    PaymentAnswer,
-    ProofsAnswer,
+    PaymentResponse,
+    ProofsResponse,
     Statement,
-    StatementAnswer,
+    StatementResponse,
     StatusAnswer,
     build_statement,
     entry_sort_key,
     line_to_entry,
     parse_position,
 )
-from tallystick.wallet.history.held_payments import CaseAnswer, CasesAnswer
+from tallystick.wallet.history.held_payments import CaseAnswer, CasesResponse
 from tallystick.wallet.history.line_decoder import decode_line
-from tallystick.wallet.history.pending_instructions import PendingAnswer, PendingPageAnswer
+from tallystick.wallet.history.pending_instructions import PendingPageResponse, PendingResponse
 from tallystick.wallet.history.receipt_checks import (
     check_period,
     log_unverifiable_entry,
     verify_history_line,
 )
-from tallystick.wallet.history.request_payments import RequestPayments, RequestPaymentsAnswer
-from tallystick.wallet.history.returns import ReturnedAnswer
+from tallystick.wallet.history.request_payments import RequestPayments, RequestPaymentsResponse
+from tallystick.wallet.history.returns import ReturnedAmountResponse
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.transport.endpoints import Endpoint, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import error_from_http_response, read_json
@@ -149,7 +149,9 @@ class BooksQueries:
             query["before"] = before.next_position
         while len(entries) < limit:
             query["limit"] = min(PAGE_MAX, limit - len(entries))
-            page = await self._get_json(f"/v1/accounts/{account.hex()}/history", query, PageAnswer)
+            page = await self._get_json(
+                f"/v1/accounts/{account.hex()}/history", query, HistoryPageResponse
+            )
             lines = [decode_line(raw_line) for raw_line in page.lines]
             if receipts:
                 lines = await self._attach_receipts(lines)
@@ -195,7 +197,7 @@ class BooksQueries:
         after = None
         while True:
             page = await self._get_json(
-                path, {"after": after}, RequestPaymentsAnswer, ledger_height
+                path, {"after": after}, RequestPaymentsResponse, ledger_height
             )
             lines = [decode_line(raw_line) for raw_line in page.lines]
             if receipts:
@@ -226,12 +228,12 @@ class BooksQueries:
 
     async def fetch_pending(
         self, account: "AccountId", request: bytes | None, ledger_height: int
-    ) -> tuple[list[PendingAnswer], int]:
+    ) -> tuple[list[PendingResponse], int]:
         """Return the unverified list of pending instructions that involve an account, and the
         ledger time as of which it is complete.
         """
         query = {"account": account.hex(), "request": None if request is None else request.hex()}
-        page = await self._get_json("/v1/pending", query, PendingPageAnswer, ledger_height)
+        page = await self._get_json("/v1/pending", query, PendingPageResponse, ledger_height)
         instructions = list(page.pending)
         last_position = (0, 0)
         time_ms = page.as_of.time_ms
@@ -240,21 +242,21 @@ class BooksQueries:
                 raise Untrusted("the books service returned a cursor that does not advance")
             last_position = parse_position(page.next)
             page = await self._get_json(
-                "/v1/pending", query | {"after": page.next}, PendingPageAnswer
+                "/v1/pending", query | {"after": page.next}, PendingPageResponse
             )
             instructions += page.pending
         return instructions, time_ms
 
     async def fetch_returned_amount(
         self, account: "AccountId", position: str, ledger_height: int
-    ) -> ReturnedAnswer:
+    ) -> ReturnedAmountResponse:
         """Return how much of an incoming payment the payee's bank has sent back to the payer, or is
         about to send back.
 
         The result covers the ledger at least up to block `ledger_height`.
         """
         path = f"/v1/accounts/{account.hex()}/returns/{position}"
-        return await self._get_json(path, {}, ReturnedAnswer, ledger_height)
+        return await self._get_json(path, {}, ReturnedAmountResponse, ledger_height)
 
     async def _attach_receipts(self, lines: Sequence[LineAnswer]) -> list[LineAnswer]:
         """Fetch the receipt for each history line, and return the lines with their receipts
@@ -325,7 +327,7 @@ class BooksQueries:
         query = dict(filters)
         while len(changes) < limit:
             query["limit"] = min(CHANGES_MAX, limit - len(changes))
-            page = await self._get_json("/v1/changes", query, ChangesAnswer)
+            page = await self._get_json("/v1/changes", query, ChangesResponse)
             changes += page.changes
             if page.next is None:
                 break
@@ -335,7 +337,7 @@ class BooksQueries:
     async def fetch_statement(self, account: "AccountId", filters: Filters) -> Statement:
         """Return an account's totals and entries for a period."""
         path = f"/v1/accounts/{account.hex()}/statement"
-        response = await self._get_json(path, filters, StatementAnswer)
+        response = await self._get_json(path, filters, StatementResponse)
         self.known_ms = response.as_of.time_ms
         return build_statement(response, map(decode_line, response.lines))
 
@@ -406,7 +408,7 @@ class BooksQueries:
                 continue
             if response.status != 200:
                 raise error_from_http_response(response)
-            proof_result = read_json(response, ProofsAnswer).made
+            proof_result = read_json(response, ProofsResponse).made
             if proof_result is not None and proof_result.why:
                 raise NotFound(proof_result.why, hint="Contact the operator of the books service.")
             return
@@ -430,8 +432,8 @@ class BooksQueries:
             document = read_json(response, dict[str, Any])
             return self._checker.taker_of_id(endpoint.name, document, account, id_)
 
-        def parse_payment(endpoint: Endpoint, response: HttpAnswer) -> PaymentAnswer:
-            return read_json(response, PaymentAnswer)
+        def parse_payment(endpoint: Endpoint, response: HttpAnswer) -> PaymentResponse:
+            return read_json(response, PaymentResponse)
 
         try:
             return await self._reader.first(
@@ -486,7 +488,9 @@ class BooksQueries:
             raise NotFound("The books service has no held payment with this digest.")
         return matches[0]
 
-    async def _fetch_held_payments_page(self, filters: Filters, ledger_height: int) -> CasesAnswer:
+    async def _fetch_held_payments_page(
+        self, filters: Filters, ledger_height: int
+    ) -> CasesResponse:
         """Fetch one page of the payments that are held for manual review.
 
         The service first waits until it has indexed block `ledger_height`, so that the page
@@ -494,18 +498,18 @@ class BooksQueries:
         """
         if ledger_height > self._checker.height:
             try:
-                return await self._get_json("/v1/waiting", filters, CasesAnswer, ledger_height)
+                return await self._get_json("/v1/waiting", filters, CasesResponse, ledger_height)
             except NotAccepted as error:
                 if error.reason is not RejectReason.NOT_READY:
                     raise
-        return await self._get_json("/v1/waiting", filters, CasesAnswer)
+        return await self._get_json("/v1/waiting", filters, CasesResponse)
 
     async def wait_for_height(self, account: "AccountId", height: int) -> None:
         """Wait until the books service has indexed a block. Raise `NotAccepted` (NOT_READY) if it
         lags.
         """
         await self._get_json(
-            f"/v1/accounts/{account.hex()}/history", {"limit": 1}, PageAnswer, height
+            f"/v1/accounts/{account.hex()}/history", {"limit": 1}, HistoryPageResponse, height
         )
 
     async def fetch_latest_position(self) -> str:

@@ -29,7 +29,7 @@ from tallystick.wallet.history.limit_replay import LimitReplay, request_replay
 from tallystick.wallet.history.payees import Payees
 from tallystick.wallet.history.pending_events import PendingEvent, stream_verified_events
 from tallystick.wallet.history.request_payments import RequestPayments
-from tallystick.wallet.history.returns import ReturnedAnswer
+from tallystick.wallet.history.returns import ReturnedAmountResponse
 from tallystick.wallet.history.screening_hits import ScreeningHits
 from tallystick.wallet.history.statement_download import download_statement
 from tallystick.wallet.reads.node_reader import Reader
@@ -197,7 +197,9 @@ class BooksClient:
         )
         return [tuple(map(bytes.fromhex, key)) for key in hex_keys], time_ms
 
-    async def fetch_returned_amount(self, account: "AccountId", position: str) -> ReturnedAnswer:
+    async def fetch_returned_amount(
+        self, account: "AccountId", position: str
+    ) -> ReturnedAmountResponse:
         """Return how much of an incoming payment the payee's bank has sent back to the payer, after
         the books service has caught up with the nodes.
         """

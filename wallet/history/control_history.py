@@ -18,7 +18,7 @@ PAGE_MAX: Final = 200
 _TimeMs = Annotated[int, Meta(ge=0, lt=2**47)]
 
 
-class RowAnswer(Struct, frozen=True):
+class LimitRowResponse(Struct, frozen=True):
     """A limit row, with names in place of numbers."""
 
     measure: str
@@ -37,7 +37,7 @@ class SetOrigin(Struct, frozen=True):
     place: str
     time_ms: _TimeMs
     signed_by: Party
-    rows_before: tuple[RowAnswer, ...]
+    rows_before: tuple[LimitRowResponse, ...]
 
 
 class RuleChange(Struct, frozen=True):
@@ -47,7 +47,7 @@ class RuleChange(Struct, frozen=True):
     asset: AssetCode
     tier: int | None
     account: str | None
-    rows: tuple[RowAnswer, ...]
+    rows: tuple[LimitRowResponse, ...]
     change: SetOrigin
 
 

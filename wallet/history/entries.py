@@ -32,21 +32,21 @@ LineAnswer: TypeAlias = Event
 """A history line from any route of the books service, with its receipt if one was attached."""
 
 
-class AsOfAnswer(Struct, frozen=True):
+class AsOfResponse(Struct, frozen=True):
     """The latest block that the books service had indexed when it responded."""
 
     height: int
     time_ms: int
 
 
-class PageAnswer(Struct, frozen=True):
+class HistoryPageResponse(Struct, frozen=True):
     lines: tuple[dict[str, Any], ...]
     """The raw lines, which `decode_line` decodes individually."""
-    as_of: AsOfAnswer
+    as_of: AsOfResponse
     next: PlaceText | None = None
 
 
-class PaymentAnswer(Struct, frozen=True):
+class PaymentResponse(Struct, frozen=True):
     """The books service's response to a lookup by payment id: the payment's ledger position and
     status.
     """
@@ -56,7 +56,7 @@ class PaymentAnswer(Struct, frozen=True):
     reason: Text | None = None
 
 
-class TotalsAnswer(Struct, frozen=True):
+class TotalsResponse(Struct, frozen=True):
     asset: Text
     exponent: Exponent
     opening_minor: Minor
@@ -99,9 +99,9 @@ class ChangeAnswer(Struct, frozen=True):
     decisions: tuple[DecisionAnswer, ...]
 
 
-class ChangesAnswer(Struct, frozen=True):
+class ChangesResponse(Struct, frozen=True):
     changes: tuple[ChangeAnswer, ...]
-    as_of: AsOfAnswer
+    as_of: AsOfResponse
     next: PlaceText | None = None
 
 
@@ -109,17 +109,17 @@ class ProofJobResult(Struct, frozen=True):
     why: Text = ""
 
 
-class ProofsAnswer(Struct, frozen=True):
+class ProofsResponse(Struct, frozen=True):
     made: ProofJobResult | None = None
 
 
-class StatementAnswer(Struct, frozen=True):
+class StatementResponse(Struct, frozen=True):
     account: HexText
     first_height: int
     last_height: int
-    totals: tuple[TotalsAnswer, ...]
+    totals: tuple[TotalsResponse, ...]
     lines: tuple[dict[str, Any], ...]
-    as_of: AsOfAnswer
+    as_of: AsOfResponse
 
 
 @dataclass(frozen=True, slots=True)
@@ -325,7 +325,7 @@ def entry_sort_key(entry: Entry) -> Cursor:
     return Cursor(*parse_position(entry.place), 2 * entry.leg + (entry.side == "payee"))
 
 
-def build_statement(response: StatementAnswer, lines: Iterable[LineAnswer]) -> Statement:
+def build_statement(response: StatementResponse, lines: Iterable[LineAnswer]) -> Statement:
     """Build the statement from a response and its decoded lines."""
     totals = tuple(
         Totals(

@@ -39,7 +39,7 @@ class UsualAnswer(Struct, frozen=True):
     to_this_payee: int
 
 
-class ActivityAnswer(Struct, frozen=True):
+class ActivityResponse(Struct, frozen=True):
     asset: Text
     exponent: Exponent
     payments: int
@@ -56,10 +56,10 @@ class CaseAnswer(Struct, frozen=True):
     digest: HexText
     decisions: tuple[RuledAnswer, ...] = ()
     usual: UsualAnswer | None = None
-    since_held: tuple[ActivityAnswer, ...] | None = None
+    since_held: tuple[ActivityResponse, ...] | None = None
 
 
-class CasesAnswer(Struct, frozen=True):
+class CasesResponse(Struct, frozen=True):
     cases: tuple[CaseAnswer, ...]
     next: PlaceText | None = None
 
@@ -97,7 +97,7 @@ class PayerActivity:
     held_total: Decimal
 
 
-def to_payer_activity(response: ActivityAnswer) -> PayerActivity:
+def to_payer_activity(response: ActivityResponse) -> PayerActivity:
     """Convert the books service's response to decimal amounts."""
     return PayerActivity(
         asset=response.asset,

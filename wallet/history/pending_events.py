@@ -56,7 +56,7 @@ class PendingEvent:
     __repr__ = format_repr
 
 
-class _EventAnswer(msgspec.Struct):
+class _EventResponse(msgspec.Struct):
     receipt: dict[str, Any]
 
 
@@ -77,7 +77,7 @@ async def stream_verified_events(
 def _verify_event(checker: Checker, account: AccountId, document: dict[str, Any]) -> PendingEvent:
     """Build an event from its verified receipt. Raise `Untrusted` if it is not the account's."""
     try:
-        response = msgspec.convert(document, _EventAnswer)
+        response = msgspec.convert(document, _EventResponse)
     except msgspec.ValidationError:
         raise Untrusted("the books service returned an event without its receipt") from None
     outcome = checker.receipt_of_place("the books service", response.receipt)

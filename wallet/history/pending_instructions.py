@@ -10,19 +10,19 @@ from msgspec import Struct
 from tallystick.network.proofs.history_entries import Party, PlaceText
 from tallystick.network.wire.transactions import Instruction
 from tallystick.wallet.core.outcomes import Interim
-from tallystick.wallet.history.entries import AsOfAnswer
+from tallystick.wallet.history.entries import AsOfResponse
 from tallystick.wallet.transport.responses import HexText
 
 
-class PendingAnswer(Struct, frozen=True):
+class PendingResponse(Struct, frozen=True):
     payer: Party
     id: HexText
     digest: HexText
 
 
-class PendingPageAnswer(Struct, frozen=True):
-    pending: tuple[PendingAnswer, ...]
-    as_of: AsOfAnswer
+class PendingPageResponse(Struct, frozen=True):
+    pending: tuple[PendingResponse, ...]
+    as_of: AsOfResponse
     next: PlaceText | None = None
 
 

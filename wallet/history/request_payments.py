@@ -6,23 +6,23 @@ from typing import Any
 from msgspec import Struct
 
 from tallystick.network.proofs.history_entries import Minor, PlaceText
-from tallystick.wallet.history.entries import AsOfAnswer, Entry
+from tallystick.wallet.history.entries import AsOfResponse, Entry
 from tallystick.wallet.transport.responses import Text
 
 
-class ProcessingAnswer(Struct, frozen=True):
+class ProcessingResponse(Struct, frozen=True):
     """A payment that is ordered but not final. The payee gets no receipt for it."""
 
     asset: Text
     amount_minor: Minor
 
 
-class RequestPaymentsAnswer(Struct, frozen=True):
+class RequestPaymentsResponse(Struct, frozen=True):
     """One page of the books service's response that lists the payments for a payment request."""
 
     lines: tuple[dict[str, Any], ...]
-    processing: tuple[ProcessingAnswer, ...]
-    as_of: AsOfAnswer
+    processing: tuple[ProcessingResponse, ...]
+    as_of: AsOfResponse
     next: PlaceText | None = None
 
 
@@ -32,5 +32,5 @@ class RequestPayments:
 
     entries: tuple[Entry, ...]
     """Settled payments, oldest first."""
-    processing: tuple[ProcessingAnswer, ...]
-    as_of: AsOfAnswer
+    processing: tuple[ProcessingResponse, ...]
+    as_of: AsOfResponse

@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 _Minor = Annotated[str, Meta(pattern=r"\A[0-9]{1,30}\Z")]
 
 
-class ReturnedAnswer(Struct, frozen=True):
+class ReturnedAmountResponse(Struct, frozen=True):
     """How much of an incoming payment was sent back to the payer: the settled and the pending
     amount, in minor units.
     """

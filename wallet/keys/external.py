@@ -69,7 +69,7 @@ class ExternalSigner:
     @property
     def address(self) -> str:
         """The key's Ethereum address as 40 hex digits. It is not a ledger account id."""
-        return keystore.address_of_public_key(self.key)
+        return keystore.public_key_to_address(self.key)
 
     def sign(self, digest: TxDigest, transaction: Transaction | None = None) -> bytes:
         """Sign a digest, and block until the token or key service responds.

@@ -209,10 +209,10 @@ def derive_address(private_key: bytes) -> str:
     """Return a private key's Ethereum address as 40 hex digits."""
     from coincurve import PublicKey
 
-    return address_of_public_key(PublicKey.from_secret(private_key).format())
+    return public_key_to_address(PublicKey.from_secret(private_key).format())
 
 
-def address_of_public_key(public_key: bytes) -> str:
+def public_key_to_address(public_key: bytes) -> str:
     """Return a public key's Ethereum address (the last 20 bytes of its Keccak hash) in hex."""
     from coincurve import PublicKey
     from sha3 import keccak_256

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from tallystick.network.proofs.payment_details import extract_payment
-from tallystick.network.proofs.uetr_ids import return_ids_of
+from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.network.wire.ids import ParticipantId, PaymentId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.marker_transactions import get_marker_note
@@ -54,7 +54,7 @@ async def fetch_returned_amount(
         Unreachable: Neither the nodes nor the books service can say whether a return exists.
         NotAccepted: With NOT_READY, if only the books service can say, and it is behind.
     """
-    return_ids = return_ids_of(payment.id)
+    return_ids = derive_return_ids(payment.id)
     markers = [outcome for outcome in refund_outcomes if isinstance(outcome, Rejected)]
     # A return that has missed its value date is sent again under the next id.
     for return_id in return_ids:

@@ -49,7 +49,7 @@ from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswe
 from tallystick.wallet.transport.request_ids import request_id, with_request_id
 from tallystick.wallet.transport.responses import (
     STATE_RANK,
-    SubmitAnswer,
+    SubmitResponse,
     SubmitResult,
     read_account_response,
     read_json,
@@ -343,7 +343,7 @@ class RetryingSubmission:
         if the response fails verification.
         """
         try:
-            results = read_json(response, SubmitAnswer).results
+            results = read_json(response, SubmitResponse).results
         except (NotAccepted, Denied) as request_refusal:
             self._handle_refusal(endpoint, response.key, request_refusal, response.retry_after_s)
             return None

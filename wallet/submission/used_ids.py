@@ -33,7 +33,7 @@ from tallystick.wallet.errors import (
     WalletError,
 )
 from tallystick.wallet.submission.batching import UNMERGED_CALLS_MAX, Batch, Batcher, QueueTimeout
-from tallystick.wallet.submission.used_ids_bulk import IDS_MAX, UsedIdsAnswer
+from tallystick.wallet.submission.used_ids_bulk import IDS_MAX, UsedIdsResponse
 from tallystick.wallet.transport import request_ids
 from tallystick.wallet.transport.endpoints import READ, Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import read_json
@@ -102,7 +102,7 @@ class NoOutcome:
         return False
 
 
-class _OtherShard(Unreachable):
+class _ShardNotConfigured(Unreachable):
     """Raised when the network file lists no books instance that has the account. Unlike an outage,
     this lasts, so the wallet must not fall back on the ledger's two days.
     """
@@ -196,7 +196,7 @@ class UsedIds:
         if self._books.known:  # The books service accepts tokens that are bound to accounts.
             try:
                 return await self._look_up_in_books(account, id_)
-            except _OtherShard:
+            except _ShardNotConfigured:
                 raise
             except Unreachable:
                 pass
@@ -265,7 +265,7 @@ class UsedIds:
             return NoOutcome(Word.LEDGER)
         except WalletError as error:
             if error.code == RejectReason.WRONG_SHARD.code:
-                raise _OtherShard(error.message) from None
+                raise _ShardNotConfigured(error.message) from None
             raise Unreachable(
                 "the nodes have pruned old blocks, and the books service lookup failed: "
                 f"{error.message}"
@@ -437,7 +437,7 @@ class _MergedLookup(_ValidatorLookup):
     def _handle_response(self, http_response: HttpAnswer) -> None:
         # An older release lacks the route, and a customer's token may not use it.
         with suppress(NotFound, Denied):
-            response = read_json(http_response, UsedIdsAnswer)
+            response = read_json(http_response, UsedIdsResponse)
             self.used_ids.update(response.used)
             if response.complete:
                 self._unused_keys.add(http_response.key)

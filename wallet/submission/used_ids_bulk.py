@@ -28,7 +28,7 @@ ROUNDS_BEHIND_A_BALANCER: Final = 4
 """Rounds of requests to a load balancer, to collect responses from enough different nodes."""
 
 
-class UsedIdsAnswer(Struct, frozen=True):
+class UsedIdsResponse(Struct, frozen=True):
     """A node's response to a lookup of many ids. `complete` means that it has every block."""
 
     used: tuple[HexText, ...]
@@ -85,7 +85,7 @@ async def _fetch_settled_batch(
             http_response = await _post_id_lookup(
                 endpoints, endpoint, account, ids, "?receipts=yes"
             )
-            response = read_json(http_response, UsedIdsAnswer)
+            response = read_json(http_response, UsedIdsResponse)
             payments = await checker.run(
                 _verify_settled, endpoint.name, checker, digester, account, response
             )
@@ -95,7 +95,7 @@ async def _fetch_settled_batch(
 
 
 def _verify_settled(
-    node: str, checker: Checker, digester: Digester, account: bytes, response: UsedIdsAnswer
+    node: str, checker: Checker, digester: Digester, account: bytes, response: UsedIdsResponse
 ) -> dict[bytes, Settled]:
     """Verify the receipts in a response, and return the account's settled payments by id."""
     transactions = [decode_signed(bytes.fromhex(raw), digester) for raw in response.transactions]
@@ -127,7 +127,7 @@ async def _fetch_used_ids(
     for endpoint in _iter_endpoints(endpoints):
         with suppress(Silent, WalletError):
             http_response = await _post_id_lookup(endpoints, endpoint, account, ids)
-            response = read_json(http_response, UsedIdsAnswer)
+            response = read_json(http_response, UsedIdsResponse)
             if response.complete:
                 responded_keys.add(http_response.key)
                 used_ids |= {bytes.fromhex(hex_id) for hex_id in response.used}

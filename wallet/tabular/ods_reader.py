@@ -316,11 +316,13 @@ def _parse_displayed_number(value: Decimal, text: str) -> DisplayedNumber:
         whole = re.sub("[.,]", "", digits[:separator_index])
         fraction = digits[separator_index + 1 :]
         readings.insert(0, Decimal(f"{whole}.{fraction}"))
-    matching_readings = (reading for reading in readings if _round_like(value, reading) == reading)
+    matching_readings = (
+        reading for reading in readings if _round_as_displayed(value, reading) == reading
+    )
     affixes = " ".join(filter(None, (prefix.strip(), suffix.strip())))
     return DisplayedNumber(text, next(matching_readings, readings[0]), affixes)
 
 
-def _round_like(value: Decimal, displayed: Decimal) -> Decimal:
+def _round_as_displayed(value: Decimal, displayed: Decimal) -> Decimal:
     """Round a cell's stored value to the number of decimal places of its displayed value."""
     return value.quantize(displayed, rounding=ROUND_HALF_UP)

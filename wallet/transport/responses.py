@@ -60,7 +60,7 @@ class SubmitResult(Struct, frozen=True):
     siblings: tuple[HexText, ...] = ()
 
 
-class SubmitAnswer(Struct, frozen=True):
+class SubmitResponse(Struct, frozen=True):
     results: tuple[SubmitResult, ...]
 
 

@@ -121,7 +121,7 @@ async def collect_cosignatures(
     parameters = [part for part in query.split("&") if part not in ("", "read=quorum")]
     parameters.append(f"at={block.header.height}")
     cosigner_path = f"{route}?{'&'.join(parameters)}"
-    await collector.ask_cosigners(candidates, cosigner_path, required_count)
+    await collector.query_cosigners(candidates, cosigner_path, required_count)
     return collector.conclude(required_count)
 
 
@@ -163,7 +163,7 @@ class _SignatureCollector:
             self._responders.add(response.key)
             self._groups[signed.statements].setdefault(signer, _Reply(endpoint, node, signed))
 
-    async def ask_cosigners(self, candidates: list[Endpoint], path: str, needed: int) -> None:
+    async def query_cosigners(self, candidates: list[Endpoint], path: str, needed: int) -> None:
         """Ask candidates until `needed` validators agree with the first one, or none is left."""
         tasks: set[asyncio.Task[None]] = set()
         is_hedging = False
@@ -174,7 +174,7 @@ class _SignatureCollector:
                 while candidates and (
                     is_hedging or len(self._agreeing_signers) + len(tasks) < needed
                 ):
-                    tasks.add(asyncio.create_task(self._ask_cosigner(candidates.pop(0), path)))
+                    tasks.add(asyncio.create_task(self._query_cosigner(candidates.pop(0), path)))
                 done, tasks = await asyncio.wait(
                     tasks,
                     timeout=None if is_hedging else HEDGE_AFTER_S,
@@ -188,7 +188,7 @@ class _SignatureCollector:
             for task in tasks:
                 task.cancel()
 
-    async def _ask_cosigner(self, endpoint: Endpoint, path: str) -> None:
+    async def _query_cosigner(self, endpoint: Endpoint, path: str) -> None:
         """Request one validator's signatures, and record them or the reason for the failure."""
         endpoints = self._endpoints
         timeout_s = endpoints.patience.answer_s + LAG_ALLOWANCE_S

@@ -1,7 +1,7 @@
 """Fetches and verifies proofs of payments and blocks, in batches where possible.
 
 The proofs give each payment's digest, position, accounts, amount, asset and outcome as signed by a
-quorum. `ProvenReads` turns them into JSON-RPC results, and `AddressVerifier` verifies the
+quorum. `VerifiedReads` turns them into JSON-RPC results, and `AddressVerifier` verifies the
 addresses.
 """
 

@@ -1,7 +1,7 @@
 """Parses the payments in the books service's JSON-RPC results, and rebuilds them from receipts.
 
 A result says only where a payment is, which of its legs the caller sees, and which addresses stand
-for their accounts. `ProvenReads` verifies those addresses.
+for their accounts. `VerifiedReads` verifies those addresses.
 """
 
 from collections.abc import Callable, Sequence

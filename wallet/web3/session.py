@@ -58,7 +58,7 @@ from tallystick.wallet.web3.address_owners import AddressVerifier
 from tallystick.wallet.web3.books_rpc import EthereumBooks
 from tallystick.wallet.web3.nonces import new_nonce
 from tallystick.wallet.web3.payments import Payments
-from tallystick.wallet.web3.verified_reads import ProvenReads
+from tallystick.wallet.web3.verified_reads import VerifiedReads
 
 _PRIVATE_KEY_PATTERN: Final = re.compile(r"(0x)?[0-9a-fA-F]{64}")
 
@@ -139,7 +139,7 @@ class Session:
         fetch_height = partial(self._wallet.reader.height, HEIGHT_TIMEOUT_S)
         self._books = EthereumBooks(endpoints, self._wallet.checker, fetch_height)
         self._address_verifier = AddressVerifier(self._wallet, self._books)
-        self._proven_reads = ProvenReads(
+        self._proven_reads = VerifiedReads(
             self._wallet, self._books, self._address_verifier, self.assets
         )
         self._payments = Payments(self._wallet, self.assets)

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 Params: TypeAlias = Sequence[Any]
 
 
-class ProvenReads:
+class VerifiedReads:
     """Serves JSON-RPC reads for one wallet, and verifies each result against receipts."""
 
     def __init__(

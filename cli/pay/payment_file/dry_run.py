@@ -59,7 +59,7 @@ def find_payer_without_key(options: WalletOptions, wallet: "Wallet") -> "Account
                 return wallet.terms.root_account(admitted_bank.id)
     for participant in wallet.banks:
         if address:
-            is_match = address in map(keystore.address_of_public_key, participant.keys)
+            is_match = address in map(keystore.public_key_to_address, participant.keys)
         else:
             is_match = participant.name == options.name
         if is_match:

@@ -22,7 +22,7 @@ from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Witness
 from tallystick.network.wire.transactions.codec import body_id as id_of
 from tallystick.network.wire.transactions.codec import decode, decode_canonical
 from tallystick.network.wire.transactions.field_checks import find_field_error
-from tallystick.node.core.events import BadBody, BodyVerdict, CheckedBody
+from tallystick.node.core.events import BodyVerdict, CheckedBody, InvalidBody
 
 
 class BodyChecker:
@@ -65,19 +65,19 @@ class BodyChecker:
         try:
             transaction = decode(raw) if digest is None else decode_canonical(raw)
         except Refused as error:
-            return BadBody(body_id, error.reason, error.detail)
+            return InvalidBody(body_id, error.reason, error.detail)
         if transaction.chain != self._chain:
-            return BadBody(body_id, RejectReason.WRONG_CHAIN)
+            return InvalidBody(body_id, RejectReason.WRONG_CHAIN)
         if transaction.lane != self._lane:
-            return BadBody(body_id, RejectReason.WRONG_LANE)
+            return InvalidBody(body_id, RejectReason.WRONG_LANE)
         field_error = find_field_error(transaction)
         if field_error is not None:
-            return BadBody(body_id, RejectReason.BAD_FIELD, field_error)
+            return InvalidBody(body_id, RejectReason.BAD_FIELD, field_error)
         if digest is None:
             digest = self._digester.digest(transaction)
         reason = _find_witness_error(transaction.witnesses, digest)
         if reason is not None:
-            return BadBody(body_id, reason)
+            return InvalidBody(body_id, reason)
         idempotency_key = transaction.account + transaction.id
         return CheckedBody(raw, transaction, body_id, digest, idempotency_key)
 

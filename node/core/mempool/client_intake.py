@@ -19,7 +19,7 @@ from tallystick.network.wire.transactions.field_checks import find_recent_unicod
 from tallystick.node.core.block_time import WallClockTracker
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.effects import Answer
-from tallystick.node.core.events import BadBody, BodyVerdict, CheckedBody, Submit
+from tallystick.node.core.events import BodyVerdict, CheckedBody, InvalidBody, Submit
 from tallystick.node.core.mempool.availability_acks import build_accepted_response
 from tallystick.node.core.mempool.durable_batches import Batches
 from tallystick.node.core.mempool.pending_upgrades import explain_readiness_error
@@ -194,7 +194,7 @@ class ClientIntake:
         """
         body_id = body.body_id
         ledger = self.batches.ledger
-        if isinstance(body, BadBody):
+        if isinstance(body, InvalidBody):
             return Answer("refused", body_id, body.reason, body.detail)
         if is_foreign_account(ledger, body.transaction.account, participant):
             # Check this first: the client must not learn the outcome of another bank's payment.

@@ -77,7 +77,7 @@ def run_from(ledger: Ledger, first_height: int) -> bytes:
             break
     peaks = ledger.blocks.history.peaks(first_height) if len(blocks) > 1 else b""
     next_members = ledger.get_epoch_step(block.header.epoch + 1).members if closes_epoch else None
-    block_range = (1, blocks, block.certificate, peaks, next_members)  # a version 1 `BlockRun`
+    block_range = (1, blocks, block.certificate, peaks, next_members)  # a version 1 `BlockRange`
     return _encode((ledger.height, block_range))
 
 

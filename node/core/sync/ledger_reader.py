@@ -42,7 +42,7 @@ from tallystick.network.proofs.receipts import (
     is_outcome_v2,
 )
 from tallystick.network.proofs.signed_notes import SignedNote
-from tallystick.network.proofs.state_map import blind_of
+from tallystick.network.proofs.state_map import derive_blinding_salt
 from tallystick.network.proofs.state_records import FORMAT as RECORD_FORMAT
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.validator_set import MemberSet
@@ -213,7 +213,7 @@ class LedgerReader:
             value = ledger.state.record(key)
         elif row := ledger.state.accounts.get_row(key.removeprefix(ACCOUNT_KEY_PREFIX)):
             value = row.value
-            blind = blind_of(row.seed, row.height)
+            blind = derive_blinding_salt(row.seed, row.height)
         state_proof = ledger.state.map.prove(sha256(key).digest())
         block_proof = self._get_proven_block(ledger.height).proof
         return ProvenRecord(RECORD_FORMAT, 1, key, value, blind, state_proof, block_proof)

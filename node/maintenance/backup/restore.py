@@ -33,7 +33,7 @@ from tallystick.node.maintenance.data_folder import DataFolder
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.segment_files import FILE_BYTES_MAX, decrypt_segment
 from tallystick.node.maintenance.store_factory import Keys
-from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, read_block
 from tallystick.node.maintenance.verify.findings import Depth, Progress, Report, ignore_progress
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.keyring import has_keyring
@@ -239,7 +239,7 @@ def _check_certificate(store: Store, manifest: Manifest) -> None:
         return
     try:
         record = read_block(store, manifest.height)
-    except Damaged as error:
+    except CorruptRowError as error:
         raise OperationalError(f"the backup's last block {error}") from None
     if certificate != record.certificate or record.certificate.height != manifest.height:
         raise OperationalError(

@@ -29,7 +29,7 @@ from tallystick.node.maintenance.backup_segments import SEGMENT, SEGMENT_BYTES, 
 from tallystick.node.maintenance.data_folder import write_file
 from tallystick.node.maintenance.segment_files import encrypt_segment
 from tallystick.node.maintenance.verify.checked_reads import (
-    Damaged,
+    CorruptRowError,
     decode_block_record,
     decode_final_row,
 )
@@ -107,7 +107,7 @@ class BackupWriter:
         try:
             height, block_hash = decode_final_row(self._final_row)
             tip = decode_block_record(self._tip) if self._tip is not None and height else None
-        except Damaged as error:
+        except CorruptRowError as error:
             raise OperationalError(
                 f"the ledger's last final block {error}: run `tallystick ledger verify` first"
             ) from None

@@ -14,7 +14,7 @@ from tallystick.consensus.accountability.double_sign_guard import (
     DoubleSignGuard,
     GuardRecord,
     first_view_in_generation,
-    generation_of,
+    generation_for_view,
 )
 from tallystick.consensus.pbft.state import RECORD as PBFT_RECORD
 from tallystick.consensus.pbft.state import EngineRecord as PbftRecord
@@ -70,7 +70,7 @@ def apply_plan(
     file_record = guard.read()
     stored_record = store.get(schema.GUARD)
     records = [GUARD_RECORD.decode(record) for record in (file_record, stored_record) if record]
-    guard_generations = [generation_of(record.floor) for record in records]
+    guard_generations = [generation_for_view(record.floor) for record in records]
     latest_generation = max([find_ledger_generation(ledger), *guard_generations])
     if latest_generation > plan.generation:
         raise OperationalError(

@@ -44,10 +44,10 @@ from tallystick.node.maintenance.export.tables import (
 from tallystick.node.maintenance.export.working_ledger import WorkingLedger, temporary_store
 from tallystick.node.maintenance.replay import problems
 from tallystick.node.maintenance.replay.certified_blocks import CertifiedChain
-from tallystick.node.maintenance.replay.problems import Problem, ProblemFound
+from tallystick.node.maintenance.replay.problems import Problem, ReplayError
 from tallystick.node.maintenance.replay.state_snapshots import SnapshotWriter, list_snapshots
 from tallystick.node.maintenance.verify.findings import Progress
-from tallystick.node.maintenance.verify.reexecution import NotReproduced
+from tallystick.node.maintenance.verify.reexecution import ReexecutionError
 from tallystick.node.storage.folder_lock import FolderInUse, FolderLock
 
 WORK_FOLDER: Final = ".work"
@@ -91,7 +91,7 @@ class Exporter:
     def run(self) -> None:
         """Export the days that are not exported yet. Completed days are kept if this fails.
 
-        Raises `ProblemFound` if the source is incomplete or forged, `Mismatch` if the existing
+        Raises `ReplayError` if the source is incomplete or forged, `Mismatch` if the existing
         export is damaged, and `OperationalError` or `OSError` if the export cannot run.
         """
         with ExitStack() as stack:
@@ -163,7 +163,7 @@ class Exporter:
         self, working_ledger: WorkingLedger
     ) -> Iterator[tuple[list[BlockRecord], Certificate]]:
         """Yield each next block followed by the blocks up to a certified one, with that
-        certificate. Raises `ProblemFound` when the source ends.
+        certificate. Raises `ReplayError` when the source ends.
         """
         ledger = working_ledger.ledger
         chain = CertifiedChain(working_ledger.epochs, ledger.height, ledger.link)
@@ -190,7 +190,7 @@ class Exporter:
             message = (
                 f"the source ends early, at block {height}: block {ledger.height + 1} is needed"
             )
-        raise ProblemFound(
+        raise ReplayError(
             Problem(problems.ProblemKind.MISSING_BLOCKS, height + 1, message, source_name)
         )
 
@@ -232,13 +232,13 @@ class Exporter:
         own_certificate = certificate if certificate.height == height else None
         try:
             table_rows = working_ledger.execute(record, own_certificate)
-        except NotReproduced as error:
+        except ReexecutionError as error:
             message = f"block {height} is certified, but re-execution rejects it: {error}"
             if self.resumed_at:
                 message += (
                     f". To rule out a damaged saved state, delete {self._work_folder} and run again"
                 )
-            raise ProblemFound(Problem(problems.ProblemKind.DIVERGED, height, message)) from None
+            raise ReplayError(Problem(problems.ProblemKind.DIVERGED, height, message)) from None
         if writers:
             for table, rows in table_rows:
                 writers[table.name].add(rows)

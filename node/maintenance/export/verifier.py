@@ -55,7 +55,7 @@ from tallystick.node.maintenance.export.tables import (
 )
 from tallystick.node.maintenance.export.working_ledger import WorkingLedger, temporary_store
 from tallystick.node.maintenance.verify.findings import Progress
-from tallystick.node.maintenance.verify.reexecution import NotReproduced
+from tallystick.node.maintenance.verify.reexecution import ReexecutionError
 
 _FILES: Final = {MANIFEST_FILE, *(table.file_name for table in TABLES)}
 
@@ -169,7 +169,7 @@ class _DayVerifier:
         )
         try:
             table_rows = self._working_ledger.execute(record, certificate)
-        except NotReproduced as error:
+        except ReexecutionError as error:
             if certificate is None:
                 raise self._blocks.changed_row_error(
                     0, f"re-execution rejects the block: {error}"

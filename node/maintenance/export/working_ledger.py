@@ -44,7 +44,7 @@ from tallystick.node.maintenance.replay.state_snapshots import (
     build_head,
 )
 from tallystick.node.maintenance.store_factory import create_scratch_store
-from tallystick.node.maintenance.verify.reexecution import NotReproduced, reexecute
+from tallystick.node.maintenance.verify.reexecution import ReexecutionError, reexecute
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 
 UNSAVED_ROWS_MAX: Final = 8_192
@@ -109,7 +109,7 @@ class WorkingLedger:
     ) -> Sequence[tuple[Table, list[Row]]]:
         """Execute the next block and return its rows. `certificate` is its own certificate, if any.
 
-        Raises `NotReproduced` if the block is invalid or gives a different result, and
+        Raises `ReexecutionError` if the block is invalid or gives a different result, and
         `OperationalError` if it upgrades to a protocol level that this release lacks.
         """
         ledger = self.ledger
@@ -121,7 +121,7 @@ class WorkingLedger:
         if isinstance(first_transaction, RaiseLevel) and first_transaction.level > NEWEST:
             raise OperationalError(unsupported_level_message(first_transaction.level))
         if record.header.time_ms < ledger.time_ms:
-            raise NotReproduced("its time is before its parent's", diverged=True)
+            raise ReexecutionError("its time is before its parent's", diverged=True)
         layer = reexecute(ledger, record, bodies)
         if BANKS_KEY in layer.changes.records:
             self._banks = build_bank_names(ledger.genesis, layer.changes.records[BANKS_KEY])
@@ -129,7 +129,7 @@ class WorkingLedger:
         try:
             ledger.apply(layer.link, certificate or record.certificate)
         except InvariantError as error:
-            raise NotReproduced(str(error), diverged=True) from None
+            raise ReexecutionError(str(error), diverged=True) from None
         if (next_members := layer.changes.next_members) is not None:
             self.epochs.add_validator_set(next_members, layer.result.next_epoch)
         self._last_record = layer.record

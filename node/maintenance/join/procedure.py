@@ -26,7 +26,7 @@ from tallystick.node.maintenance.prune.block_completion import (
     fill_missing_transactions,
 )
 from tallystick.node.maintenance.store_factory import Keys
-from tallystick.node.maintenance.verify.checked_reads import Damaged
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError
 from tallystick.node.maintenance.verify.findings import Depth, Progress, Report, ignore_progress
 from tallystick.node.maintenance.verify.procedure import verify
 
@@ -139,7 +139,7 @@ async def _download_snapshot(
                 fill_missing_transactions(target, archived_blocks.find_records, fetcher.progress)
             await fill_from_validators(target, fetcher.sources, fetcher.progress)
         return height
-    except (Refused, Damaged) as error:
+    except (Refused, CorruptRowError) as error:
         staging.delete()
         raise OperationalError(
             f"previously downloaded data is damaged ({error}) and has been discarded: run the "

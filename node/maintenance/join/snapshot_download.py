@@ -40,7 +40,7 @@ from tallystick.node.core.messages import (
 from tallystick.node.maintenance.join.snapshot_import import BoundaryTooRecent, SnapshotBuilder
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.block_completion import LocalBlocks
-from tallystick.node.maintenance.verify.checked_reads import Damaged
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError
 from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 
@@ -339,7 +339,9 @@ class SnapshotFetcher:
             if usable_peers <= pruned_peers:
                 if self.local_blocks is not None:
                     raise BoundaryTooRecent(f"no validator has block {builder.height + 1}")
-                raise Damaged(f"the validators no longer have blocks below {first_available}")
+                raise CorruptRowError(
+                    f"the validators no longer have blocks below {first_available}"
+                )
         self._record_failure()
         return False
 

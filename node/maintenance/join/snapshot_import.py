@@ -48,7 +48,7 @@ from tallystick.node.core.sync.snapshot_server import STATE_TABLES
 from tallystick.node.maintenance.backup_segments import Row
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.verify.chain_checks import check_state
-from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, read_block
 from tallystick.node.maintenance.verify.findings import Depth, Findings
 from tallystick.node.maintenance.verify.row_checks import find_row_error
 from tallystick.node.maintenance.verify.validator_sets import Epochs
@@ -75,7 +75,7 @@ DELETE_BATCH_ROWS = 4_096
 """Rows deleted per write when discarding a state."""
 
 
-class BoundaryTooRecent(Damaged):
+class BoundaryTooRecent(CorruptRowError):
     """Raised when a snapshot's block history is authentic but too short: it omits recent blocks
     that no honest validator would have pruned yet.
     """

@@ -31,7 +31,7 @@ from tallystick.node.maintenance.segment_files import (
     encrypt_segment,
 )
 from tallystick.node.maintenance.store_factory import Keys
-from tallystick.node.maintenance.verify.checked_reads import Damaged, decode_block_record
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, decode_block_record
 
 CACHED_FILES_MAX: Final = 4
 """Number of archive files cached in memory, 4 MiB each."""
@@ -164,7 +164,7 @@ class ArchivedBlocks:
                 return advance_boundary(
                     boundary, records[-1].header, records[-1].result, block_hashes
                 )
-            except (Damaged, Refused, InvariantError, KeyError) as error:
+            except (CorruptRowError, Refused, InvariantError, KeyError) as error:
                 self.read_errors[file.path] = f"{file.path}: {error}"
         return None
 
@@ -177,7 +177,7 @@ class ArchivedBlocks:
             if height <= file.last_height and (row := self._load_rows(file).get(key)):
                 try:
                     yield decode_block_record(row)
-                except Damaged as error:
+                except CorruptRowError as error:
                     self.read_errors[file.path] = f"{file.path}: block {height} {error}"
 
     def _load_rows(self, file: ArchiveFile) -> dict[bytes, bytes]:

@@ -32,7 +32,7 @@ from tallystick.node.maintenance.prune.unarchive import (
     find_unreadable_files,
     parse_archive_rows,
 )
-from tallystick.node.maintenance.verify.checked_reads import Damaged
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError
 from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 from tallystick.node.storage.memory_store import MemoryStore
 
@@ -141,7 +141,7 @@ def _build_placeholder_ledger(
             continue
         try:
             _, records = parse_archive_rows(file, archive.read_rows(file))
-        except (Damaged, Refused):
+        except (CorruptRowError, Refused):
             continue
         for record in reversed(records):
             header = record.header

@@ -41,7 +41,11 @@ from tallystick.node.core.sync.block_outlines import build_outline, has_all_bodi
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.archive import ArchivedBlocks
-from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block, read_boundary
+from tallystick.node.maintenance.verify.checked_reads import (
+    CorruptRowError,
+    read_block,
+    read_boundary,
+)
 from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 
 STEP_BLOCKS: Final = 64
@@ -76,7 +80,7 @@ class LocalBlocks:
         """
         try:
             boundary = None if self._source is None else read_boundary(self._source)
-        except Damaged:
+        except CorruptRowError:
             return False
         archived = self._archived
         return (
@@ -92,7 +96,7 @@ class LocalBlocks:
         Implements `RecordFinder`.
         """
         if self._source is not None:
-            with suppress(Damaged):
+            with suppress(CorruptRowError):
                 yield read_block(self._source, height)
         if self._archived is not None:
             yield from self._archived.find_records(height)
@@ -105,7 +109,7 @@ class LocalBlocks:
         pruned. If the ledger is unreadable, the end of the archive is used instead.
         """
         if self._source is not None:
-            with suppress(Damaged):
+            with suppress(CorruptRowError):
                 return (read_boundary(self._source),)
         boundary = (
             None if self._archived is None else self._archived.find_end_boundary(genesis_link)
@@ -118,7 +122,7 @@ class LocalBlocks:
         """
         try:
             return [self._read_epoch_step(index + 1) for index in range(epoch)]
-        except Damaged:
+        except CorruptRowError:
             return None
 
     def _read_epoch_step(self, epoch: int) -> EpochStep:
@@ -129,10 +133,10 @@ class LocalBlocks:
                 else self._source.get(schema.height_key(schema.EPOCH, epoch))
             )
             if stored is None:
-                raise Damaged(f"the validator set of epoch {epoch} is missing")
+                raise CorruptRowError(f"the validator set of epoch {epoch} is missing")
             return EPOCH_STEP.decode(stored)
         except (OperationalError, Refused) as error:
-            raise Damaged(str(error)) from None
+            raise CorruptRowError(str(error)) from None
 
     def read_outlines(self, height: int) -> Outlines | None:
         """Read a range of local blocks, without their transactions, in the format in which a
@@ -153,7 +157,7 @@ class LocalBlocks:
                     if record.result.next_epoch != NO_CHANGE:
                         next_members = self._read_epoch_step(header.epoch + 1).members
                     blocks = tuple(map(build_outline, records))
-                except (Damaged, Refused, ValueError):
+                except (CorruptRowError, Refused, ValueError):
                     return None
                 return Outlines(height, header.height, blocks, certificate, next_members)
         return None

@@ -49,7 +49,11 @@ from tallystick.node.core.sync.block_outlines import get_body_ids
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES, Row
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.verify.checked_reads import Damaged, decode_final_row, read_block
+from tallystick.node.maintenance.verify.checked_reads import (
+    CorruptRowError,
+    decode_final_row,
+    read_block,
+)
 from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 
 STEP_ROWS: Final = 1_024
@@ -337,7 +341,7 @@ class _DeletionSteps:
 def _read_final_height(store: Store) -> int:
     try:
         return decode_final_row(store.get(schema.FINAL))[0]
-    except Damaged as error:
+    except CorruptRowError as error:
         raise OperationalError(f"the database record of the last final block {error}") from None
 
 
@@ -357,7 +361,7 @@ def _has_ended_before(store: Store, digest: bytes, time_ms: int) -> bool:
 def _require_block(store: Store, height: int) -> BlockRecord:
     try:
         return read_block(store, height)
-    except Damaged as error:
+    except CorruptRowError as error:
         raise OperationalError(
             f"block {height} {error}: run `tallystick ledger verify` for details"
         ) from None

@@ -45,7 +45,7 @@ from tallystick.node.maintenance.prune.block_completion import fill_missing_tran
 from tallystick.node.maintenance.prune.pruner import PruneResult
 from tallystick.node.maintenance.verify.chain_checks import ChainVerifier
 from tallystick.node.maintenance.verify.checked_reads import (
-    Damaged,
+    CorruptRowError,
     decode_block_record,
     read_block,
 )
@@ -118,7 +118,7 @@ def find_unreadable_files(
                 parse_archive_rows(file, archive.read_rows(file))
             except OperationalError as error:
                 errors[file.path] = str(error)
-            except (Damaged, Refused) as exc:
+            except (CorruptRowError, Refused) as exc:
                 detail = exc.detail if isinstance(exc, Refused) else str(exc)
                 errors[file.path] = f"{file.path}: {detail}"
     return errors
@@ -183,13 +183,13 @@ def build_restore_rows(
             load_boundary(store), "pruned ledger has no pruning boundary"
         )
         if compute_link(records[-1].header, records[-1].result) != ledger_boundary.link:
-            raise Damaged(
+            raise CorruptRowError(
                 f"block {first_height - 1} is not the parent of this ledger's first block"
             )
         pairs = {key: row for record in records for key, row in _build_block_rows(record).items()}
         chain = [*records, *_iter_certifying_blocks(store, records)]
         _verify_blocks(store, genesis, boundary, chain, check_vote)
-    except Damaged as damage:
+    except CorruptRowError as damage:
         raise OperationalError(f"{path}: {damage}") from None
     except Refused as refusal:
         raise OperationalError(f"{path}: {refusal.detail}") from None
@@ -205,8 +205,8 @@ def build_restore_rows(
 def parse_archive_rows(
     file: ArchiveFile, rows: list[Row]
 ) -> tuple[PruningBoundary | None, list[BlockRecord]]:
-    """Return an archive file's pruning boundary and blocks. Raises `Damaged` if the blocks do not
-    match the file name.
+    """Return an archive file's pruning boundary and blocks. Raises `CorruptRowError` if the blocks
+    do not match the file name.
     """
     boundary = None
     if rows and rows[0][0] == schema.HORIZON:
@@ -215,12 +215,12 @@ def parse_archive_rows(
     heights = range(file.first_height, file.last_height + 1)
     first_height = 1 if boundary is None else boundary.first
     if len(rows) != len(heights) or first_height != file.first_height:
-        raise Damaged("the archive file's blocks do not match the range in its name")
+        raise CorruptRowError("the archive file's blocks do not match the range in its name")
     records = []
     for (key, value), height in zip(rows, heights, strict=True):
         record = decode_block_record(value)
         if key != schema.height_key(schema.BLOCK, height) or record.header.height != height:
-            raise Damaged("the archive file's blocks do not match the range in its name")
+            raise CorruptRowError("the archive file's blocks do not match the range in its name")
         records.append(record)
     return boundary, records
 
@@ -257,7 +257,7 @@ def _verify_blocks(
     records: list[BlockRecord],
     check_vote: Verify,
 ) -> None:
-    """Verify the blocks as a standalone ledger. Raises `Damaged` on any error."""
+    """Verify the blocks as a standalone ledger. Raises `CorruptRowError` on any error."""
     scratch_store = MemoryStore(dict(store.scan(schema.EPOCH)))
     for record in records:
         scratch_store.write([_build_block_rows(record)])
@@ -272,7 +272,7 @@ def _verify_blocks(
     verifier.complete_from = heights.stop  # any of these blocks may lack its transactions
     verifier.run(heights, ignore_progress)
     if findings.items:
-        raise Damaged(findings.items[0].describe())
+        raise CorruptRowError(findings.items[0].describe())
 
 
 def _is_id_reused(store: Store, key: bytes, first: int) -> bool:

@@ -21,7 +21,7 @@ from tallystick.node.core.sync.block_outlines import has_all_bodies
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES, Row
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.verify.checked_reads import (
-    Damaged,
+    CorruptRowError,
     read,
     read_block,
     read_boundary,
@@ -38,7 +38,9 @@ def archive_intact_blocks(source: Store, archive: Archive, heights: range) -> se
     skipped.
     """
     archived_heights: set[int] = set()
-    with suppress(Damaged, InvariantError):  # later blocks cannot be chained without their hashes
+    with suppress(
+        CorruptRowError, InvariantError
+    ):  # later blocks cannot be chained without their hashes
         for first_height, last_height, rows in _iter_segments(source, heights):
             archive.write_segment(first_height, last_height, rows)
             archived_heights.update(range(first_height, last_height + 1))
@@ -92,13 +94,13 @@ def _build_boundary_rows(boundary: PruningBoundary | None) -> list[Row]:
 def _require_block_hash(source: Store, height: int) -> bytes:
     link = read(source, schema.height_key(schema.LINK, height))
     if link is None:
-        raise Damaged(f"the block hash for height {height} is missing")
+        raise CorruptRowError(f"the block hash for height {height} is missing")
     return link
 
 
 def _read_full_block(source: Store, height: int) -> BlockRecord | None:
     try:
         record = read_block(source, height)
-    except Damaged:
+    except CorruptRowError:
         return None
     return record if has_all_bodies(record) else None

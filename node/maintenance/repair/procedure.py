@@ -34,7 +34,7 @@ from tallystick.node.maintenance.prune.block_completion import (
 )
 from tallystick.node.maintenance.prune.unarchive import restore_windows
 from tallystick.node.maintenance.repair.block_salvage import archive_intact_blocks
-from tallystick.node.maintenance.repair.rebuild import AskPeers, LedgerRebuilder
+from tallystick.node.maintenance.repair.rebuild import FetchPeerBlocks, LedgerRebuilder
 from tallystick.node.maintenance.repair.safety_state import (
     Commitments,
     VoteRecordLost,
@@ -42,7 +42,7 @@ from tallystick.node.maintenance.repair.safety_state import (
 )
 from tallystick.node.maintenance.store_factory import Keys
 from tallystick.node.maintenance.verify.checked_reads import (
-    Damaged,
+    CorruptRowError,
     find_highest_height,
     find_lowest_height,
     read,
@@ -101,7 +101,7 @@ class RepairResult:
 
 async def repair(
     node: RepairTarget,
-    fetch_blocks: AskPeers | None,
+    fetch_blocks: FetchPeerBlocks | None,
     progress: Progress = ignore_progress,
     *,
     rebuild: bool = False,
@@ -136,7 +136,7 @@ async def repair(
 async def repair_locked_folder(
     folder: Folder,
     node: RepairTarget,
-    fetch_blocks: AskPeers | None,
+    fetch_blocks: FetchPeerBlocks | None,
     progress: Progress,
     rebuild: bool,
     discard_pending: bool,
@@ -293,7 +293,7 @@ async def _download_snapshot(fetcher: SnapshotFetcher) -> list[int]:
         if fill_missing_transactions(target, local_blocks.find_records, fetcher.progress):
             fetched_heights = await fill_from_validators(target, fetcher.sources, fetcher.progress)
         restore_windows(target, fetcher.genesis)
-    except (Refused, Damaged) as error:
+    except (Refused, CorruptRowError) as error:
         raise OperationalError(
             f"previously downloaded data is damaged ({error}): remove the `repair` folder next "
             "to the ledger and run the command again"
@@ -324,7 +324,7 @@ def _salvage_old_blocks(
     for height in heights:
         if height in archived_heights:
             continue
-        with suppress(Damaged):
+        with suppress(CorruptRowError):
             if has_all_bodies(read_block(source, height)):
                 unarchived_heights.append(height)
     return tuple(unarchived_heights)
@@ -339,7 +339,7 @@ def _read_raft_final_height(source: Store) -> int:
     try:
         stored = read(source, schema.ENGINE)
         return 0 if stored is None else RAFT_RECORD.decode(stored).final_height
-    except (Damaged, Refused):
+    except (CorruptRowError, Refused):
         return 0
 
 
@@ -351,7 +351,7 @@ def _lacks_blocks(source: Store | None) -> bool:
         if source is None or read_boundary(source) is not None:
             return source is not None
         return (read(source, schema.COMPLETE_FROM) or b"") > (1).to_bytes(8, "big")
-    except Damaged:
+    except CorruptRowError:
         return True
 
 

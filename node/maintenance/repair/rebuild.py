@@ -33,7 +33,7 @@ REQUEST_ATTEMPTS_MAX = 12
 validators.
 """
 
-AskPeers = Callable[[int], Awaitable[Blocks | None]]
+FetchPeerBlocks = Callable[[int], Awaitable[Blocks | None]]
 """Callback that requests blocks from the next peer, starting at a height. Returns None on
 timeout.
 """
@@ -48,7 +48,7 @@ class LedgerRebuilder:
     genesis: Genesis
     source: Store | None
     target: WritableStore
-    request_blocks: AskPeers | None = None
+    request_blocks: FetchPeerBlocks | None = None
     verify: Verify = verify_vote
     local_blocks: LocalBlocks | None = None
     """All local sources of blocks, or None to use only `source`."""

@@ -16,7 +16,7 @@ from tallystick.network.wire.genesis import EngineName
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import BLOCK_DATA
 from tallystick.node.core.ports import Store
-from tallystick.node.maintenance.verify.checked_reads import Damaged, read
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, read
 from tallystick.node.maintenance.verify.row_checks import find_row_error
 
 SPARE_ID_ADVICE = (
@@ -63,7 +63,7 @@ def recover_commitments(
     for key, name in ((schema.GUARD, "guard"), (schema.ENGINE, "consensus")):
         try:
             value = read(store, key)
-        except Damaged as error:
+        except CorruptRowError as error:
             raise VoteRecordLost(f"the database's {name} record is damaged: {error}") from None
         if value is None:
             continue
@@ -91,7 +91,7 @@ def _read_optional_rows(store: Store, engine: EngineName) -> dict[bytes, bytes]:
     for key in (schema.CHECKPOINT_SHARE, schema.CHECKPOINT_NEWEST, schema.PEER_STATEMENTS):
         try:
             value = read(store, key)
-        except Damaged:
+        except CorruptRowError:
             continue
         if value is not None and find_row_error(key, value, engine) is None:
             rows[key] = value

@@ -12,7 +12,7 @@ from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.transactions.codec import body_ids
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.prune.archive_check import CERTIFICATE_DISTANCE_MAX
-from tallystick.node.maintenance.replay.problems import Problem, ProblemFound, ProblemKind
+from tallystick.node.maintenance.replay.problems import Problem, ProblemKind, ReplayError
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 
 
@@ -32,7 +32,7 @@ class CertifiedChain:
     def add(self, source: str, record: BlockRecord) -> list[tuple[str, BlockRecord]]:
         """Verify the next block, and return the blocks that are now certified with their sources.
 
-        Raises `ProblemFound` if the block, its contents or its certificate are not authentic.
+        Raises `ReplayError` if the block, its contents or its certificate are not authentic.
         """
         header = record.header
         height = self._height + 1
@@ -89,9 +89,9 @@ class CertifiedChain:
                 reason = error.detail
         if reason is not None:
             message = f"block {height} has an invalid certificate: {reason}"
-            raise ProblemFound(Problem(ProblemKind.BAD_CERTIFICATE, height, message, source))
+            raise ReplayError(Problem(ProblemKind.BAD_CERTIFICATE, height, message, source))
         self._last_verified_certificate = certificate
 
 
-def _bad_block_error(height: int, detail: str, source: str) -> ProblemFound:
-    return ProblemFound(Problem(ProblemKind.BAD_BLOCK, height, f"block {height} {detail}", source))
+def _bad_block_error(height: int, detail: str, source: str) -> ReplayError:
+    return ReplayError(Problem(ProblemKind.BAD_BLOCK, height, f"block {height} {detail}", source))

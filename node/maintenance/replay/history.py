@@ -21,11 +21,11 @@ from tallystick.node.core.ledger.state_loader import check_network
 from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.block_outlines import has_all_bodies
 from tallystick.node.maintenance.prune.archive import Archive, ArchiveFile
-from tallystick.node.maintenance.replay.problems import Problem, ProblemFound, ProblemKind
+from tallystick.node.maintenance.replay.problems import Problem, ProblemKind, ReplayError
 from tallystick.node.maintenance.replay.state_snapshots import Snapshot, State, StoredState
-from tallystick.node.maintenance.segment_files import KeyMissing
+from tallystick.node.maintenance.segment_files import MissingKeyError
 from tallystick.node.maintenance.verify.checked_reads import (
-    Damaged,
+    CorruptRowError,
     decode_block_record,
     find_last_final_block,
     find_lowest_height,
@@ -143,7 +143,7 @@ class History:
     def _check_chain(self, name: str, chain: int) -> None:
         expected = chain_of(genesis_hash(self.genesis))
         if chain != expected:
-            raise _OtherNetwork(
+            raise _WrongNetwork(
                 f"{name} belongs to a different network (chain {chain}) than the genesis file "
                 f"(chain {expected}). Use the genesis file of the network that it comes from"
             )
@@ -171,14 +171,14 @@ class History:
         """Yield consecutive blocks from height `first`, each from the first source that has a
         complete copy. The caller decides when to stop.
 
-        Raises `ProblemFound` at the first height that no source can supply, which includes the one
-        after the last block, and `KeyMissing` if a file's key was not given.
+        Raises `ReplayError` at the first height that no source can supply, which includes the one
+        after the last block, and `MissingKeyError` if a file's key was not given.
         """
         reader = _BlockReader(self._ranges, first)
         for height in count(first):
             block, problems = reader.read(height)
             if block is None:
-                raise ProblemFound(problems[0] if problems else self._describe_gap(reader, height))
+                raise ReplayError(problems[0] if problems else self._describe_gap(reader, height))
             yield block
 
     def _describe_gap(self, reader: "_BlockReader", gap_start: int) -> Problem:
@@ -239,9 +239,9 @@ class _BlockReader:
                 if row is None:
                     continue
                 record = decode_block_record(row)
-            except KeyMissing:
+            except MissingKeyError:
                 raise
-            except (OperationalError, Damaged) as error:
+            except (OperationalError, CorruptRowError) as error:
                 message = f"block {height} is unreadable: {error}"
                 problems.append(Problem(ProblemKind.BAD_BLOCK, height, message, source.name))
                 continue
@@ -262,7 +262,7 @@ def _get_file_size(file: ArchiveFile) -> int:
         return 0  # the replay reports the file when it reads it
 
 
-class _OtherNetwork(OperationalError):
+class _WrongNetwork(OperationalError):
     """Raised when a source belongs to another network."""
 
 
@@ -271,7 +271,7 @@ def _ignore_damage() -> Iterator[None]:
     """Ignore damage while probing a source, because the replay reports it with its height."""
     try:
         yield
-    except (KeyMissing, _OtherNetwork):
+    except (MissingKeyError, _WrongNetwork):
         raise
-    except (OperationalError, Damaged):
+    except (OperationalError, CorruptRowError):
         return

@@ -31,7 +31,7 @@ class Problem:
         return f"{self.what} (in {self.source})" if self.source else self.what
 
 
-class ProblemFound(Exception):
+class ReplayError(Exception):
     """Raised when a problem prevents further reading or execution."""
 
     def __init__(self, problem: Problem) -> None:

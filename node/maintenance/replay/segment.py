@@ -40,7 +40,7 @@ from tallystick.node.core.ports import Pairs
 from tallystick.node.maintenance.backup_segments import SEGMENT, Row
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.replay.certified_blocks import CertifiedChain
-from tallystick.node.maintenance.replay.problems import Problem, ProblemFound, ProblemKind
+from tallystick.node.maintenance.replay.problems import Problem, ProblemKind, ReplayError
 from tallystick.node.maintenance.replay.state_checks import describe_differences, verify_head
 from tallystick.node.maintenance.replay.state_snapshots import (
     MARK_KEY,
@@ -51,9 +51,9 @@ from tallystick.node.maintenance.replay.state_snapshots import (
     build_head,
 )
 from tallystick.node.maintenance.store_factory import create_scratch_store
-from tallystick.node.maintenance.verify.checked_reads import Damaged, decode_block_record
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, decode_block_record
 from tallystick.node.maintenance.verify.findings import Findings
-from tallystick.node.maintenance.verify.reexecution import NotReproduced, reexecute
+from tallystick.node.maintenance.verify.reexecution import ReexecutionError, reexecute
 from tallystick.node.maintenance.verify.row_checks import find_row_error
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 from tallystick.node.maintenance.verify.window_checks import check_windows
@@ -135,7 +135,7 @@ class SegmentExecutor:
             return None
         try:
             self._epochs = verify_head(self._genesis, head, height, self._check_vote)
-        except Damaged as error:
+        except CorruptRowError as error:
             return str(error)
         self._live_filter = LiveRowFilter.for_block_time(
             head.horizon.header.time_ms, self._genesis.parameters
@@ -199,7 +199,7 @@ class SegmentExecutor:
                 for origin, record in self._chain.add(source, decode_block_record(row)):
                     if record.header.height <= last_height:
                         self._execute_block(origin, record)
-        except ProblemFound as error:
+        except ReplayError as error:
             self._problem = error.problem
         ledger = self._ledger
         pairs = ledger.rows.drain()
@@ -230,12 +230,12 @@ class SegmentExecutor:
             raise OperationalError(unsupported_level_message(first_transaction.level))
         try:
             if record.header.time_ms < ledger.time_ms:
-                raise NotReproduced("its time is before its parent's", diverged=True)
+                raise ReexecutionError("its time is before its parent's", diverged=True)
             layer = reexecute(ledger, record, bodies)
             ledger.apply(layer.link, record.certificate)
-        except (NotReproduced, InvariantError) as error:
+        except (ReexecutionError, InvariantError) as error:
             message = f"block {height} is certified, but re-execution rejects it: {error}"
-            raise ProblemFound(Problem(ProblemKind.DIVERGED, height, message, source)) from None
+            raise ReplayError(Problem(ProblemKind.DIVERGED, height, message, source)) from None
         if (next_members := layer.changes.next_members) is not None:
             self._epochs.add_validator_set(next_members, layer.result.next_epoch)
         replayed = require_present(layer.record, "a final block has no record")
@@ -248,7 +248,7 @@ class SegmentExecutor:
             for index in range(len(raw_bodies))
         ):
             message = f"block {height} has altered findings or ended payments"
-            raise ProblemFound(Problem(ProblemKind.BAD_BLOCK, height, message, source))
+            raise ReplayError(Problem(ProblemKind.BAD_BLOCK, height, message, source))
 
     # The resulting state
 
@@ -276,7 +276,7 @@ class SegmentExecutor:
             return "its block or history tree differs from the result of re-execution"
         try:
             verify_head(self._genesis, head, self._ledger.height, self._check_vote)
-        except Damaged as error:
+        except CorruptRowError as error:
             return str(error)
         return None
 

@@ -11,11 +11,11 @@ from typing import Any, Final, TypeVar
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.maintenance.replay.history import History
-from tallystick.node.maintenance.replay.problems import Problem, ProblemFound, ProblemKind
+from tallystick.node.maintenance.replay.problems import Problem, ProblemKind, ReplayError
 from tallystick.node.maintenance.replay.segment import ReplayPosition
 from tallystick.node.maintenance.replay.state_snapshots import SnapshotWriter, State
 from tallystick.node.maintenance.replay.workers import Worker
-from tallystick.node.maintenance.segment_files import KeyMissing
+from tallystick.node.maintenance.segment_files import MissingKeyError
 from tallystick.node.maintenance.store_factory import Keys
 
 T = TypeVar("T")
@@ -58,7 +58,7 @@ class SegmentResult:
     snapshot_paths: list[Path] = field(default_factory=list)
 
 
-class _WrongState(Exception):
+class _InvalidState(Exception):
     """Raised with a description of what is wrong with a state."""
 
 
@@ -94,7 +94,7 @@ class SegmentFeed:
 
     async def _call_and_check(self, method: str, *arguments: object) -> None:
         if (error_message := await self.worker.call(method, *arguments)) is not None:
-            raise _WrongState(error_message)
+            raise _InvalidState(error_message)
 
     async def _load_start_state(self) -> bool:
         """Load the segment's starting state into the worker. Return False if it is invalid."""
@@ -108,7 +108,7 @@ class SegmentFeed:
             for chunk in _iter_state_chunks(state):
                 await self._call_and_check("load", chunk)
             await self._call_and_check("open")
-        except _WrongState as error:
+        except _InvalidState as error:
             self._record_wrong_state(state, [str(error)])
             return False
         return True
@@ -118,7 +118,7 @@ class SegmentFeed:
             await self._call_and_check("begin_comparison", _read_state(state.head), detailed)
             for chunk in _iter_state_chunks(state):
                 await self._call_and_check("compare", chunk)
-        except _WrongState as error:
+        except _InvalidState as error:
             return [str(error)]
         differences: list[str] = await self.worker.call("end_comparison")
         return differences
@@ -139,7 +139,7 @@ class SegmentFeed:
                         return position
                 if takes_snapshot and self.output is not None:
                     await self._write_snapshot(self.output)
-        except ProblemFound as error:
+        except ReplayError as error:
             read_problem = error.problem
         for call in calls:
             await call
@@ -183,7 +183,7 @@ class SegmentFeed:
                 if takes_snapshot or size >= BATCH_BYTES:
                     yield batch, takes_snapshot
                     batch, size = [], 0
-        except ProblemFound:
+        except ReplayError:
             yield batch, False
             raise
         yield batch, False
@@ -202,10 +202,10 @@ class SegmentFeed:
 def _read_state(reader: Callable[[], T]) -> T:
     try:
         return reader()
-    except KeyMissing:
+    except MissingKeyError:
         raise
     except OperationalError as error:
-        raise _WrongState(str(error)) from None
+        raise _InvalidState(str(error)) from None
 
 
 def _iter_state_chunks(state: State) -> Iterator[bytes]:

@@ -55,7 +55,7 @@ class SnapshotPolicy:
     bytes_max: int
 
 
-class SnapshotKeeper:
+class SnapshotService:
     """Background service that writes snapshots. Call its methods on the event loop thread."""
 
     def __init__(

@@ -11,36 +11,36 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.replay.state_snapshots import TABLES, Head, LiveRowFilter
-from tallystick.node.maintenance.verify.checked_reads import Damaged, decode_account_row
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, decode_account_row
 from tallystick.node.maintenance.verify.reexecution import iter_differing_rows
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 
 
 def verify_head(genesis: Genesis, head: Head, height: int, check_vote: Verify) -> Epochs:
     """Verify from genesis that `head` is a certified block at `height`, and return the validator
-    sets. Raises `Damaged` otherwise.
+    sets. Raises `CorruptRowError` otherwise.
     """
     epochs = Epochs(genesis, check_vote)
     boundary = head.horizon
     certificate = head.certificate
     if boundary.header.height != height:
-        raise Damaged(f"it contains the state of block {boundary.header.height}")
+        raise CorruptRowError(f"it contains the state of block {boundary.header.height}")
     epoch_numbers = [step.members.epoch for step in head.epochs]
     is_consecutive = epoch_numbers == list(range(1, len(epoch_numbers) + 1))
     if len(epoch_numbers) != boundary.epoch or not is_consecutive:
-        raise Damaged("its list of validator sets is incomplete")
+        raise CorruptRowError("its list of validator sets is incomplete")
     certified_fields = certificate.commits, certificate.epoch, certificate.height, certificate.link
     if certified_fields != (True, boundary.header.epoch, height, boundary.link):
-        raise Damaged("its certificate is not for its block")
+        raise CorruptRowError("its certificate is not for its block")
     try:
         for step in head.epochs:
             epochs.apply_epoch_step(step)
         epochs.verify_certificate(certificate)
         Peaks(boundary.first, boundary.peaks)  # the constructor validates them
     except Refused as error:
-        raise Damaged(f"it has an invalid certificate: {error.detail}") from None
+        raise CorruptRowError(f"it has an invalid certificate: {error.detail}") from None
     except InvariantError:
-        raise Damaged("its history tree does not match its height") from None
+        raise CorruptRowError("its history tree does not match its height") from None
     return epochs
 
 
@@ -84,7 +84,7 @@ def _describe_key(key: bytes) -> str:
 
 def _describe_difference(key: bytes, claimed_value: bytes, executed_value: bytes) -> str:
     if key[:1] == schema.ACCOUNT:
-        with suppress(Damaged, Refused):
+        with suppress(CorruptRowError, Refused):
             claimed_balances = _decode_balances(claimed_value)
             executed_balances = _decode_balances(executed_value)
             for asset in sorted(claimed_balances.keys() | executed_balances.keys()):

@@ -35,7 +35,7 @@ from tallystick.node.maintenance.segment_files import (
     encrypt_segment,
 )
 from tallystick.node.maintenance.store_factory import Keys
-from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, read_block
 
 T = TypeVar("T")
 
@@ -151,7 +151,7 @@ class StoredState:
                 raise OperationalError(f"the stored block hashes do not reach block {self.height}")
             peaks = history.peaks(self.height + 1)
             return build_head(self.store, read_block(self.store, self.height), peaks)
-        except (Damaged, Refused) as error:
+        except (CorruptRowError, Refused) as error:
             raise OperationalError(f"its last block or a validator set: {error}") from None
 
     def chunks(self) -> Iterator[bytes]:

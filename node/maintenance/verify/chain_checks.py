@@ -39,7 +39,7 @@ from tallystick.node.core.ledger.state_loader import iter_state_leaves
 from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.block_outlines import has_all_bodies
 from tallystick.node.maintenance.verify.checked_reads import (
-    Damaged,
+    CorruptRowError,
     decode_account_row,
     read,
     read_block,
@@ -132,7 +132,7 @@ class ChainVerifier:
         """
         try:
             value = read(self.store, schema.height_key(schema.LINK, height))
-        except Damaged:
+        except CorruptRowError:
             return ZERO
         return value if value is not None and len(value) == 32 else ZERO
 
@@ -145,7 +145,7 @@ class ChainVerifier:
         stored_hash = self._read_stored_hash(height)
         try:
             record = read_block(self.store, height)
-        except Damaged:
+        except CorruptRowError:
             # Depth 1 has reported this block. Check the next one against the stored block hash.
             self._advance(stored_hash)
             return
@@ -252,12 +252,12 @@ class ChainVerifier:
         try:
             row = read(self.store, key)
             if row is None:
-                raise Damaged("is missing")
+                raise CorruptRowError("is missing")
             step = EPOCH_STEP.decode(row)
             if closing_block is not None and step != _build_epoch_step(closing_block, step.members):
-                raise Damaged(f"does not match block {height}")
+                raise CorruptRowError(f"does not match block {height}")
             self.epochs.apply_epoch_step(step)
-        except (Damaged, Refused) as error:
+        except (CorruptRowError, Refused) as error:
             message = error.detail if isinstance(error, Refused) else str(error)
             self.findings.add(Depth.HEADERS, key, message, height)
 
@@ -333,7 +333,7 @@ class ChainVerifier:
             key, digest = schema.REJECTED + outcome.body_id, b""
         try:
             row = read(self.store, key)
-        except Damaged as error:
+        except CorruptRowError as error:
             self.findings.add(Depth.MERKLE, key, str(error), height)
             return
         if row is None:
@@ -364,7 +364,7 @@ class ChainVerifier:
         self.ended_count += 1
         try:
             row = read(self.store, key)
-        except Damaged as error:
+        except CorruptRowError as error:
             self.findings.add(Depth.MERKLE, key, str(error), height)
             return
         if row != schema.pack_position(height, index, record.header.time_ms):
@@ -393,7 +393,7 @@ def check_state(store: Store, height: int, certified_root: bytes, findings: Find
     state = StateMap()
     try:
         state.load(iter_state_leaves(store, decode_checked_row))
-    except (Damaged, OperationalError, InvariantError) as error:
+    except (CorruptRowError, OperationalError, InvariantError) as error:
         findings.add(
             Depth.MERKLE, b"", f"cannot read the complete state: {error}", table="accounts"
         )

@@ -1,4 +1,5 @@
-"""Read helpers for a possibly damaged ledger, which return a row's contents or raise `Damaged`.
+"""Read helpers for a possibly damaged ledger, which return a row's contents or raise
+`CorruptRowError`.
 
 This module also finds the last block of a ledger with unreadable rows. `row_checks` validates each
 row, and `chain_checks` checks rows against each other.
@@ -21,7 +22,7 @@ RowError = str | None
 """A description of what is wrong with a row, or None if it is valid."""
 
 
-class Damaged(Exception):
+class CorruptRowError(Exception):
     """Raised when a ledger row is damaged. The message describes the damage."""
 
 
@@ -32,66 +33,68 @@ UNREADABLE_HEIGHTS_MAX: Final = 1_000
 
 
 def decode_block_record(value: bytes) -> BlockRecord:
-    """Decode a stored block record. Raises `Damaged` if it is malformed or not canonical."""
+    """Decode a stored block record. Raises `CorruptRowError` if it is malformed or not
+    canonical.
+    """
     try:
         record = BLOCK_RECORD.decode(value)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise Damaged(f"cannot be decoded: {error}") from None
+        raise CorruptRowError(f"cannot be decoded: {error}") from None
     if _encode(record) != value:
-        raise Damaged("is not canonically encoded")
+        raise CorruptRowError("is not canonically encoded")
     return record
 
 
 def read_block(store: Store, height: int) -> BlockRecord:
-    """Return the block at `height`. Raises `Damaged` if its row is missing or malformed."""
+    """Return the block at `height`. Raises `CorruptRowError` if its row is missing or malformed."""
     value = read(store, schema.height_key(schema.BLOCK, height))
     if value is None:
-        raise Damaged("is missing")
+        raise CorruptRowError("is missing")
     record = decode_block_record(value)
     if record.header.height != height:
-        raise Damaged(f"contains block {record.header.height} instead")
+        raise CorruptRowError(f"contains block {record.header.height} instead")
     return record
 
 
 def decode_account_row(value: bytes) -> AccountRow:
-    """Decode a stored account row. Raises `Damaged` if it is malformed."""
+    """Decode a stored account row. Raises `CorruptRowError` if it is malformed."""
     try:
         return decode_row(value)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise Damaged(f"cannot be decoded: {error}") from None
+        raise CorruptRowError(f"cannot be decoded: {error}") from None
 
 
 def read(store: Store, key: bytes) -> bytes | None:
-    """Return the value for `key`, or None if it is absent. Raises `Damaged` if the storage checksum
-    fails.
+    """Return the value for `key`, or None if it is absent. Raises `CorruptRowError` if the storage
+    checksum fails.
     """
     try:
         return store.get(key)
     except OperationalError as error:
-        raise Damaged(str(error)) from None
+        raise CorruptRowError(str(error)) from None
 
 
 def decode_final_row(value: bytes | None) -> tuple[int, bytes]:
-    """Decode the last-final-block row into (height, block hash). Raises `Damaged` if it is missing
-    or malformed.
+    """Decode the last-final-block row into (height, block hash). Raises `CorruptRowError` if it is
+    missing or malformed.
     """
     if value is None:
-        raise Damaged("is missing")
+        raise CorruptRowError("is missing")
     if len(value) != 40:
-        raise Damaged(f"has {len(value)} bytes, not 40")
+        raise CorruptRowError(f"has {len(value)} bytes, not 40")
     return int.from_bytes(value[:8], "big"), value[8:]
 
 
 def read_boundary(store: Store) -> PruningBoundary | None:
-    """Return the ledger's pruning boundary, or None if it starts at block 1. Raises `Damaged` if
-    the row is damaged.
+    """Return the ledger's pruning boundary, or None if it starts at block 1. Raises
+    `CorruptRowError` if the row is damaged.
     """
     try:
         return load_boundary(store)
     except OperationalError as error:
-        raise Damaged(str(error)) from None
+        raise CorruptRowError(str(error)) from None
     except Refused as refusal:
-        raise Damaged(f"cannot be decoded: {refusal.detail}") from None
+        raise CorruptRowError(f"cannot be decoded: {refusal.detail}") from None
 
 
 def find_last_final_block(store: Store, first_height: int = 1) -> tuple[int, bytes, RowError]:
@@ -107,12 +110,12 @@ def find_last_final_block(store: Store, first_height: int = 1) -> tuple[int, byt
         if _has_row(store, schema.height_key(schema.LINK, height)):
             return height, block_hash, None
         problem = f"refers to block {height}, which has no stored block hash"
-    except Damaged as error:
+    except CorruptRowError as error:
         problem = str(error)
     height = find_highest_height(store, first_height - 1)
     try:
         block_hash = read(store, schema.height_key(schema.LINK, height)) or b""
-    except Damaged:
+    except CorruptRowError:
         block_hash = b""
     return height, block_hash, problem
 
@@ -156,7 +159,7 @@ def _block_exists(store: Store, height: int) -> bool | None:
         try:
             if read(store, schema.height_key(table, height)) is not None:
                 return True
-        except Damaged:
+        except CorruptRowError:
             unreadable_count += 1
     return None if unreadable_count == len(tables) else False
 
@@ -165,5 +168,5 @@ def _has_row(store: Store, key: bytes) -> bool:
     """Return whether a row exists, counting an unreadable row as present."""
     try:
         return read(store, key) is not None
-    except Damaged:
+    except CorruptRowError:
         return True

@@ -30,7 +30,7 @@ from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.block_outlines import get_body_ids, has_all_bodies
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.verify.checked_reads import (
-    Damaged,
+    CorruptRowError,
     decode_final_row,
     read,
     read_block,
@@ -106,7 +106,7 @@ class StoredLedger:
         try:
             self.height = decode_final_row(read(store, schema.FINAL))[0]
             self.boundary = read_boundary(store)
-        except Damaged as error:
+        except CorruptRowError as error:
             raise OperationalError(
                 f"{name}: the database record of the last final block {error}"
             ) from None
@@ -117,7 +117,7 @@ class StoredLedger:
             return self.boundary.link
         try:
             block_hash = read(self.store, schema.height_key(schema.LINK, height))
-        except Damaged as error:
+        except CorruptRowError as error:
             raise OperationalError(
                 f"{self.name}: cannot read the block hash for height {height}: {error}"
             ) from None
@@ -128,7 +128,7 @@ class StoredLedger:
     def block(self, height: int) -> ComparedBlock:
         try:
             record = read_block(self.store, height)
-        except Damaged as error:
+        except CorruptRowError as error:
             raise OperationalError(f"{self.name}: block {height} {error}") from None
         ids = tuple(get_body_ids(record))
         bodies = record.bodies if has_all_bodies(record) else None

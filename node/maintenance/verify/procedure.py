@@ -18,7 +18,7 @@ from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.verify.chain_checks import ChainVerifier, check_state
 from tallystick.node.maintenance.verify.checked_reads import (
-    Damaged,
+    CorruptRowError,
     find_last_final_block,
     find_lowest_height,
     read_boundary,
@@ -55,7 +55,7 @@ def verify(
     try:
         boundary = read_boundary(store)
         first_height = 1 if boundary is None else boundary.first
-    except Damaged as error:
+    except CorruptRowError as error:
         findings.add(Depth.RECORDS, schema.HORIZON, str(error))
         # Without the pruning boundary, the first block's parent is unknown.
         boundary = None

@@ -20,7 +20,7 @@ from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.ports import WritableStore
-from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, read_block
 from tallystick.node.maintenance.verify.findings import Depth, Findings, Progress
 
 BLOCKS_PER_WRITE = 64
@@ -59,7 +59,7 @@ class Replay:
         for block_height in range(1, height + 1):
             try:
                 record = read_block(self.source, block_height)
-            except Damaged:
+            except CorruptRowError:
                 self._report_block_error(
                     block_height, "execution cannot continue past this block", diverged=False
                 )
@@ -67,7 +67,7 @@ class Replay:
             bodies = [check_body(raw) for raw in record.bodies]
             try:
                 layer = reexecute(ledger, record, bodies)
-            except NotReproduced as error:
+            except ReexecutionError as error:
                 self._report_block_error(block_height, str(error), error.diverged)
                 break
             ledger.apply(layer.link, record.certificate)
@@ -83,7 +83,7 @@ class Replay:
         self.findings.add(Depth.EXECUTE, key, message, height, diverged=diverged)
 
 
-class NotReproduced(Exception):
+class ReexecutionError(Exception):
     """Raised when re-execution does not reproduce a stored block."""
 
     def __init__(self, message: str, *, diverged: bool) -> None:
@@ -95,29 +95,29 @@ class NotReproduced(Exception):
 def reexecute(ledger: Ledger, record: BlockRecord, bodies: Sequence[object]) -> Layer:
     """Execute a stored block on the ledger's last final block, and return the layer.
 
-    `bodies` are the admission results of its transactions. Raises `NotReproduced` if the block is
-    invalid or gives a different result.
+    `bodies` are the admission results of its transactions. Raises `ReexecutionError` if the block
+    is invalid or gives a different result.
     """
     header = record.header
     checked_bodies: list[CheckedBody] = []
     for index, body in enumerate(bodies):
         if not isinstance(body, CheckedBody):
-            raise NotReproduced(f"transaction {index} is not valid", diverged=True)
+            raise ReexecutionError(f"transaction {index} is not valid", diverged=True)
         checked_bodies.append(body)
     if header.parent_link != ledger.link:
-        raise NotReproduced("does not extend the previous block", diverged=False)
+        raise ReexecutionError("does not extend the previous block", diverged=False)
     if record.certificate.epoch != ledger.members.epoch:
-        raise NotReproduced("its certificate is for another epoch", diverged=False)
+        raise ReexecutionError("its certificate is for another epoch", diverged=False)
     try:
         block_error = ledger.block_fault(ledger.link, header.time_ms, checked_bodies)
         if block_error is not None:
-            raise NotReproduced(f"is not a valid block: {block_error.code}", diverged=True)
+            raise ReexecutionError(f"is not a valid block: {block_error.code}", diverged=True)
         layer = ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), checked_bodies)
     except (InvariantError, Refused) as error:
-        raise NotReproduced(f"failed to execute: {error}", diverged=True) from None
+        raise ReexecutionError(f"failed to execute: {error}", diverged=True) from None
     if layer.header != header or layer.result != record.result:
         has_same_header = layer.header == header
-        raise NotReproduced(describe_difference(layer, record), diverged=has_same_header)
+        raise ReexecutionError(describe_difference(layer, record), diverged=has_same_header)
     return layer
 
 

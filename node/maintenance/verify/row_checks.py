@@ -70,7 +70,7 @@ from tallystick.node.core.ledger.pruning_boundary import HORIZON
 from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.checkpoints import SHARE
 from tallystick.node.maintenance.verify.checked_reads import (
-    Damaged,
+    CorruptRowError,
     RowError,
     decode_block_record,
     decode_final_row,
@@ -259,7 +259,7 @@ def find_row_error(key: bytes, value: bytes, engine: EngineName) -> RowError:
         return check(key, value, engine)
     except Refused as refusal:
         return f"cannot be decoded: {refusal.detail}"
-    except (Damaged, msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (CorruptRowError, msgspec.DecodeError, UnicodeDecodeError) as error:
         return str(error)
 
 

@@ -19,7 +19,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.pruning_boundary import first_stored_window_row
 from tallystick.node.core.ledger.window_closure import WindowEntries
 from tallystick.node.core.ports import Store
-from tallystick.node.maintenance.verify.checked_reads import Damaged, read
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, read
 from tallystick.node.maintenance.verify.findings import Depth, Findings
 
 _RECORDS = schema.RECORD + b"window/"
@@ -55,7 +55,7 @@ def _check_window(store: Store, key: bytes, value: bytes, findings: Findings) ->
         record = decode_window_record(value)
         start_ms = int.from_bytes(key[-8:], "big")
         entries = _read_window_entries(store, start_ms, record.count)
-    except (Damaged, Refused) as error:
+    except (CorruptRowError, Refused) as error:
         findings.add(Depth.MERKLE, key, error.detail if isinstance(error, Refused) else str(error))
         return 0
     if isinstance(record, OpenWindow):
@@ -73,7 +73,7 @@ def _read_window_entries(store: Store, start_ms: int, count: int) -> WindowEntri
     while entries.count < count:
         row = read(store, schema.consumed_row_key(start_ms, entries.row_count))
         if not row or len(row) % ENTRY_BYTES:
-            raise Damaged(
+            raise CorruptRowError(
                 "the stored list of transactions that protects against replays is damaged: "
                 f"database row {entries.row_count} is missing or truncated"
             )

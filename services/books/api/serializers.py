@@ -52,7 +52,7 @@ def serialize_line(line: view_models.Line) -> history_entries.Line:
     )
 
 
-def serialize_payment(payment: view_models.KnownPayment) -> documents.Payment:
+def serialize_payment(payment: view_models.IndexedPayment) -> documents.Payment:
     """Serialize a transaction of any kind, or one leg of an instruction."""
     asset, amount = payment.asset, payment.asked_minor
     return documents.Payment(
@@ -67,7 +67,7 @@ def serialize_payment(payment: view_models.KnownPayment) -> documents.Payment:
     )
 
 
-def serialize_found_payment(payment: view_models.KnownPayment) -> documents.FoundPayment:
+def serialize_found_payment(payment: view_models.IndexedPayment) -> documents.FoundPayment:
     """Serialize a payment with what the gateway knows about it, except for the parties' names."""
     uetr_id = parse_uetr_id(payment.id)
     message = payment.message
@@ -91,7 +91,9 @@ def _serialize_message(message: PaymentMessage) -> documents.PaymentMessage:
     )
 
 
-def serialize_legs(legs: Sequence[view_models.KnownPayment]) -> list[documents.Payment] | UnsetType:
+def serialize_legs(
+    legs: Sequence[view_models.IndexedPayment],
+) -> list[documents.Payment] | UnsetType:
     """Serialize the legs of an instruction. Return `UNSET` for any other kind."""
     is_instruction = bool(legs) and legs[0].kind == INSTRUCTION
     return list(map(serialize_payment, legs)) if is_instruction else UNSET
@@ -144,7 +146,7 @@ def _serialize_activity(activity: view_models.PayerActivity) -> documents.PayerA
     )
 
 
-def _outcome_fields(entry: view_models.Line | view_models.KnownPayment) -> dict[str, Any]:
+def _outcome_fields(entry: view_models.Line | view_models.IndexedPayment) -> dict[str, Any]:
     """Return the arguments for `history_entries.OutcomeFields`."""
     return {
         "place": str(entry.place),
@@ -161,7 +163,7 @@ def _outcome_fields(entry: view_models.Line | view_models.KnownPayment) -> dict[
     }
 
 
-def _format_advice(entry: view_models.Line | view_models.KnownPayment) -> str | None:
+def _format_advice(entry: view_models.Line | view_models.IndexedPayment) -> str | None:
     if entry.status is receipts.Status.SETTLED:
         return None
     advice = advice_for_entry(entry)

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import ErrorStyle
-from tallystick.server.http.middleware import Handler, MiddlewareParts, make_application
+from tallystick.server.http.middleware import Handler, MiddlewareDependencies, make_application
 from tallystick.server.http.openapi import OPENAPI, build_openapi_document, encode_document
 from tallystick.server.http.route import Route
 from tallystick.services.books.api import event_streams, table_export
@@ -98,7 +98,7 @@ retried.
 
 def make_books_app(
     deps: BooksDependencies,
-    middleware_parts: MiddlewareParts,
+    middleware_parts: MiddlewareDependencies,
     routes: Sequence[Route] = ROUTES,
     handlers: Mapping[str, Handler] = HANDLERS,
 ) -> web.Application:

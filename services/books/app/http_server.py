@@ -33,7 +33,7 @@ from tallystick.server.http.expiry_monitor import (
 )
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMetrics
-from tallystick.server.http.middleware import MiddlewareParts
+from tallystick.server.http.middleware import MiddlewareDependencies
 from tallystick.server.http.request_ids import current_id
 from tallystick.server.http.version import installed_version
 from tallystick.server.process.credential_expiry import CredentialKind, Expiry, read_expiry
@@ -62,7 +62,7 @@ from tallystick.services.books.database.shard import adopt_shard
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, AccountKeys
-from tallystick.services.books.web import IssuerSignIn, TokenSignIn
+from tallystick.services.books.web import OidcSignIn, TokenSignIn
 from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.held_error import Held
@@ -143,7 +143,7 @@ async def build_books_server(
     books = Books(database, genesis, query_cache, vault, network, messages)
     limited_routes = {route.name for route in (*ROUTES, ETHEREUM)} | {"page"}
     limits = build_limits(config, config_path.parent, chain, limited_routes, registry)
-    middleware_parts = MiddlewareParts(
+    middleware_parts = MiddlewareDependencies(
         credentials.create_access_control(config.metrics_open),
         Quotas(
             config.requests_per_s,
@@ -176,7 +176,7 @@ async def build_books_server(
     sign_in = TokenSignIn(credentials.tokens, build_viewer)
     issuers = None
     if credentials.tokens is not None:
-        issuers = IssuerSignIn(credentials.issuers, credentials.tokens, build_viewer, unix_ms)
+        issuers = OidcSignIn(credentials.issuers, credentials.tokens, build_viewer, unix_ms)
     submitter = PaymentSubmitter(network)
     add_pages(app, books, sign_in, secret, config.time_zone, submitter=submitter, issuers=issuers)
     app[SIGNING_RULES] = submitter

@@ -42,7 +42,7 @@ from tallystick.services.books.treasury.queues import pages as queue_page
 from tallystick.services.books.web import login, oidc_routes
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.login_methods import SignIn
-from tallystick.services.books.web.oidc_login import IssuerSignIn
+from tallystick.services.books.web.oidc_login import OidcSignIn
 from tallystick.services.books.web.request_context import (
     WEB_DEPENDENCIES,
     Handler,
@@ -149,7 +149,7 @@ def add_pages(
     time_zone: str = "UTC",
     now_ms: Callable[[], int] = unix_ms,
     submitter: TransactionSubmitter | None = None,
-    issuers: IssuerSignIn | None = None,
+    issuers: OidcSignIn | None = None,
 ) -> None:
     """Register all web pages on `app`.
 

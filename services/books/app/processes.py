@@ -37,7 +37,7 @@ from tallystick.services.books.statements.historical_proofs.jobs import (
     NOT_ON_FEED_MESSAGE,
     add_proof_job,
     fail_proof_jobs,
-    pending_proof_jobs,
+    list_pending_proof_jobs,
 )
 from tallystick.services.books.statements.historical_proofs.worker import run_proof_jobs
 from tallystick.services.books.statements.proofs import resolve_proof_heights
@@ -148,7 +148,7 @@ def run_proof_generation(
         genesis = NetworkFile.load(config.network).genesis
         try:
             if config.source == "feed":  # jobs may remain from before the switch to the feed
-                jobs = await database.read(pending_proof_jobs)
+                jobs = await database.read(list_pending_proof_jobs)
                 await database.write_durably(fail_proof_jobs, jobs, NOT_ON_FEED_MESSAGE)
                 raise OperationalError(NOT_ON_FEED_MESSAGE)
             if account:

@@ -16,7 +16,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMetrics
-from tallystick.server.http.middleware import MiddlewareParts
+from tallystick.server.http.middleware import MiddlewareDependencies
 from tallystick.server.http.version import installed_version
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.metrics import ProcessMetrics
@@ -65,7 +65,7 @@ class Web3Server:
         self._credentials = load_credentials(config, source, chain, registry)
         tls_context = self._credentials.create_tls_context(config.tls_certificate, config.tls_key)
         limits = build_limits(config, source.parent, chain, registry=registry)
-        middleware = MiddlewareParts(
+        middleware = MiddlewareDependencies(
             self._credentials.create_access_control(config.metrics_open),
             Quotas(
                 bounds.REQUESTS_PER_S_MAX,

@@ -19,7 +19,7 @@ from tallystick.server.http import request_ids
 from tallystick.server.http.connection import set_common_headers
 from tallystick.server.http.error_responses import problem, problem_from_refusal
 from tallystick.server.http.metrics import metrics_response
-from tallystick.server.http.middleware import MIDDLEWARE, MiddlewareParts
+from tallystick.server.http.middleware import MIDDLEWARE, MiddlewareDependencies
 from tallystick.services.books.api.query_parameters import parse_min_height
 from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.app.routes import ROUTES
@@ -46,7 +46,7 @@ HINT: Final = "This endpoint serves Ethereum JSON-RPC. Send a POST request or op
 
 
 def make_app(
-    middleware: MiddlewareParts, rpc_handler: RpcHandler, registry: CollectorRegistry
+    middleware: MiddlewareDependencies, rpc_handler: RpcHandler, registry: CollectorRegistry
 ) -> web.Application:
     """Create the web3 application. `/metrics` serves `registry`.
 

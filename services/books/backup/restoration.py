@@ -30,7 +30,7 @@ from tallystick.services.books.backup.manifest import (
     verify_checksum,
 )
 from tallystick.services.books.backup.screening_state import (
-    KeptScreening,
+    PreservedScreening,
     ScreeningState,
     merge_screening_state,
     read_screening,
@@ -70,7 +70,7 @@ class RestoreResult:
     """Where the replaced SQLite file was kept."""
     had_erasure_log: bool
     """False if the key database and the store were both lost, or were created after that loss."""
-    screening: KeptScreening
+    screening: PreservedScreening
 
 
 async def restore(
@@ -94,7 +94,7 @@ async def restore(
     books = Books(open_database(url), genesis, vault=vault)
     try:
         await key_reconciliation.prepare_databases(books)
-        kept_screening = KeptScreening()
+        kept_screening = PreservedScreening()
         if not source.keys_only:
             kept_screening = await books.database.write_durably(
                 merge_screening_state, vault, current_screening

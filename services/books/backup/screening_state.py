@@ -40,7 +40,7 @@ class ScreeningState(NamedTuple):
     dual_clearing_banks: Sequence[int] = ()
 
 
-class KeptScreening(NamedTuple):
+class PreservedScreening(NamedTuple):
     """What a restore kept from the replaced store."""
 
     lists: int = 0
@@ -85,7 +85,7 @@ def read_screening(connection: Connection) -> ScreeningState:
 
 def merge_screening_state(
     connection: Connection, vault: Vault, old_state: ScreeningState
-) -> KeptScreening:
+) -> PreservedScreening:
     """Apply to a restored store the lists, hits and confirmations that are newer than its own.
 
     A hit that the backup has as open stays open, so that its case records the decision again.
@@ -115,7 +115,9 @@ def merge_screening_state(
         connection.execute(delete(SETTINGS).filter_by(bank=bank))
         connection.execute(insert(SETTINGS).values(bank=bank, dual_clearing=True))
     reopened_count = _reopen_later_hits(connection, vault, old_state)
-    return KeptScreening(list_count, hit_count, bool(list_versions(connection)), reopened_count)
+    return PreservedScreening(
+        list_count, hit_count, bool(list_versions(connection)), reopened_count
+    )
 
 
 def _reopen_later_hits(connection: Connection, vault: Vault, old_state: ScreeningState) -> int:

@@ -12,7 +12,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import KnownPayment, Page
+from tallystick.services.books.database.view_models import IndexedPayment, Page
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import PaymentQuery, list_payments
 from tallystick.services.books.web.formatting import Day
@@ -84,7 +84,7 @@ def parse_blocked_filters(
 
 def fetch_blocked_payments(
     snapshot: ReadSnapshot, viewer: Viewer, day: Day, filters: BlockedPaymentFilters
-) -> Page[KnownPayment]:
+) -> Page[IndexedPayment]:
     """Return one page of the day's blocked payments that the viewer may see, oldest first.
 
     Each reason is queried separately. The page ends where the first of those queries stopped, so

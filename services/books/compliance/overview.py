@@ -37,7 +37,7 @@ from tallystick.services.books.database.cursor import LedgerPosition, parse_posi
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import (
     CasePage,
-    KnownPayment,
+    IndexedPayment,
     Page,
     RejectionCount,
     Usage,
@@ -76,9 +76,9 @@ class Worklist:
     waiting: CasePage
     decided: CasePage
     """Holds that ended on this day."""
-    blocked: Page[KnownPayment]
+    blocked: Page[IndexedPayment]
     """The day's first page of blocked payments, ignoring the filters. The heading counts these."""
-    listed: Page[KnownPayment]
+    listed: Page[IndexedPayment]
     """The blocked payments that match the filters."""
     reasons: tuple[RejectionCount, ...]
     near: tuple[Usage, ...]

@@ -93,11 +93,11 @@ def parse_cursor(text: str) -> Cursor:
     return Cursor(parse_position(match[1]), int(match[2]))
 
 
-def first_position_in(height: int) -> int:
+def first_block_position(height: int) -> int:
     """Return the lowest position in a block."""
     return height << INDEX_BITS
 
 
-def last_position_in(height: int) -> int:
+def last_block_position(height: int) -> int:
     """Return the highest possible position in a block."""
     return ((height + 1) << INDEX_BITS) - 1

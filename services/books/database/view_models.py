@@ -154,7 +154,7 @@ class Line(_GatewayDetails):
 
 
 @dataclass(frozen=True, slots=True)
-class KnownPayment(_GatewayDetails):
+class IndexedPayment(_GatewayDetails):
     """The recorded outcome of one transaction of any kind, or of one of its legs."""
 
     place: LedgerPosition
@@ -242,7 +242,7 @@ class Totals:
 
 
 @dataclass(frozen=True, slots=True)
-class KnownAccount:
+class IndexedAccount:
     """An existing account, with its bank, serial number and tier."""
 
     account: bytes
@@ -546,13 +546,13 @@ class PayerActivity:
 class Case:
     """A review case: a payment that is or was held for manual review."""
 
-    payment: KnownPayment
+    payment: IndexedPayment
     """The payment as recorded when it was held."""
     digest: bytes
     """The transaction digest, which a reviewer's decision refers to."""
     until_ms: int
     """Review deadline. Without a decision by then, the payment ends and its funds are returned."""
-    ended: KnownPayment | None
+    ended: IndexedPayment | None
     """The final outcome, or None while the payment is held."""
     decisions: tuple[ReviewDecision, ...]
     """The reviewers' decisions, oldest first."""
@@ -560,7 +560,7 @@ class Case:
     """The payer's typical activity. Set only for reviewers and supervisors."""
     since_held: tuple[PayerActivity, ...] | None = None
     """For reviewers and supervisors, while the payment is held."""
-    legs: tuple[KnownPayment, ...] = ()
+    legs: tuple[IndexedPayment, ...] = ()
     """For an instruction, all of its legs. `payment` is the first."""
 
 
@@ -575,5 +575,5 @@ class CasePage:
     """Cursor of the next page; None on the last page."""
 
 
-Payment = KnownPayment
+Payment = IndexedPayment
 """Alias for the name used in earlier releases."""

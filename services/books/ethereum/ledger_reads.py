@@ -33,8 +33,8 @@ from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.database.cursor import (
     LedgerPosition,
     decode_position,
-    first_position_in,
-    last_position_in,
+    first_block_position,
+    last_block_position,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import REMOVAL_KINDS, id_suffix
@@ -116,7 +116,7 @@ class LedgerReads:
 
     def list_payments_in_block(self, height: int) -> Sequence[EthereumPayment]:
         position = self._snapshot.tables.payments.c.position
-        in_block = position.between(first_position_in(height), last_position_in(height))
+        in_block = position.between(first_block_position(height), last_block_position(height))
         return self._fetch_payments(self._select_legs(in_block))
 
     def payment(self, digest: bytes) -> EthereumPayment | None:
@@ -162,7 +162,7 @@ class LedgerReads:
         """Return the settled legs that match a log filter, in ledger order."""
         payments = self._snapshot.tables.payments.c
         in_range = payments.position.between(
-            first_position_in(query.first), last_position_in(query.last)
+            first_block_position(query.first), last_block_position(query.last)
         )
         statement = self._select_legs(in_range, payments.status == int(Status.SETTLED))
         filter_numbers = self._resolve_filter(query)
@@ -207,7 +207,7 @@ class LedgerReads:
         position = self._snapshot.tables.payments.c.position
         first_excluded = self._snapshot.connection.execute(
             select(position)
-            .where(position.between(first_position_in(first), last_position_in(last)))
+            .where(position.between(first_block_position(first), last_block_position(last)))
             .order_by(position)
             .offset(SCANNED_MAX)
             .limit(1)
@@ -294,7 +294,7 @@ class LedgerReads:
         entries = self._snapshot.tables.entries.c
         assets = select(self._snapshot.tables.assets.c.number)
         position = self._snapshot.tables.payments.c.position
-        position_range = first_position_in(query.first), last_position_in(query.last)
+        position_range = first_block_position(query.first), last_block_position(query.last)
         entries_in_range = select(entries.position).where(entries.position.between(*position_range))
         # Each leg has two consecutive side numbers: the payer's and the payee's.
         own_entries = entries_in_range.where(
@@ -427,7 +427,7 @@ class LedgerReads:
             latest_minor = read_latest_balance(self._snapshot, account.number, asset_number)
             if latest_minor is not None:
                 return latest_minor
-        position = last_position_in(height)
+        position = last_block_position(height)
         totals = fetch_running_totals(self._snapshot, account.number, asset_number, position)
         return totals.balance_minor
 
@@ -441,7 +441,7 @@ class LedgerReads:
         payments = self._snapshot.tables.payments.c
         conditions = (
             payments.asset == self._accounts.get_asset_number(self._snapshot, asset),
-            payments.position <= last_position_in(height),
+            payments.position <= last_block_position(height),
             payments.status == int(Status.SETTLED),
         )
         # The literals must match the predicates of the partial indexes.

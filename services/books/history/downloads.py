@@ -21,7 +21,7 @@ from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.view_models import (
     ChangeKind,
     Decision,
-    KnownPayment,
+    IndexedPayment,
     Party,
     SignedChange,
 )
@@ -152,7 +152,7 @@ async def _iter_payment_rows(
         next_query = next_query.next(result_page)
 
 
-def _build_payment_row(payment: KnownPayment) -> Row:
+def _build_payment_row(payment: IndexedPayment) -> Row:
     asset = payment.asset
     amount_minor = payment.asked_minor
     is_settled = payment.status == Status.SETTLED

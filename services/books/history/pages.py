@@ -17,7 +17,7 @@ from tallystick.services.books.compliance.fraud_alerts.views import FraudAlertVi
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import AsOf, KnownPayment, SignedChange, Usage
+from tallystick.services.books.database.view_models import AsOf, IndexedPayment, SignedChange, Usage
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.history.resubmissions import find_resubmission
 from tallystick.services.books.payments.control_signing import can_sign
@@ -95,12 +95,12 @@ class _PaymentPageData(NamedTuple):
     """Data for the payment detail page, read from one database snapshot."""
 
     as_of: AsOf
-    payment: KnownPayment
+    payment: IndexedPayment
     changes: tuple[SignedChange, ...]
     refunds: tuple[LedgerPosition, ...]
     remaining_limit: Usage | None
     fraud_alert: FraudAlertView | None
-    resubmission: KnownPayment | None
+    resubmission: IndexedPayment | None
     instruction: SignedInstruction | None
     offer: QueueOffer | None
 
@@ -168,7 +168,7 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
 
 
 def _find_remaining_allowance(
-    snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment
+    snapshot: ReadSnapshot, viewer: Viewer, payment: IndexedPayment
 ) -> Usage | None:
     """Return the payer's remaining limit if the viewer owns the account, and the payment is held or
     exceeded a basic limit. After another reason, it would suggest that a retry will succeed.

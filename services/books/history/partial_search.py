@@ -12,7 +12,7 @@ from typing import Final
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, list_payments
 from tallystick.services.books.web.formatting import extract_uetr
@@ -31,7 +31,7 @@ _ABBREVIATED_ID: Final = re.compile(r"(?:0x)?([0-9a-f]{6,})(?:\.\.\.([0-9a-f]*))
 
 def search_partial_matches(
     snapshot: ReadSnapshot, viewer: Viewer, text: str, before: LedgerPosition | None, limit: int
-) -> tuple[tuple[KnownPayment, ...], LedgerPosition | None]:
+) -> tuple[tuple[IndexedPayment, ...], LedgerPosition | None]:
     """Return up to `limit` payments that contain `text`, and the position at which the scan stopped
     (None if it covered all payments).
     """
@@ -39,7 +39,7 @@ def search_partial_matches(
     if len(search_text.encode()) < BYTES_MIN:
         return (), None
     is_match = _build_matcher(search_text)
-    matches = list[KnownPayment]()
+    matches = list[IndexedPayment]()
     for _ in range(PAGES_SCANNED_MAX):
         query = PaymentQuery(before=before, limit=LIMIT_MAX, markers=MarkerFilter.REJECTIONS)
         page = list_payments(snapshot, viewer, query)
@@ -52,12 +52,12 @@ def search_partial_matches(
     return tuple(matches), before
 
 
-def _build_matcher(search_text: str) -> Callable[[KnownPayment], bool]:
+def _build_matcher(search_text: str) -> Callable[[IndexedPayment], bool]:
     """Return a predicate that matches a payment by an abbreviated id, or by all search terms."""
     terms = search_text.split()
     id_match = _ABBREVIATED_ID.fullmatch(search_text)
 
-    def is_match(payment: KnownPayment) -> bool:
+    def is_match(payment: IndexedPayment) -> bool:
         parties = [party for party in (payment.payer, payment.payee) if party is not None]
         if id_match is not None:
             prefix = id_match[1]

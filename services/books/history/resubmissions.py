@@ -13,7 +13,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import KnownPayment, Line
+from tallystick.services.books.database.view_models import IndexedPayment, Line
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import get_payment
 from tallystick.wallet.core.retry_ids import iter_retry_ids
@@ -22,8 +22,8 @@ _FAILED_STATUSES = (Status.REJECTED, Status.EXPIRED)
 
 
 def find_resubmission(
-    snapshot: ReadSnapshot, viewer: Viewer, payer: bytes, failed_payment: Line | KnownPayment
-) -> KnownPayment | None:
+    snapshot: ReadSnapshot, viewer: Viewer, payer: bytes, failed_payment: Line | IndexedPayment
+) -> IndexedPayment | None:
     """Find the payment that took the place of a failed one, or return None if the user can see no
     such payment.
 
@@ -53,9 +53,9 @@ def _find_last_attempt(
     snapshot: ReadSnapshot,
     viewer: Viewer,
     payer: bytes,
-    failed_payment: Line | KnownPayment,
+    failed_payment: Line | IndexedPayment,
     retry_ids: Iterable[bytes],
-) -> KnownPayment | None:
+) -> IndexedPayment | None:
     """Follow a failed payment's retries until one is missing or did not fail. Return the last."""
     last_attempt = None
     for payment_id in retry_ids:
@@ -70,7 +70,7 @@ def _find_last_attempt(
 
 def _find_payment_by_id(
     snapshot: ReadSnapshot, viewer: Viewer, payer: bytes, payment_id: bytes
-) -> KnownPayment | None:
+) -> IndexedPayment | None:
     try:
         known_payment = get_payment(snapshot, viewer, (payer, payment_id))
     except Refused:

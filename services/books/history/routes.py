@@ -51,7 +51,7 @@ async def list_accounts(request: web.Request) -> web.Response:
 
     def read_accounts(
         snapshot: ReadSnapshot, viewer: Viewer
-    ) -> tuple[tuple[view_models.KnownAccount, ...], view_models.AsOf]:
+    ) -> tuple[tuple[view_models.IndexedAccount, ...], view_models.AsOf]:
         return queries.list_accounts(snapshot, viewer, bank, after, limit), snapshot.as_of
 
     accounts, as_of = await run_query(request, read_accounts, get_viewer(request))
@@ -130,7 +130,7 @@ async def get_payments(request: web.Request) -> web.Response:
 
     def search_payments(
         snapshot: ReadSnapshot, viewer: Viewer
-    ) -> view_models.Page[view_models.KnownPayment]:
+    ) -> view_models.Page[view_models.IndexedPayment]:
         page = queries.list_payments(snapshot, viewer, payment_query)
         return replace(page, lines=attach_messages(snapshot, viewer, page.lines))
 
@@ -160,7 +160,7 @@ async def _respond_with_payment(
 
     def read_legs(
         snapshot: ReadSnapshot, viewer: Viewer
-    ) -> tuple[tuple[view_models.KnownPayment, ...], view_models.AsOf]:
+    ) -> tuple[tuple[view_models.IndexedPayment, ...], view_models.AsOf]:
         payment_legs = get_payment_legs(snapshot, viewer, locator)
         return attach_messages(snapshot, viewer, payment_legs), snapshot.as_of
 
@@ -174,7 +174,7 @@ async def _respond_with_payment(
 
 
 def _paging_fields(
-    page: view_models.Page[view_models.Line] | view_models.Page[view_models.KnownPayment],
+    page: view_models.Page[view_models.Line] | view_models.Page[view_models.IndexedPayment],
 ) -> dict[str, Any]:
     return {
         "as_of": page.as_of,
@@ -186,7 +186,7 @@ def _paging_fields(
 def _add_next_link(
     request: web.Request,
     response: web.Response,
-    page: view_models.Page[view_models.Line] | view_models.Page[view_models.KnownPayment],
+    page: view_models.Page[view_models.Line] | view_models.Page[view_models.IndexedPayment],
     payment_query: queries.PaymentQuery,
 ) -> web.Response:
     """Add a `Link` header (RFC 8288) with the URL of the next page, if there is one."""

@@ -20,7 +20,7 @@ from tallystick.network.wire.money import asset_decimals
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import AsOf, KnownPayment
+from tallystick.services.books.database.view_models import AsOf, IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.history.partial_search import search_partial_matches
 from tallystick.services.books.queries import PaymentQuery, list_asset_codes, list_payments
@@ -46,7 +46,7 @@ class SearchResultGroup:
     """The payments that match one interpretation of the search text."""
 
     title: str
-    payments: tuple[KnownPayment, ...]
+    payments: tuple[IndexedPayment, ...]
     more: bool
 
 
@@ -60,7 +60,7 @@ class SearchResults:
     """Position before which payments were not searched; None if the search was complete."""
     reached_ms: int = 0
     """Block time at `searched_to`."""
-    fragments: tuple[KnownPayment, ...] = ()
+    fragments: tuple[IndexedPayment, ...] = ()
     """Partial matches. They are searched only if nothing else matches."""
     fragments_to: LedgerPosition | None = None
     """Position before which payments were not scanned for partial matches; None if all were."""
@@ -169,11 +169,11 @@ def _add_partial_matches(
 
 def _run_search_query(
     snapshot: ReadSnapshot, viewer: Viewer, query: PaymentQuery, exponent: int | None
-) -> tuple[tuple[KnownPayment, ...], bool, LedgerPosition | None]:
+) -> tuple[tuple[IndexedPayment, ...], bool, LedgerPosition | None]:
     """Run one query. Return its matches, whether there are more, and the position at which it
     stopped if it was incomplete.
     """
-    matches: list[KnownPayment] = []
+    matches: list[IndexedPayment] = []
     for _ in range(SCAN_ROUNDS_MAX):
         page = list_payments(snapshot, viewer, query)
         matches += [payment for payment in page.lines if _has_exponent(payment, exponent)]
@@ -183,7 +183,7 @@ def _run_search_query(
     return tuple(matches), False, query.before
 
 
-def _has_exponent(payment: KnownPayment, exponent: int | None) -> bool:
+def _has_exponent(payment: IndexedPayment, exponent: int | None) -> bool:
     return exponent is None or (payment.asset is not None and payment.asset.exponent == exponent)
 
 

@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from tallystick.network.proofs.block_range import BlockRun
+from tallystick.network.proofs.block_range import BlockRange
 from tallystick.network.proofs.feed_pages import FeedBlock, FeedPage
 from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.wire.blocks import Header, Result, compute_link
@@ -57,7 +57,7 @@ class VerifiedRange:
     """A verified range of blocks that is ready to be stored."""
 
     data: bytes
-    """The encoded `BlockRun`, or the encoded `FeedPage` if the blocks are from a feed."""
+    """The encoded `BlockRange`, or the encoded `FeedPage` if the blocks are from a feed."""
     blocks: tuple[Block, ...]
     epoch_step: EpochStep | None
 
@@ -67,7 +67,7 @@ class VerifiedRange:
         return sum(len(block.ordered_indexes) for block in self.blocks)
 
 
-def blocks_from_range(block_range: BlockRun, links: Sequence[Link] = ()) -> tuple[Block, ...]:
+def blocks_from_range(block_range: BlockRange, links: Sequence[Link] = ()) -> tuple[Block, ...]:
     """Convert a verified block range into individual `Block` objects.
 
     Pass the block hashes as `links` if they are already known, to avoid computing them again.

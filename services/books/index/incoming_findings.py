@@ -15,7 +15,7 @@ from sqlalchemy import Connection, delete, func, insert, select, update
 
 from tallystick.network.proofs.feed_pages import FeedBlock
 from tallystick.network.proofs.incoming_findings import CreditFindings, IncomingBatch, IncomingHead
-from tallystick.services.books.database.cursor import first_position_in
+from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.books.database.shard import Shard, covers_shard, load_shard
 from tallystick.services.books.database.tables import GENERATIONS, INCOMING
 from tallystick.services.books.index.projection.bulk_insert import insert_rows
@@ -59,7 +59,10 @@ def store_batches(connection: Connection, gap: Gap, batches: Sequence[IncomingBa
         return None  # another follower has stored them
     shard = _read_current_shard(connection)
     oldest_batch = batches[-1]
-    position_range = first_position_in(oldest_batch.height), first_position_in(gap.height + 1) - 1
+    position_range = (
+        first_block_position(oldest_batch.height),
+        first_block_position(gap.height + 1) - 1,
+    )
     connection.execute(delete(table).where(table.c.position.between(*position_range)))
     rows = [
         row for batch in batches for row in _iter_finding_rows(batch.height, batch.credits, shard)
@@ -92,7 +95,10 @@ def store_feed_findings(connection: Connection, blocks: Sequence[FeedBlock]) -> 
         for row in _iter_finding_rows(block.header.height, block.incoming, shard=None)
     ]
     if rows:
-        position_range = first_position_in(first_height), first_position_in(last_height + 1) - 1
+        position_range = (
+            first_block_position(first_height),
+            first_block_position(last_height + 1) - 1,
+        )
         connection.execute(delete(table).where(table.c.position.between(*position_range)))
         insert_rows(connection, table, rows)
     is_behind = progress.c.proven < last_height
@@ -108,7 +114,7 @@ def _iter_finding_rows(
     counts = Counter[int]()
     for credit in credit_findings:
         if shard is None or credit.bank in shard:
-            position = first_position_in(height) + counts[credit.bank]
+            position = first_block_position(height) + counts[credit.bank]
             counts[credit.bank] += 1
             payment_fields = credit.account, credit.payment, credit.asset, credit.amount_minor
             for step, result in enumerate(credit.results):

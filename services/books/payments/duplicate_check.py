@@ -15,7 +15,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import get_payment
 
@@ -32,7 +32,7 @@ paid again.
 
 def find_payment_by_key(
     snapshot: ReadSnapshot, viewer: Viewer, payer: AccountId, payment_id: PaymentId
-) -> KnownPayment | None:
+) -> IndexedPayment | None:
     """Return the payment that consumed the payer's idempotency key `payment_id`, whatever its
     outcome, or None if the key is unused.
     """
@@ -48,7 +48,7 @@ def find_payment_by_key(
 
 def choose_attempt_key(
     snapshot: ReadSnapshot, viewer: Viewer, payer: AccountId, ids: Iterable[PaymentId]
-) -> tuple[PaymentId, KnownPayment | None]:
+) -> tuple[PaymentId, IndexedPayment | None]:
     """Choose the idempotency key for a payment attempt, skipping keys whose payments were rejected
     or expired.
 

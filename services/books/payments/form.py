@@ -29,7 +29,12 @@ from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
-from tallystick.services.books.database.view_models import AsOf, KnownAccount, KnownPayment, Party
+from tallystick.services.books.database.view_models import (
+    AsOf,
+    IndexedAccount,
+    IndexedPayment,
+    Party,
+)
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.approvals.preparation import offer_approval
 from tallystick.services.books.payments.duplicate_check import (
@@ -400,7 +405,7 @@ async def _render_payment_form(
 
 def load_payment_form_options(
     snapshot: ReadSnapshot, viewer: Viewer
-) -> tuple[AsOf, tuple[KnownAccount, ...], tuple[str, ...]]:
+) -> tuple[AsOf, tuple[IndexedAccount, ...], tuple[str, ...]]:
     """Return the accounts and assets to offer in the payment form.
 
     If the user has more than `PAYER_OPTIONS_MAX` accounts, return only the first, as the default
@@ -431,7 +436,7 @@ def _build_transfer(terms: Terms, form_input: PaymentFormInput, now_ms: int) -> 
 
 def _find_duplicate(
     snapshot: ReadSnapshot, viewer: Viewer, transfer: Transfer, form_input: PaymentFormInput
-) -> tuple[PaymentId, KnownPayment | None]:
+) -> tuple[PaymentId, IndexedPayment | None]:
     """Return the idempotency key to use, and the existing payment if this is a duplicate. Raise
     `Refused` if a different payment has used the reference.
     """
@@ -456,7 +461,7 @@ def _iter_attempt_ids(transfer: Transfer, occasion: str) -> Iterator[PaymentId]:
         yield PaymentId(_FORM_TAG.hash(msgpack.encode((form_id, *details, number))))
 
 
-def _is_same_payment(existing: KnownPayment, transfer: Transfer) -> bool:
+def _is_same_payment(existing: IndexedPayment, transfer: Transfer) -> bool:
     """Return whether an existing payment has the same payee, asset and amount as a new transfer."""
     existing_details = (
         existing.payee and existing.payee.account,

@@ -19,7 +19,7 @@ from tallystick.network.wire.transactions import Instruction, all_parties
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Asset, KnownPayment, Party
+from tallystick.services.books.database.view_models import Asset, IndexedPayment, Party
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
@@ -59,7 +59,7 @@ class FinalOutcome(NamedTuple):
 
 
 def load_signed_instruction(
-    snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment
+    snapshot: ReadSnapshot, viewer: Viewer, payment: IndexedPayment
 ) -> SignedInstruction | None:
     """Return the instruction behind a payment that the viewer may see, or None for other kinds."""
     if payment.kind != INSTRUCTION:

@@ -15,7 +15,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.decoded_transactions import PAYMENT, TRANSFER
 from tallystick.services.books.queries.business_dates import load_current_calendar
@@ -101,7 +101,7 @@ def _next_opening_ms(calendar: CalendarRecord, now_ms: int) -> int:
 
 
 def build_queue_offer(
-    snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment
+    snapshot: ReadSnapshot, viewer: Viewer, payment: IndexedPayment
 ) -> QueueOffer | None:
     """Return the offer to queue a rejected payment, or None if a queue would not help.
 
@@ -132,7 +132,7 @@ def build_queue_offer(
 
 
 def _was_behind_queue(
-    snapshot: ReadSnapshot, payment: KnownPayment, code: str, amount_minor: int
+    snapshot: ReadSnapshot, payment: IndexedPayment, code: str, amount_minor: int
 ) -> bool:
     """Return whether the payer had the funds for a payment while another one was queued."""
     payer = lookup_account_number(snapshot, payment.payer.account)

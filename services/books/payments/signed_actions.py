@@ -19,7 +19,7 @@ from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.payments.approvals.preparation import offer_approval
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key, payment_page_url
 from tallystick.services.books.payments.form import ATTEMPTS_MAX, SUBMITTER, VALID_MS
@@ -66,7 +66,7 @@ async def build_resolution(
     action: ResolveAction,
     account: AccountId,
     amount_minor: int | None = None,
-) -> tuple[Resolve, KnownPayment | None]:
+) -> tuple[Resolve, IndexedPayment | None]:
     """Build the unsigned `Resolve`, and return it with the earlier one that it repeats, if any.
 
     It has the same id as the SDK's, so a retry from either side has no second effect.

@@ -20,7 +20,7 @@ from tallystick.services.personal_data.corrections import (
     find_owning_mark,
     partition_identifiers,
 )
-from tallystick.services.personal_data.identifiers import NAME, name_mark
+from tallystick.services.personal_data.identifiers import NAME, name_identifier
 from tallystick.services.personal_data.payee_directory import PAYEES, Entry
 from tallystick.services.personal_data.record_kinds import DataSubject, RecordKind, Separation
 from tallystick.services.personal_data.tables import find_linked_records
@@ -37,7 +37,7 @@ async def apply_corrections(books: Books, kinds: Sequence[RecordKind], person: P
     directory show that they differ. Return whether anything changed.
     """
     subject, entries = await _load_subject_and_entries(books, person)
-    distinct_names = {name_mark(entry.payee.name) for entry in entries}
+    distinct_names = {name_identifier(entry.payee.name) for entry in entries}
     if len(distinct_names) <= 1:
         return False
     identities = partition_identifiers(subject.identifiers, entries)
@@ -81,7 +81,7 @@ async def separate_person(
                 "remove that entry first (`tallystick payees`)"
             )
         for part in matching_parts:
-            part.names.add(name_mark(entry.payee.name))
+            part.names.add(name_identifier(entry.payee.name))
     identifier_by_entry = await books.database.write_durably(
         _assign_entries, books.keys, subject, entries, parts
     )
@@ -136,7 +136,7 @@ def _find_corrected_identifier(connection: Connection, vault: Vault, entry: Entr
     if entry.ended_ms is None:
         return None
     bank = connection.execute(select(PAYEES.c.owner).where(PAYEES.c.id == entry.id)).scalar_one()
-    name = name_mark(entry.payee.name)
+    name = name_identifier(entry.payee.name)
     entries_by_name = payee_directory.find_entries(connection, vault, bank, [name], ended=True)
     corrections = [
         candidate
@@ -182,7 +182,7 @@ async def _split_person(
     )
     owner_by_entry = dict(zip(identifier_by_entry, person_ids, strict=True))
     names: set[tuple[bytes, str]] = {
-        (person, name_mark(entry.payee.name)) for entry, person in owner_by_entry.items()
+        (person, name_identifier(entry.payee.name)) for entry, person in owner_by_entry.items()
     }
 
     def move_names(key_db: Connection) -> None:

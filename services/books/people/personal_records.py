@@ -35,7 +35,7 @@ from tallystick.services.books.database.tables import GENERATIONS, define_genera
 from tallystick.services.books.index.projection.decoded_transactions import SEIZE
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.personal_data import person_keys
-from tallystick.services.personal_data.identifiers import account_mark, fold_text
+from tallystick.services.personal_data.identifiers import fold_text, ledger_account_identifier
 from tallystick.services.personal_data.record_kinds import (
     SAMPLE_SIZE,
     After,
@@ -269,7 +269,7 @@ def _reassign_rows(
 ) -> None:
     """Re-encrypt each account's rows with the key of the account's owner after a separation."""
     for account in DataSubject((), tuple(separation.owners)).accounts:
-        owner = separation.owners[account_mark(account)]
+        owner = separation.owners[ledger_account_identifier(account)]
         query = select(table).where(table.c.account == account, table.c.people != owner)
         for row in connection.execute(query).all():
             associated_data = get_associated_data(account, row.id)

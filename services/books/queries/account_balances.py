@@ -8,9 +8,9 @@ from sqlalchemy import ColumnElement, Select, and_, func, or_, select
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Balance, KnownAccount
+from tallystick.services.books.database.view_models import Balance, IndexedAccount
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.queries.account_lookup import list_accounts
@@ -44,7 +44,7 @@ class AccountQuery:
 class AccountWithBalances:
     """An account and its balances."""
 
-    known: KnownAccount
+    known: IndexedAccount
     balances: tuple[Balance, ...]
 
 
@@ -69,7 +69,7 @@ def list_accounts_with_balances(
     ).all()
     return tuple(
         AccountWithBalances(
-            KnownAccount(
+            IndexedAccount(
                 row.account,
                 row.participant,
                 bank_name(snapshot, row.participant),
@@ -107,7 +107,7 @@ def _select_by_balance(
         .where(
             entries.account == accounts.number,
             entries.asset == asset,
-            entries.position <= last_position_in(snapshot.as_of.height),
+            entries.position <= last_block_position(snapshot.as_of.height),
         )
         .order_by(entries.position.desc(), entries.side.desc())
         .limit(1)
@@ -147,7 +147,7 @@ def _visibility_conditions(
     """Return SQL conditions that match the accounts the viewer may read, optionally of one bank."""
     accounts = snapshot.tables.accounts.c
     conditions: list[ColumnElement[bool]] = [
-        accounts.opened <= last_position_in(snapshot.as_of.height)
+        accounts.opened <= last_block_position(snapshot.as_of.height)
     ]
     if viewer.is_customer:
         conditions.append(accounts.account.in_(sorted(viewer.accounts)))

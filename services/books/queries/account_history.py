@@ -6,7 +6,7 @@ from sqlalchemy import ColumnElement
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import decode_position, last_position_in
+from tallystick.services.books.database.cursor import decode_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Balance, Line, Page
 from tallystick.services.books.database.visibility import Viewer
@@ -21,8 +21,8 @@ from tallystick.services.books.queries.index_ranges import (
     unsettled_condition,
 )
 from tallystick.services.books.queries.index_scan import (
-    FoundRows,
     IndexRange,
+    RowPage,
     resolve_position_span,
     scan_page,
 )
@@ -57,11 +57,13 @@ def read_balances(
 
     def compute_balances() -> tuple[Balance, ...]:
         balances = []
-        reserved_by_asset = load_reserved_funds(snapshot, account_number, last_position_in(height))
+        reserved_by_asset = load_reserved_funds(
+            snapshot, account_number, last_block_position(height)
+        )
         assets = assets_by_number(snapshot, list_held_assets(snapshot, account_number))
         for asset_number, asset_info in assets.items():
             totals = fetch_running_totals(
-                snapshot, account_number, asset_number, last_position_in(height)
+                snapshot, account_number, asset_number, last_block_position(height)
             )
             since = None if totals.position is None else decode_position(totals.position)
             balances.append(
@@ -104,7 +106,7 @@ def _read_entry_page(
 ) -> Page[Line]:
     numbers = tuple(accounts.values())
 
-    def find_rows(subquery: PaymentQuery) -> FoundRows:
+    def find_rows(subquery: PaymentQuery) -> RowPage:
         ranges = build_index_ranges(snapshot, viewer, numbers, subquery)
         span = resolve_position_span(snapshot, viewer, subquery)
         return scan_page(snapshot, ranges, span, subquery)

@@ -18,10 +18,10 @@ from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.cursor import first_block_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.unknown_entries import decode_known_findings
-from tallystick.services.books.database.view_models import KnownAccount, Usage
+from tallystick.services.books.database.view_models import IndexedAccount, Usage
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.active_limits import get_current_limits
 from tallystick.services.books.queries.index_ranges import (
@@ -54,7 +54,7 @@ def list_accounts(
     participant: int | None = None,
     after: bytes | None = None,
     limit: int = 50,
-) -> tuple[KnownAccount, ...]:
+) -> tuple[IndexedAccount, ...]:
     """Return one page of the accounts that the viewer may read, of one bank or of all banks.
 
     Each bank's root account comes first, followed by its other accounts in opening order. `after`
@@ -98,7 +98,7 @@ def list_accounts(
     return tuple(accounts)
 
 
-def _load_accounts(snapshot: ReadSnapshot, account_ids: Iterable[bytes]) -> list[KnownAccount]:
+def _load_accounts(snapshot: ReadSnapshot, account_ids: Iterable[bytes]) -> list[IndexedAccount]:
     """Return the accounts among `account_ids` that exist, sorted by id."""
     columns = snapshot.tables.accounts.c
     rows = snapshot.connection.execute(
@@ -106,12 +106,12 @@ def _load_accounts(snapshot: ReadSnapshot, account_ids: Iterable[bytes]) -> list
         .where(
             columns.account.in_(list(account_ids)),
             columns.participant.is_not(None),
-            columns.opened <= last_position_in(snapshot.as_of.height),
+            columns.opened <= last_block_position(snapshot.as_of.height),
         )
         .order_by(columns.account)
     )
     return [
-        KnownAccount(account, bank, bank_name(snapshot, bank), serial, tier)
+        IndexedAccount(account, bank, bank_name(snapshot, bank), serial, tier)
         for account, bank, serial, tier in rows
     ]
 
@@ -179,7 +179,7 @@ def _find_near_limit_candidates(
         .where(
             payments.findings.is_not(None),
             payments.position.between(
-                _find_window_start(snapshot), last_position_in(snapshot.as_of.height)
+                _find_window_start(snapshot), last_block_position(snapshot.as_of.height)
             ),
         )
         .order_by(payments.position.desc())
@@ -213,7 +213,7 @@ def _iter_usages(snapshot: ReadSnapshot, pairs: Iterable[tuple[int, int]]) -> It
     tiers = _load_tiers(snapshot, parties)
     for account, asset in pairs:
         totals = fetch_running_totals(
-            snapshot, account, asset, last_position_in(snapshot.as_of.height)
+            snapshot, account, asset, last_block_position(snapshot.as_of.height)
         )
         sent_minor = totals.amount_sent_since(
             fetch_running_totals(snapshot, account, asset, window_start - 1)
@@ -239,7 +239,7 @@ def _sum_uncounted_debits(snapshot: ReadSnapshot, account: int, asset: int, sinc
     """
     waits = snapshot.tables.waits.c
     payments = snapshot.tables.payments.c
-    end = last_position_in(snapshot.as_of.height)
+    end = last_block_position(snapshot.as_of.height)
     pending_amounts = select(waits.amount_minor).where(waits.payer == account, waits.asset == asset)
     began_in_window = waits.position.between(since, end)
     is_queued = waits.state == int(PendingState.QUEUED)
@@ -276,7 +276,7 @@ def _load_tiers(snapshot: ReadSnapshot, numbers: Iterable[int]) -> dict[int, int
 def _find_window_start(snapshot: ReadSnapshot) -> int:
     """Return the first position in the rolling 24-hour window."""
     begin_ms = (hours_since_epoch(snapshot.as_of.time_ms) - BUCKETS + 1) * BUCKET_MS
-    return first_position_in(find_height_at(snapshot, begin_ms - 1) + 1)
+    return first_block_position(find_height_at(snapshot, begin_ms - 1) + 1)
 
 
 def _used_share(used_minor: int, limit_minor: int | None) -> Fraction:

@@ -16,7 +16,7 @@ from tallystick.network.wire.errors import fail_invariant
 from tallystick.network.wire.genesis import RuleEntry
 from tallystick.network.wire.transactions import Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import decode_canonical
-from tallystick.services.books.database.cursor import INDEX_BITS, last_position_in
+from tallystick.services.books.database.cursor import INDEX_BITS, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 
@@ -147,4 +147,4 @@ def build_genesis_limits(rules: Iterable[RuleEntry]) -> tuple[Limit, ...]:
 
 def last_position(snapshot: ReadSnapshot) -> int:
     """Return the last ledger position that the snapshot includes."""
-    return last_position_in(snapshot.as_of.height)
+    return last_block_position(snapshot.as_of.height)

@@ -11,7 +11,7 @@ from sqlalchemy import ColumnElement, func, select
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.cursor import first_block_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Position, Supply
 from tallystick.services.books.database.visibility import Viewer
@@ -43,7 +43,7 @@ def list_bank_positions(
     holdings = {} if is_other_bank_requested else _load_holdings(snapshot)
     assets = assets_by_number(snapshot, {asset for _, asset in holdings})
     chain = chain_of(genesis_hash(snapshot.genesis))
-    end_position = last_position_in(snapshot.as_of.height)
+    end_position = last_block_position(snapshot.as_of.height)
     bank_positions = []
     for (participant, asset), balance_minor in holdings.items():
         if bank_filter and participant not in bank_filter:
@@ -137,8 +137,8 @@ def _sum_settled_since(
     kind_condition: ColumnElement[bool],
 ) -> Mapping[int, int]:
     payments = snapshot.tables.payments.c
-    start_position = first_position_in(find_height_at(snapshot, since_ms - 1) + 1)
-    end_position = last_position_in(snapshot.as_of.height)
+    start_position = first_block_position(find_height_at(snapshot, since_ms - 1) + 1)
+    end_position = last_block_position(snapshot.as_of.height)
     totals = {}
     for number in asset_numbers:
         query = select(func.sum(payments.amount_minor)).where(

@@ -5,7 +5,7 @@ from types import MappingProxyType
 from typing import Final
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.view_models import KnownPayment, Line
+from tallystick.services.books.database.view_models import IndexedPayment, Line
 from tallystick.services.books.queries.rejection_advice import Advice, get_rejection_advice
 
 DAY_CLOSED_ADVICE: Final = Advice(
@@ -37,7 +37,7 @@ _GATEWAY_REASONS: Final[Mapping[str, str]] = MappingProxyType(
 """The ISO 20022 reason codes with which the gateway most often rejects a payment."""
 
 
-def advice_for_entry(entry: Line | KnownPayment) -> Advice:
+def advice_for_entry(entry: Line | IndexedPayment) -> Advice:
     """Return the explanation and next step for an entry that did not settle."""
     if (code := entry.gateway_reason) is not None:
         meaning = _GATEWAY_REASONS.get(code)

@@ -17,8 +17,8 @@ from tallystick.network.wire.bounds import LEGS_MAX
 from tallystick.services.books.database.cursor import (
     LedgerPosition,
     decode_position,
-    first_position_in,
-    last_position_in,
+    first_block_position,
+    last_block_position,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
@@ -63,7 +63,7 @@ class IndexRange:
 
 
 @dataclass(frozen=True, slots=True)
-class FoundRows:
+class RowPage:
     """The rows of one result page, in the requested order."""
 
     rows: Sequence[Row[Any]]
@@ -76,15 +76,15 @@ def resolve_position_span(
 ) -> PositionSpan:
     """Return the range of ledger positions allowed by the query's cursors and time filters."""
     low = 0
-    high = last_position_in(snapshot.as_of.height)
+    high = last_block_position(snapshot.as_of.height)
     if query.after is not None:
         low = max(low, query.after.position + 1)
     if query.before is not None:
         high = min(high, query.before.position - 1)
     if query.from_ms is not None:
-        low = max(low, first_position_in(find_height_at(snapshot, query.from_ms - 1) + 1))
+        low = max(low, first_block_position(find_height_at(snapshot, query.from_ms - 1) + 1))
     if query.to_ms is not None:
-        high = min(high, last_position_in(find_height_at(snapshot, query.to_ms - 1)))
+        high = min(high, last_block_position(find_height_at(snapshot, query.to_ms - 1)))
     if query.id is None:
         return PositionSpan(low, high)
     id_positions = find_positions_by_id(snapshot, viewer, query)
@@ -97,7 +97,7 @@ def scan_page(
     ranges: Sequence[IndexRange],
     span: PositionSpan,
     payment_query: PaymentQuery,
-) -> FoundRows:
+) -> RowPage:
     """Return one page of matching rows from these index ranges.
 
     If any range is filtered, the scan examines about `SCANNED_ROWS_MAX` rows at most.
@@ -115,7 +115,7 @@ def _scan_ranges(
     span: PositionSpan,
     query: PaymentQuery,
     row_limit: int,
-) -> FoundRows:
+) -> RowPage:
     """Return one page. Filtered ranges are scanned in steps, which limits the rows examined."""
     newest_first = query.newest_first
     if span.exact_positions is not None or not any(
@@ -224,7 +224,7 @@ def _fetch_span_rows(
     return snapshot.connection.execute(query).all()
 
 
-def truncate_page(rows: Sequence[Row[Any]], limit: int, stop_position: int | None) -> FoundRows:
+def truncate_page(rows: Sequence[Row[Any]], limit: int, stop_position: int | None) -> RowPage:
     """Truncate `rows` to `limit`, without splitting rows that share a position.
 
     `stop_position` is the position at which the scan stopped, if it stopped early.
@@ -233,6 +233,6 @@ def truncate_page(rows: Sequence[Row[Any]], limit: int, stop_position: int | Non
     while 0 < end < len(rows) and rows[end].position == rows[end - 1].position:
         end += 1
     if end < len(rows):
-        return FoundRows(rows[:end], decode_position(rows[end - 1].position), None)
+        return RowPage(rows[:end], decode_position(rows[end - 1].position), None)
     searched_to = None if stop_position is None else decode_position(stop_position)
-    return FoundRows(rows, searched_to, searched_to)
+    return RowPage(rows, searched_to, searched_to)

@@ -12,7 +12,7 @@ from sqlalchemy import Select, Table, and_, bindparam, exists, func, literal_col
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions import OpenAccount
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.books.database.cursor import decode_position, last_position_in
+from tallystick.services.books.database.cursor import decode_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 
 BLOCKS_MAX: Final = 100
@@ -38,7 +38,7 @@ def find_last_late_opening(snapshot: ReadSnapshot) -> int:
         # Skip the scan, and assume that the latest block has a late opening.
         late_height = scanned_height = height
     if height > scanned_height:
-        params = {"after": last_position_in(scanned_height), "to": last_position_in(height)}
+        params = {"after": last_block_position(scanned_height), "to": last_block_position(height)}
         position = snapshot.connection.execute(
             _select_late_opening(snapshot.tables.payments), params
         ).scalar()

@@ -43,7 +43,7 @@ class SetChange:
 
 
 @dataclass(frozen=True, slots=True)
-class KnownLimitSet:
+class IndexedLimitSet:
     """The limit rows of the network or a bank for one asset and one tier or account."""
 
     source: Source
@@ -72,7 +72,7 @@ class BankRoleChange:
 
 def list_active_limit_sets(
     snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
-) -> Page[KnownLimitSet]:
+) -> Page[IndexedLimitSet]:
     """Return one page of the limit sets in force that have rows, most recently changed first.
 
     A customer gets all sets in one page, in an order that does not depend on their changes.
@@ -91,7 +91,7 @@ def list_active_limit_sets(
 
 def list_limit_set_changes(
     snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
-) -> Page[KnownLimitSet]:
+) -> Page[IndexedLimitSet]:
     """Return one page of the changes to limit sets, newest first. A customer sees none."""
     conditions = [
         *_filter_conditions(snapshot, viewer, query),
@@ -190,7 +190,7 @@ def _applies_to_accounts(
 
 def _list_customer_limit_sets(
     snapshot: ReadSnapshot, viewer: Viewer, conditions: Sequence[ColumnElement[bool]]
-) -> tuple[KnownLimitSet, ...]:
+) -> tuple[IndexedLimitSet, ...]:
     table = snapshot.tables.controls.limit_sets
     visible_accounts = [
         account_id
@@ -219,7 +219,7 @@ def _list_customer_limit_sets(
     return tuple(limit_sets)
 
 
-def _build_limit_sets(snapshot: ReadSnapshot, rows: Sequence[Any]) -> tuple[KnownLimitSet, ...]:
+def _build_limit_sets(snapshot: ReadSnapshot, rows: Sequence[Any]) -> tuple[IndexedLimitSet, ...]:
     parties = parties_by_account(snapshot, (row.actor for row in rows))
     assets = assets_by_code(snapshot, (row.asset for row in rows))
     return tuple(
@@ -240,8 +240,8 @@ def _build_limit_sets(snapshot: ReadSnapshot, rows: Sequence[Any]) -> tuple[Know
 
 def _build_limit_set(
     row: Any, asset: Asset, rows: tuple[LimitRow, ...], change: SetChange | None
-) -> KnownLimitSet:
+) -> IndexedLimitSet:
     if row.account is not None:
-        return KnownLimitSet(Source.ACCOUNT, row.bank, asset, None, row.account, rows, change)
+        return IndexedLimitSet(Source.ACCOUNT, row.bank, asset, None, row.account, rows, change)
     source = Source.NETWORK if row.bank is None else Source.BANK
-    return KnownLimitSet(source, row.bank, asset, row.tier, None, rows, change)
+    return IndexedLimitSet(source, row.bank, asset, row.tier, None, rows, change)

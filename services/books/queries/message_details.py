@@ -7,11 +7,11 @@ from typing import TypeVar
 from tallystick.network.wire.money import asset_decimals
 from tallystick.services.books.database.payment_messages import PaymentKey, PaymentMessage
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Asset, KnownPayment, Line, Party
+from tallystick.services.books.database.view_models import Asset, IndexedPayment, Line, Party
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.name_lookup import parties_by_account
 
-Entry = TypeVar("Entry", Line, KnownPayment)
+Entry = TypeVar("Entry", Line, IndexedPayment)
 
 
 def read_messages(
@@ -47,7 +47,7 @@ def attach_messages(
     )
 
 
-def replace_placeholders(payment: KnownPayment) -> KnownPayment:
+def replace_placeholders(payment: IndexedPayment) -> IndexedPayment:
     """Replace a marker's placeholder payee and amount, which people must not take for real ones.
 
     A rejection marker gets the amount in its message, if that is available.
@@ -75,14 +75,14 @@ def payment_key(
     return PaymentKey(id_, *sides, asset.code, amount_minor)
 
 
-def _collect_line_accounts(entries: Sequence[Line | KnownPayment]) -> set[bytes]:
+def _collect_line_accounts(entries: Sequence[Line | IndexedPayment]) -> set[bytes]:
     return {entry.account for entry in entries if isinstance(entry, Line)}
 
 
 def _entry_payment_key(
-    entry: Line | KnownPayment, owners: Mapping[bytes, Party]
+    entry: Line | IndexedPayment, owners: Mapping[bytes, Party]
 ) -> PaymentKey | None:
-    if isinstance(entry, KnownPayment):
+    if isinstance(entry, IndexedPayment):
         payer, payee = entry.payer, entry.payee
     elif entry.other is not None and entry.paid_minor > 0:
         payer, payee = entry.other, owners[entry.account]

@@ -8,7 +8,7 @@ from sqlalchemy import ColumnElement, Select, Table, bindparam, func, select
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.shard_access import require_bank
 from tallystick.services.books.database.view_models import AsOf, Asset, Party
@@ -174,7 +174,7 @@ def tier_expression(snapshot: ReadSnapshot) -> ColumnElement[int]:
         select(tiers.before)
         .where(
             tiers.account == accounts.number,
-            tiers.position > last_position_in(snapshot.as_of.height),
+            tiers.position > last_block_position(snapshot.as_of.height),
         )
         .order_by(tiers.position)
         .limit(1)

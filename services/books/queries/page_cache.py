@@ -18,13 +18,13 @@ from tallystick.services.books.database.cursor import (
     INDEX_MAX,
     LedgerPosition,
     decode_position,
-    last_position_in,
+    last_block_position,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Asset, KnownPayment, Line, Page, Party
+from tallystick.services.books.database.view_models import Asset, IndexedPayment, Line, Page, Party
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.index_scan import FoundRows, truncate_page
+from tallystick.services.books.queries.index_scan import RowPage, truncate_page
 from tallystick.services.books.queries.row_mapping import (
     LINE_PARTIES,
     PAYMENT_PARTIES,
@@ -36,7 +36,7 @@ from tallystick.services.books.queries.row_mapping import (
 )
 
 R = TypeVar("R")
-T = TypeVar("T", Line, KnownPayment)
+T = TypeVar("T", Line, IndexedPayment)
 
 ACTIVITY_CHECK_ACCOUNTS_MAX: Final = 4
 """Maximum number of accounts in a query for which it is worth checking each for new activity."""
@@ -127,7 +127,7 @@ def get_cached_page(
     listing: Listing[T],
     accounts: Sequence[bytes],
     query: PaymentQuery,
-    find_rows: Callable[[PaymentQuery], FoundRows],
+    find_rows: Callable[[PaymentQuery], RowPage],
     is_cache_valid: Callable[[CachedAt], bool | None],
 ) -> Page[T]:
     """Return one page of query results, from the cache where possible and otherwise from the
@@ -138,7 +138,7 @@ def get_cached_page(
     result must not be used.
     """
 
-    def build_page(scan: FoundRows, *parts: tuple[Sequence[AnyRow], ResolvedNames]) -> Page[T]:
+    def build_page(scan: RowPage, *parts: tuple[Sequence[AnyRow], ResolvedNames]) -> Page[T]:
         lines = [
             line
             for rows, names in parts
@@ -156,7 +156,7 @@ def get_cached_page(
         return build_page(result, (result.rows, names))
     cache_key = _cache_key(snapshot, viewer, listing.name, accounts, query)
 
-    def cache_and_build_page(result: FoundRows, names: ResolvedNames) -> Page[T]:
+    def cache_and_build_page(result: RowPage, names: ResolvedNames) -> Page[T]:
         if _should_cache_page(snapshot, accounts, query, result, names):
             cache.store(cache_key, _encode_page(snapshot, result, names))
         return build_page(result, (result.rows, names))
@@ -204,7 +204,7 @@ def _should_cache_page(
     snapshot: ReadSnapshot,
     accounts: Sequence[bytes],
     query: PaymentQuery,
-    result: FoundRows,
+    result: RowPage,
     names: ResolvedNames,
 ) -> bool:
     """Return whether a page can be cached and is worth caching."""
@@ -216,13 +216,13 @@ def _should_cache_page(
     return _is_cacheable(snapshot, result.rows, names)
 
 
-def _unpack_cached_page(cached: CachedPage[AnyRow]) -> tuple[FoundRows, ResolvedNames]:
+def _unpack_cached_page(cached: CachedPage[AnyRow]) -> tuple[RowPage, ResolvedNames]:
     """Return a cached page's rows, and the accounts and assets that they refer to."""
     cursors = (
         None if position is None else decode_position(position)
         for position in (cached.next, cached.searched_to)
     )
-    return FoundRows(cached.rows, *cursors), ResolvedNames(cached.people, cached.codes)
+    return RowPage(cached.rows, *cursors), ResolvedNames(cached.people, cached.codes)
 
 
 def _validate_cached_page(
@@ -297,8 +297,8 @@ def _is_page_final(
 
 
 def _merge_pages(
-    parts: Sequence[tuple[FoundRows, ResolvedNames]], limit: int
-) -> tuple[FoundRows, *tuple[tuple[Sequence[AnyRow], ResolvedNames], ...]]:
+    parts: Sequence[tuple[RowPage, ResolvedNames]], limit: int
+) -> tuple[RowPage, *tuple[tuple[Sequence[AnyRow], ResolvedNames], ...]]:
     """Merge two consecutive result pages into one page of limited size.
 
     Also return the rows that were kept from each page, with the accounts and assets that they refer
@@ -307,7 +307,7 @@ def _merge_pages(
     (first_page, first_names), (second_page, second_names) = parts
     page = truncate_page([*first_page.rows, *second_page.rows], limit, stop_position=None)
     if page.next is None:
-        page = FoundRows(page.rows, second_page.next, second_page.searched_to)
+        page = RowPage(page.rows, second_page.next, second_page.searched_to)
     split = len(first_page.rows)
     return page, (page.rows[:split], first_names), (page.rows[split:], second_names)
 
@@ -329,7 +329,7 @@ def _is_cacheable(snapshot: ReadSnapshot, rows: Sequence[AnyRow], names: Resolve
     return not snapshot.connection.scalar(unknown_assets_query)
 
 
-def _encode_page(snapshot: ReadSnapshot, result: FoundRows, names: ResolvedNames) -> bytes:
+def _encode_page(snapshot: ReadSnapshot, result: RowPage, names: ResolvedNames) -> bytes:
     return msgspec.msgpack.encode(
         CachedPage(
             since=CachedAt(snapshot.as_of.height, snapshot.as_of.time_ms),
@@ -359,7 +359,7 @@ def has_no_activity_since(snapshot: ReadSnapshot, accounts: Sequence[int], heigh
     newest_query = _select_newest_entry(snapshot.tables.entries)
     return all(
         (snapshot.connection.scalar(newest_query, {"account": account}) or 0)
-        <= last_position_in(height)
+        <= last_block_position(height)
         for account in accounts
     )
 
@@ -394,7 +394,7 @@ def has_rejected_incoming_since(snapshot: ReadSnapshot, account: int, height: in
     result = snapshot.connection.execute(
         _select_newest_rejection(snapshot.tables.payments), {"account": account}
     )
-    return (result.scalar() or 0) > last_position_in(height)
+    return (result.scalar() or 0) > last_block_position(height)
 
 
 @lru_cache(maxsize=4)

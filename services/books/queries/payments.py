@@ -17,7 +17,7 @@ from tallystick.services.books.database.markers import rejection_condition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.shard_access import find_foreign_bank, require_viewer
 from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.database.view_models import KnownPayment, Line, Page
+from tallystick.services.books.database.view_models import IndexedPayment, Line, Page
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION, SEIZE
 from tallystick.services.books.queries.account_history import (
@@ -45,8 +45,8 @@ from tallystick.services.books.queries.index_ranges import (
     unsettled_condition,
 )
 from tallystick.services.books.queries.index_scan import (
-    FoundRows,
     IndexRange,
+    RowPage,
     resolve_position_span,
     scan_page,
 )
@@ -78,11 +78,11 @@ _REASONS_NOT_USING_ID: Final = (
 
 def list_payments(
     snapshot: ReadSnapshot, viewer: Viewer, payment_query: PaymentQuery
-) -> Page[KnownPayment]:
+) -> Page[IndexedPayment]:
     """Return one page of the payments that the viewer may see, oldest or newest first."""
     require_viewer(snapshot, viewer)
 
-    def find_rows(subquery: PaymentQuery) -> FoundRows:
+    def find_rows(subquery: PaymentQuery) -> RowPage:
         if viewer.is_customer:
             numbers = (
                 lookup_account_number(snapshot, account) for account in sorted(viewer.accounts)
@@ -177,14 +177,14 @@ def find_affected_accounts(
 
 def get_payment(
     snapshot: ReadSnapshot, viewer: Viewer, locator: LedgerPosition | tuple[bytes, bytes]
-) -> KnownPayment:
+) -> IndexedPayment:
     """Return the first leg of a payment that the viewer may see. See `get_payment_legs`."""
     return get_payment_legs(snapshot, viewer, locator)[0]
 
 
 def get_payment_legs(
     snapshot: ReadSnapshot, viewer: Viewer, locator: LedgerPosition | tuple[bytes, bytes]
-) -> tuple[KnownPayment, ...]:
+) -> tuple[IndexedPayment, ...]:
     """Return the visible legs of the payment at a position, or of the newest payment with a given
     (account, id).
 

@@ -13,7 +13,7 @@ from tallystick.network.wire.transactions import Attest, Restrict, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, decode_canonical
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.database.visibility import (
     AML_REJECTION_REASONS,
     VISIBLE_DETAILS,
@@ -33,7 +33,7 @@ _LEVEL_1_MESSAGE: Final = (
 )
 
 
-def can_read_receipt(viewer: Viewer, payment: KnownPayment) -> bool:
+def can_read_receipt(viewer: Viewer, payment: IndexedPayment) -> bool:
     """Return whether the caller's relationship to a payment entitles them to its unredacted
     receipt. The receipt's contents are not examined.
     """
@@ -45,7 +45,7 @@ def can_read_receipt(viewer: Viewer, payment: KnownPayment) -> bool:
 
 
 def fetch_visible_receipt(
-    snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment | LedgerPosition
+    snapshot: ReadSnapshot, viewer: Viewer, payment: IndexedPayment | LedgerPosition
 ) -> Receipt:
     """Return the receipt of a payment that the viewer may see, redacted for them.
 

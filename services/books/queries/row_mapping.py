@@ -10,7 +10,7 @@ from sqlalchemy import select
 from tallystick.network.proofs.aml_findings import Finding2
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Finding, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.services.books.database.cursor import decode_position, last_position_in
+from tallystick.services.books.database.cursor import decode_position, last_block_position
 from tallystick.services.books.database.markers import is_marker_row
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
@@ -23,7 +23,7 @@ from tallystick.services.books.database.unknown_entries import (
 from tallystick.services.books.database.view_models import (
     Asset,
     HoldOutcome,
-    KnownPayment,
+    IndexedPayment,
     LegDetail,
     Line,
     Party,
@@ -57,7 +57,7 @@ def fetch_hold_outcomes(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Mapping[
     if not interim_rows:
         return {}
     waits = snapshot.tables.waits.c
-    snapshot_end = last_position_in(snapshot.as_of.height)
+    snapshot_end = last_block_position(snapshot.as_of.height)
     hold_rows = snapshot.connection.execute(
         select(waits.position, waits.digest, waits.ended).where(
             waits.payer.in_(sorted({row.payer for row in interim_rows})),
@@ -187,7 +187,7 @@ def build_payments(
     viewer: Viewer,
     rows: Sequence[AnyRow],
     names: ResolvedNames | None = None,
-) -> tuple[KnownPayment, ...]:
+) -> tuple[IndexedPayment, ...]:
     """Convert rows into payments, one per leg, dropping duplicates and what the viewer may not see.
 
     `names` is the same as in `build_lines`.
@@ -199,14 +199,14 @@ def build_payments(
     refunds = find_refund_originals(snapshot, rows)
     hold_outcomes = fetch_hold_outcomes(snapshot, rows)
     declines = _find_declines(snapshot, rows, parties_by_number)
-    payments: dict[tuple[int, int], KnownPayment] = {}
+    payments: dict[tuple[int, int], IndexedPayment] = {}
     for row in rows:
         payer = parties_by_number[row.payer]
         payee = parties_by_number.get(row.payee)
         visible_details = _get_visible_details(viewer, payer, payee)
         if not _is_row_visible(row, visible_details):
             continue
-        payments[row.position, row.leg] = KnownPayment(
+        payments[row.position, row.leg] = IndexedPayment(
             place=decode_position(row.position),
             time_ms=row.time_ms,
             kind=row.kind,

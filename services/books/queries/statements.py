@@ -14,8 +14,8 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import (
     decode_position,
-    first_position_in,
-    last_position_in,
+    first_block_position,
+    last_block_position,
 )
 from tallystick.services.books.database.markers import marker_condition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -72,7 +72,7 @@ def fetch_statement_totals(
             if asset_filter in (None, asset_id)
         ]
         held_assets = assets_by_number(snapshot, asset_ids)
-        span = PositionSpan(first_position_in(first_height), last_position_in(last_height))
+        span = PositionSpan(first_block_position(first_height), last_block_position(last_height))
         asset_totals = [
             _compute_asset_totals(snapshot, account_number, asset_id, held_asset, span)
             for asset_id, held_asset in held_assets.items()
@@ -159,7 +159,7 @@ def fetch_period_curve(
         )
     asset_id = lookup_asset_number(snapshot, asset)
     span = PositionSpan(
-        first_position_in(period.first_height), last_position_in(period.last_height)
+        first_block_position(period.first_height), last_block_position(period.last_height)
     )
     opening_minor = fetch_running_totals(
         snapshot, account_number, asset_id, span.low - 1

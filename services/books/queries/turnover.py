@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from sqlalchemy import or_, select
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.cursor import first_block_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Totals
 from tallystick.services.books.queries.name_lookup import lookup_asset_number
@@ -43,8 +43,8 @@ def compute_turnover(
     """Return the turnover of an account, given its totals for the same blocks."""
     waits = snapshot.tables.waits.c
     payments = snapshot.tables.payments.c
-    period_start = first_position_in(first_height)
-    period_end = last_position_in(last_height)
+    period_start = first_block_position(first_height)
+    period_end = last_block_position(last_height)
     hold_end_conditions = payments.position == waits.ended, payments.leg == waits.leg
     settled_amount = select(payments.amount_minor).where(
         *hold_end_conditions, payments.status == int(Status.SETTLED)

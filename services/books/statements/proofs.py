@@ -19,7 +19,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import (
     LedgerPosition,
     decode_position,
-    last_position_in,
+    last_block_position,
 )
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Line
@@ -57,7 +57,7 @@ async def build_proven_statement(
     begin_height = records[0].block.header.height
     end_height = records[-1].block.header.height
     query: PaymentQuery | None = PaymentQuery(
-        after=decode_position(last_position_in(begin_height)),
+        after=decode_position(last_block_position(begin_height)),
         before=LedgerPosition(end_height + 1, 0),
         newest_first=False,
         limit=RECEIPT_BATCH,

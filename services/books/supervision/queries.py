@@ -9,7 +9,7 @@ from typing import Any, Final
 from sqlalchemy import Select, func, or_, select
 
 from tallystick.services.books.compliance.restrictions.queries import count_restrictions_by_bank
-from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.cursor import first_block_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.case_tables import CASES
 from tallystick.services.books.database.visibility import ComplianceDetail, Viewer
@@ -49,12 +49,12 @@ def compute_review_statistics(
         return ()
     since_ms = at_ms - WINDOW_DAYS * 86_400_000
     tables = snapshot.tables
-    end_position = last_position_in(snapshot.as_of.height)
+    end_position = last_block_position(snapshot.as_of.height)
     waits = tables.waits.c
     cases = CASES.c
 
     holds = _select_holds(snapshot, end_position)
-    start_position = first_position_in(find_height_at(snapshot, since_ms) + 1)
+    start_position = first_block_position(find_height_at(snapshot, since_ms) + 1)
     start_blocks = tables.blocks.alias("began")
     end_blocks = tables.blocks.alias("finished")
     ended_in_time = end_blocks.c.time_ms <= waits.until_ms

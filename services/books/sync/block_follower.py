@@ -45,7 +45,11 @@ from tallystick.services.books.sync.alerts import (
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier, DivergentHistory
 from tallystick.services.books.sync.feed_source import BankFeed
 from tallystick.services.books.sync.incoming_collector import IncomingCollector
-from tallystick.services.books.sync.node_client import NoAnswer, NodeConnections, load_network_file
+from tallystick.services.books.sync.node_client import (
+    NodeConnections,
+    NodeRequestError,
+    load_network_file,
+)
 from tallystick.services.books.sync.node_monitor import HttpStatusSource, NodeMonitor
 from tallystick.services.books.sync.node_selection import (
     BlockResponse,
@@ -54,7 +58,7 @@ from tallystick.services.books.sync.node_selection import (
 )
 from tallystick.services.books.sync.progress import record_progress
 from tallystick.services.books.sync.proof_collector import ProofCollector
-from tallystick.services.books.sync.range_source import RangeSource, WholeBlocks
+from tallystick.services.books.sync.range_source import FullBlockSource, RangeSource
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
 
 WAIT_MS: Final = 5_000
@@ -168,7 +172,7 @@ class BlockFollower:
         now_ms: Callable[[], int] = unix_ms,
         range_source: RangeSource | None = None,
     ) -> None:
-        self._range_source = range_source or WholeBlocks()
+        self._range_source = range_source or FullBlockSource()
         self._genesis = genesis
         self._source = source
         self._database = database
@@ -272,7 +276,7 @@ class BlockFollower:
                 block_range = await self._range_source.verify_range(
                     verifier, response.encoded_range, node.name
                 )
-            except NoAnswer as error:
+            except NodeRequestError as error:
                 self._source.report_unconfirmed(node, str(error))
                 continue
             except DivergentHistory as divergence:

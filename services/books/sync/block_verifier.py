@@ -9,7 +9,7 @@ validators have signed the results. Fetching and storing blocks are in other mod
 from collections.abc import Callable, Sequence
 
 from tallystick.network.proofs.aml_findings import commitments_to
-from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun, RunBlock
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange, RangeBlock
 from tallystick.network.proofs.merkle import Peaks, leaf_hash, merkle_root
 from tallystick.network.proofs.quorum_certificates import Verify
 from tallystick.network.proofs.receipts import OUTCOME, Cause, EpochStep, Outcome2
@@ -85,7 +85,7 @@ class BlockRangeVerifier:
         self.advance(verified_range)
         return verified_range
 
-    def check_headers(self, block_range: BlockRun) -> tuple[list[Link], EpochStep | None]:
+    def check_headers(self, block_range: BlockRange) -> tuple[list[Link], EpochStep | None]:
         """Verify everything about the next range except its blocks' contents, without advancing.
 
         Returns the block hashes, and the validator set change if the range ends its epoch.
@@ -104,7 +104,7 @@ class BlockRangeVerifier:
         self.height, self.link = last_block.header.height, last_block.link
 
     def is_conflicting_range(
-        self, data: bytes, decode: Callable[[bytes], BlockRun] = BLOCK_RUN.decode
+        self, data: bytes, decode: Callable[[bytes], BlockRange] = BLOCK_RUN.decode
     ) -> bool:
         """Return whether a range proves that a different block was certified at the last verified
         height.
@@ -118,7 +118,7 @@ class BlockRangeVerifier:
             return False
         return block_hashes[0] != self.link
 
-    def _verify_continuity(self, block_range: BlockRun) -> list[Link]:
+    def _verify_continuity(self, block_range: BlockRange) -> list[Link]:
         """Check that a block range directly follows the last verified block and belongs to the
         current epoch. Return its block hashes.
         """
@@ -135,7 +135,7 @@ class BlockRangeVerifier:
         return block_hashes
 
     def _verify_chain(
-        self, parent_hash: bytes, first_height: int, block_range: BlockRun
+        self, parent_hash: bytes, first_height: int, block_range: BlockRange
     ) -> list[Link]:
         """Check that the blocks are consecutive, are linked by their parent hashes and all belong
         to one epoch. Return their block hashes.
@@ -167,7 +167,7 @@ class BlockRangeVerifier:
             description = f"version {header.version} and lane {header.lane}"
             raise _bad_proof_error(f"block {header.height} has unsupported {description}")
 
-    def _check_certificate(self, block_range: BlockRun, block_hash: Link) -> None:
+    def _check_certificate(self, block_range: BlockRange, block_hash: Link) -> None:
         """Check that a quorum of the epoch's validators voted to commit the last block of the
         range.
         """
@@ -184,7 +184,7 @@ class BlockRangeVerifier:
             raise _bad_proof_error(f"the quorum certificate does not commit block {header.height}")
         self._epochs.verify_certificate(certificate)
 
-    def _extract_epoch_step(self, block_range: BlockRun) -> EpochStep | None:
+    def _extract_epoch_step(self, block_range: BlockRange) -> EpochStep | None:
         """Return the validator set change if the range ends its epoch, and otherwise None."""
         *earlier_blocks, last_block = block_range.blocks
         if any(block.result.next_epoch != NO_CHANGE for block in earlier_blocks):
@@ -205,7 +205,7 @@ class BlockRangeVerifier:
         )
 
 
-def _check_history(block_range: BlockRun, block_hashes: Sequence[Link]) -> None:
+def _check_history(block_range: BlockRange, block_hashes: Sequence[Link]) -> None:
     """Check the data that proves a range's earlier blocks to be ancestors of its last block.
 
     Each header contains the root of a Merkle tree of all earlier block hashes. The subtree roots
@@ -237,7 +237,7 @@ def _check_history(block_range: BlockRun, block_hashes: Sequence[Link]) -> None:
         )
 
 
-def _check_contents(block: RunBlock) -> None:
+def _check_contents(block: RangeBlock) -> None:
     """Check a block's transactions, their outcomes and their AML findings against the Merkle roots
     in its header and execution result.
     """
@@ -265,7 +265,7 @@ def _check_contents(block: RunBlock) -> None:
         )
 
 
-def _expected_findings_hashes(block: RunBlock) -> list[bytes]:
+def _expected_findings_hashes(block: RangeBlock) -> list[bytes]:
     """Return the expected hash of each transaction's AML findings, as recorded in the transaction's
     outcome.
     """

@@ -28,7 +28,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.index.certified_block import VerifiedRange, blocks_from_page
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier, DivergentHistory
-from tallystick.services.books.sync.node_client import NoAnswer
+from tallystick.services.books.sync.node_client import NodeRequestError
 from tallystick.services.books.sync.node_selection import HistoryUnavailable
 
 HEDGE_S: Final = 0.4
@@ -44,14 +44,14 @@ class FeedValidators(Protocol):
         ...
 
     async def fetch_feed_summary(self, name: str, first: int, last: int) -> SignedFeedSummary:
-        """Return a validator's unverified summary of a range. Raises `NoAnswer`, or
+        """Return a validator's unverified summary of a range. Raises `NodeRequestError`, or
         `Refused(BELOW_SNAPSHOT)` if it has pruned the range.
         """
         ...
 
     async def update_trust(self, trust: Trust, epoch: int | None) -> None:
         """Fetch the validator set changes up to `epoch`, or with None ask every validator for its
-        newest. Raises `NoAnswer`.
+        newest. Raises `NodeRequestError`.
         """
         ...
 
@@ -95,7 +95,7 @@ class FeedReader:
 
         Raises:
             Refused: The page is invalid or incomplete, so its source is faulty.
-            NoAnswer: Too few validators have signed it.
+            NodeRequestError: Too few validators have signed it.
             HistoryUnavailable: Too few validators still have these blocks.
         """
         try:
@@ -116,7 +116,9 @@ class FeedReader:
             required_epoch += 1
         await self._learn_epoch(required_epoch)
         if self._trust.epoch < required_epoch:
-            raise NoAnswer(f"no validator provides the validator set of epoch {required_epoch}")
+            raise NodeRequestError(
+                f"no validator provides the validator set of epoch {required_epoch}"
+            )
         await self._check_vote(source_vote, summary)
         votes = await self._collect_votes(source_vote)
         if votes[0].signed.summary != summary:
@@ -145,7 +147,9 @@ class FeedReader:
             self._newest_members = trust.get_members(trust.get_step(trust.epoch))
 
     async def _check_vote(self, vote: _Vote, served: FeedSummary) -> None:
-        """Raise `NoAnswer` unless a current validator signed a summary of the served range."""
+        """Raise `NodeRequestError` unless a current validator signed a summary of the served
+        range.
+        """
         summary, cosignature = vote.signed.summary, vote.signed.cosignature
         await self._learn_epoch(cosignature.epoch)
         chain, lane = self._trust.chain, self._trust.genesis.lane
@@ -156,7 +160,7 @@ class FeedReader:
             statement = summary.build_statement(chain, lane)
             check_cosignature(cosignature, statement, chain, lane, self._newest_members)
         except Refused as error:
-            raise NoAnswer(f"{vote.validator}: {error.detail}") from None
+            raise NodeRequestError(f"{vote.validator}: {error.detail}") from None
 
     async def _fetch_vote(self, name: str, served: FeedSummary) -> _Vote:
         signed = await self._validators.fetch_feed_summary(name, served.first, served.last)
@@ -167,7 +171,7 @@ class FeedReader:
         """Return f+1 votes for one summary of the served range, and report those for any other."""
         summary = source_vote.signed.summary
         votes = [source_vote]
-        failures: list[NoAnswer | Refused] = []
+        failures: list[NodeRequestError | Refused] = []
         remaining_validators = [name for name in self._cosigners if name != source_vote.validator]
         requests: dict[asyncio.Task[_Vote], str] = {}
         # Ask only as many validators as needed at first, and all the others if that falls short.
@@ -186,7 +190,7 @@ class FeedReader:
                 for request in done:
                     try:
                         votes.append(request.result())
-                    except (NoAnswer, Refused) as error:
+                    except (NodeRequestError, Refused) as error:
                         failures.append(error)
                     del requests[request]
                 request_count = len(remaining_validators)
@@ -225,8 +229,8 @@ def _find_agreement(votes: Iterable[_Vote], members: MemberSet) -> list[_Vote]:
 
 
 def _build_shortage_error(
-    summary: FeedSummary, members: MemberSet, failures: Sequence[NoAnswer | Refused]
-) -> NoAnswer | HistoryUnavailable:
+    summary: FeedSummary, members: MemberSet, failures: Sequence[NodeRequestError | Refused]
+) -> NodeRequestError | HistoryUnavailable:
     """Build the error for a block range that too few validators have signed."""
     required_signatures = members.faults + 1
     if failures and all(isinstance(failure, Refused) for failure in failures):
@@ -236,7 +240,7 @@ def _build_shortage_error(
             "Ask their operators to restore their archives "
             "(`tallystick ledger prune --restore`), or restore a newer backup of this database"
         )
-    return NoAnswer(
+    return NodeRequestError(
         f"fewer than {required_signatures} validators signed blocks {summary.first} to "
         f"{summary.last} of the feed: {'; '.join(map(str, failures))}"
     )

@@ -6,7 +6,7 @@ from typing import Final
 from sqlalchemy import Connection, insert, select
 
 from tallystick.common.clock import unix_ms
-from tallystick.network.proofs.block_range import BlockRun
+from tallystick.network.proofs.block_range import BlockRange
 from tallystick.network.proofs.feed_pages import FEED_PAGE, FeedBlock
 from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.proofs.trust import get_trust
@@ -72,7 +72,7 @@ class BankFeed:
     ) -> VerifiedRange:
         return await self._reader.verify_next_page(verifier, data, node)
 
-    def decode_range(self, data: bytes) -> BlockRun:
+    def decode_range(self, data: bytes) -> BlockRange:
         return FEED_PAGE.decode(data).to_header_range()
 
     def store_extras(self, connection: Connection, ranges: Sequence[VerifiedRange]) -> None:

@@ -24,7 +24,7 @@ from tallystick.services.books.index.incoming_findings import (
     store_batches,
 )
 from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
-from tallystick.services.books.sync.node_client import NoAnswer
+from tallystick.services.books.sync.node_client import NodeRequestError
 
 POLL_INTERVAL_S: Final = 2.0
 """Pause between rounds. A round without new findings costs a node one state proof."""
@@ -35,7 +35,7 @@ log = structlog.get_logger("tallystick.books")
 
 
 class IncomingSource(Protocol):
-    """The nodes from which the log is fetched. Both methods can raise `NoAnswer`."""
+    """The nodes from which the log is fetched. Both methods can raise `NodeRequestError`."""
 
     @property
     def names(self) -> Sequence[str]: ...
@@ -66,7 +66,7 @@ class IncomingCollector:
         while True:
             try:
                 await self.collect_once()
-            except NoAnswer as no_answer:
+            except NodeRequestError as no_answer:
                 log.debug("could not prove the findings on incoming payments", why=str(no_answer))
             except (Refused, OperationalError, SQLAlchemyError, OSError) as error:
                 log.warning("could not store the findings on incoming payments", why=str(error))
@@ -103,7 +103,7 @@ class IncomingCollector:
         ):
             try:
                 encoded = await self._source.incoming_batches(name, gap.height, gap.after)
-            except NoAnswer as no_answer:
+            except NodeRequestError as no_answer:
                 log.debug("a node has no findings on incoming payments", why=str(no_answer))
                 continue
             if batches := _verify_batches(name, gap, encoded):

@@ -53,7 +53,7 @@ _decode_batches = msgspec.msgpack.Decoder(list[bytes]).decode
 _decode_blocks_response = msgspec.msgpack.Decoder(BlockRangeResponse).decode
 
 
-class NoAnswer(Exception):
+class NodeRequestError(Exception):
     """A node returned no usable response. The message gives the reason."""
 
 
@@ -75,7 +75,7 @@ class Node(Protocol):
     async def blocks(self, first: int, wait_ms: int) -> BlockRangeResponse:
         """Return blocks from height `first`, or no blocks if none appear within `wait_ms`.
 
-        Raises `NoAnswer`, or `Refused(BELOW_SNAPSHOT)` with the first available height in
+        Raises `NodeRequestError`, or `Refused(BELOW_SNAPSHOT)` with the first available height in
         `whole_from`.
         """
         ...
@@ -144,21 +144,23 @@ class NodeConnections:
         await self._endpoints.close()
 
     async def account(self, account: bytes) -> ProvenBalances:
-        """Return an account's proven balances from any node. Raises `NoAnswer` if none responds."""
+        """Return an account's proven balances from any node. Raises `NodeRequestError` if none
+        responds.
+        """
         try:
             balance = await self._reader.balance(AccountId(account))
         except WalletError as error:
-            raise NoAnswer(error.sentence) from None
+            raise NodeRequestError(error.sentence) from None
         return ProvenBalances(balance.height, balance.minor)
 
     async def record(self, account: bytes) -> ProvenRecord:
-        """Return a proof of an account at a node's latest block. Raises `NoAnswer` if no node
-        provides one.
+        """Return a proof of an account at a node's latest block. Raises `NodeRequestError` if no
+        node provides one.
         """
         try:
             return await self._reader.record(f"account/{account.hex()}", for_file=True)
         except WalletError as error:
-            raise NoAnswer(error.sentence) from None
+            raise NodeRequestError(error.sentence) from None
 
     @property
     def names(self) -> Sequence[str]:
@@ -170,7 +172,7 @@ class NodeConnections:
         try:
             record = await self._reader.record(INCOMING_HEAD_KEY.decode())
         except WalletError as error:
-            raise NoAnswer(error.sentence) from None
+            raise NodeRequestError(error.sentence) from None
         head = None if record.value is None else INCOMING_HEAD.decode(record.value)
         return head, record.block.header.height
 
@@ -180,10 +182,10 @@ class NodeConnections:
         try:
             response = await self._endpoints.call(self._find_endpoint(name), "GET", path)
             if response.status != 200:
-                raise NoAnswer(f"{name}: HTTP {response.status}")
+                raise NodeRequestError(f"{name}: HTTP {response.status}")
             return _decode_batches(response.body)
         except (Silent, msgspec.DecodeError) as error:
-            raise NoAnswer(f"{name}: {error}") from None
+            raise NodeRequestError(f"{name}: {error}") from None
 
     async def blocks(self, name: str, first: int, wait_ms: int) -> BlockRangeResponse:
         """Fetch blocks from the named node. See `Node.blocks`."""
@@ -197,28 +199,32 @@ class NodeConnections:
         try:
             return SIGNED_FEED_SUMMARY.decode(bytes(response.run))
         except Refused:
-            raise NoAnswer(f"{name} signed nothing, and is at block {response.height}") from None
+            raise NodeRequestError(
+                f"{name} signed nothing, and is at block {response.height}"
+            ) from None
 
     async def update_trust(self, trust: Trust, epoch: int | None) -> None:
         """See `FeedValidators.update_trust`."""
         try:
             await download_epoch_steps(self._endpoints, trust, epoch)
         except WalletError as error:
-            raise NoAnswer(error.message) from None
+            raise NodeRequestError(error.message) from None
 
     @property
     def _feed_path(self) -> str:
         return f"/v1/feed?version={FEED_VERSION}&bank={self.feed_bank}&"
 
     async def _fetch_range(self, node_name: str, path: str, wait_ms: int) -> BlockRangeResponse:
-        """Request a block range. Raises `Refused` if it is pruned, or `NoAnswer` on any failure."""
+        """Request a block range. Raises `Refused` if it is pruned, or `NodeRequestError` on any
+        failure.
+        """
         endpoint = self._find_endpoint(node_name)
         path += f"&wait_ms={wait_ms}"
         timeout_s = wait_ms / 1_000 + RESPONSE_TIMEOUT_S
         try:
             response = await self._endpoints.call(endpoint, "GET", path, timeout_s=timeout_s)
         except Silent as error:
-            raise NoAnswer(str(error)) from None
+            raise NodeRequestError(str(error)) from None
         if response.status == 401:
             await self._renew_token()
         try:
@@ -226,14 +232,14 @@ class NodeConnections:
                 return _decode_blocks_response(response.body)
             problem = msgspec.json.decode(response.body, type=_Problem)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            raise NoAnswer(
+            raise NodeRequestError(
                 f"{node_name}: could not parse the response (HTTP {response.status})"
             ) from None
         if problem.code == RejectReason.BELOW_SNAPSHOT.code:
             raise Refused(
                 RejectReason.BELOW_SNAPSHOT, problem.detail, whole_from=problem.whole_from
             )
-        raise NoAnswer(f"{node_name}: {problem.code}: {problem.detail}")
+        raise NodeRequestError(f"{node_name}: {problem.code}: {problem.detail}")
 
     def _find_endpoint(self, name: str) -> Endpoint:
         return next(endpoint for endpoint in self._endpoints.all if endpoint.name == name)

@@ -11,9 +11,13 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.index.certified_block import VerifiedRange
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
-from tallystick.services.books.sync.node_client import NoAnswer, NodeConnections, load_network_file
+from tallystick.services.books.sync.node_client import (
+    NodeConnections,
+    NodeRequestError,
+    load_network_file,
+)
 from tallystick.services.books.sync.node_selection import NodeSelector
-from tallystick.services.books.sync.range_source import RangeSource, WholeBlocks
+from tallystick.services.books.sync.range_source import FullBlockSource, RangeSource
 
 FETCH_S: Final = 120.0
 """Time after which a range that no node has delivered counts as unavailable."""
@@ -27,7 +31,7 @@ class NodeHistory:
     def __init__(
         self, genesis: Genesis, nodes: NodeSelector, source: RangeSource | None = None
     ) -> None:
-        self._genesis, self._nodes, self._source = genesis, nodes, source or WholeBlocks()
+        self._genesis, self._nodes, self._source = genesis, nodes, source or FullBlockSource()
 
     async def iter_ranges(
         self, height: int, block_hash: bytes, steps: Sequence[EpochStep] = ()
@@ -59,7 +63,7 @@ class NodeHistory:
                     return await self._source.verify_range(
                         verifier, response.encoded_range, response.sender.name
                     )
-            except NoAnswer as error:
+            except NodeRequestError as error:
                 self._nodes.report_unconfirmed(response.sender, str(error))
             except Refused as error:
                 self._nodes.report_invalid(response.sender, error.detail)

@@ -15,7 +15,7 @@ import structlog
 
 from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.sync.node_client import NoAnswer, Node
+from tallystick.services.books.sync.node_client import Node, NodeRequestError
 
 BACKOFF_S: Final = 0.5
 """Backoff after a node's first failure. It doubles with each consecutive failure."""
@@ -62,7 +62,7 @@ class BlockResponse:
     height: int
     """The latest height that the node reported."""
     encoded_range: bytes | None
-    """An encoded, unverified `BlockRun`, or None if the requested block does not exist yet."""
+    """An encoded, unverified `BlockRange`, or None if the requested block does not exist yet."""
 
 
 class NodeSelector:
@@ -212,7 +212,7 @@ class NodeSelector:
         """Request blocks from one node. Return None if it fails or no longer has them."""
         try:
             response: BlockRangeResponse = await candidate.node.blocks(first_height, wait_ms)
-        except NoAnswer as error:
+        except NodeRequestError as error:
             candidate.failures += 1
             log_event = log.warning if candidate.failures == 1 else log.debug
             log_event("a node is not responding", node=candidate.name, why=str(error))

@@ -15,7 +15,7 @@ from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.connections import Database
 from tallystick.services.books.index.account_proofs import find_accounts_due_for_proof, store_proof
-from tallystick.services.books.sync.node_client import NoAnswer
+from tallystick.services.books.sync.node_client import NodeRequestError
 
 POLL_INTERVAL_S: Final = 60.0
 """Interval between checks for due proofs. A proof may therefore be up to a minute late."""
@@ -27,7 +27,9 @@ class AccountProofSource(Protocol):
     """A source of verified account proofs."""
 
     async def record(self, account: bytes) -> ProvenRecord:
-        """Return a verified proof of an account. Raises `NoAnswer` if no node provides one."""
+        """Return a verified proof of an account. Raises `NodeRequestError` if no node provides
+        one.
+        """
         ...
 
 
@@ -58,7 +60,7 @@ class ProofCollector:
         for account in await self._database.read(find_accounts_due_for_proof, self._now_ms()):
             try:
                 record = await self._proof_source.record(account)
-            except NoAnswer as error:
+            except NodeRequestError as error:
                 log.warning(
                     "could not fetch an account proof", account=account.hex(), why=str(error)
                 )

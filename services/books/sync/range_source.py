@@ -6,7 +6,7 @@ from typing import Protocol
 
 from sqlalchemy import Connection
 
-from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.connections import Database
 from tallystick.services.books.index.block_store.block_ranges import is_following_feed
@@ -38,11 +38,12 @@ class RangeSource(Protocol):
     ) -> VerifiedRange:
         """Verify what the named node served, and advance `verifier` to its end.
 
-        Raises `Refused` if the node is faulty, and `NoAnswer` if the range must be requested again.
+        Raises `Refused` if the node is faulty, and `NodeRequestError` if the range must be
+        requested again.
         """
         ...
 
-    def decode_range(self, data: bytes) -> BlockRun:
+    def decode_range(self, data: bytes) -> BlockRange:
         """Decode an unverified range, or raise `Refused`."""
         ...
 
@@ -51,7 +52,7 @@ class RangeSource(Protocol):
         ...
 
 
-class WholeBlocks:
+class FullBlockSource:
     """The `RangeSource` for whole blocks, which prove their own completeness."""
 
     poll_interval_s = 0.0
@@ -69,7 +70,7 @@ class WholeBlocks:
     ) -> VerifiedRange:
         return await asyncio.to_thread(verifier.verify_next_range, data)
 
-    def decode_range(self, data: bytes) -> BlockRun:
+    def decode_range(self, data: bytes) -> BlockRange:
         return BLOCK_RUN.decode(data)
 
     def store_extras(self, connection: Connection, ranges: Sequence[VerifiedRange]) -> None:

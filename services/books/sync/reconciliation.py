@@ -26,7 +26,7 @@ from tallystick.services.books.sync.alerts import (
     raise_alert,
     resolve_alert,
 )
-from tallystick.services.books.sync.node_client import NoAnswer, ProvenBalances
+from tallystick.services.books.sync.node_client import NodeRequestError, ProvenBalances
 from tallystick.services.books.sync.progress import record_reconciled_height
 
 ACCOUNTS_PER_ROUND: Final = 8
@@ -45,7 +45,9 @@ class BalanceProofSource(Protocol):
     """A source of verified account balances."""
 
     async def account(self, account: bytes) -> ProvenBalances:
-        """Return an account's verified balances. Raises `NoAnswer` if no node provides them."""
+        """Return an account's verified balances. Raises `NodeRequestError` if no node provides
+        them.
+        """
         ...
 
 
@@ -77,7 +79,7 @@ class BalanceReconciler:
         while True:
             try:
                 await self.reconcile_once()
-            except (NoAnswer, Refused, OperationalError, SQLAlchemyError, OSError) as error:
+            except (NodeRequestError, Refused, OperationalError, SQLAlchemyError, OSError) as error:
                 log.debug("balance reconciliation skipped", why=str(error))
             await asyncio.sleep(PAUSE_S)
 

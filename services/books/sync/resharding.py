@@ -39,7 +39,7 @@ from tallystick.services.books.sync.node_history import NodeHistory
 BLOCKS_MAX: Final = 5_000
 """Blocks after which a transaction is committed, if they are nearly empty."""
 
-OpenHistory = Callable[[], AbstractAsyncContextManager[NodeHistory]]
+HistoryFactory = Callable[[], AbstractAsyncContextManager[NodeHistory]]
 
 
 class _FetchedRange(NamedTuple):
@@ -51,7 +51,7 @@ async def rebuild_for_shard(
     database: Database,
     genesis: Genesis,
     shard: Shard,
-    open_nodes: OpenHistory,
+    open_nodes: HistoryFactory,
     progress: rebuild.Progress,
     grace_s: float = rebuild.READER_GRACE_S,
 ) -> None:

@@ -17,14 +17,14 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.unknown_entries import EntryStatus
 from tallystick.services.books.database.view_models import (
     AsOf,
     Asset,
-    KnownPayment,
+    IndexedPayment,
     Line,
     Page,
     Party,
@@ -119,7 +119,7 @@ class RejectionGroup:
     reason: RejectReason | None
     status: EntryStatus
     advice: Advice
-    shown: tuple[tuple[Line | KnownPayment, KnownPayment | None], ...]
+    shown: tuple[tuple[Line | IndexedPayment, IndexedPayment | None], ...]
     """The newest payments in the group, each with its resubmission, if any."""
     more: int
     is_partial: bool
@@ -307,7 +307,7 @@ def _load_asset_days(
 
 def _has_spent(snapshot: ReadSnapshot, account: int, code: str) -> bool:
     """Return whether any amount of an asset has ever left the account."""
-    end = last_position_in(snapshot.as_of.height)
+    end = last_block_position(snapshot.as_of.height)
     return (
         fetch_running_totals(snapshot, account, lookup_asset_number(snapshot, code), end).out_minor
         > 0
@@ -343,7 +343,7 @@ def _load_rejection_groups(
     newest first. They include those that the ISO 20022 gateway rejected.
     """
     read_history = partial(history, snapshot, viewer, payer.account)
-    pages: list[tuple[Sequence[Line | KnownPayment], bool]] = []
+    pages: list[tuple[Sequence[Line | IndexedPayment], bool]] = []
     for status in (Status.REJECTED, Status.EXPIRED):
         query = PaymentQuery(status=status, from_ms=since_ms, markers=MarkerFilter.NONE)
         lines, has_more = _fill_page(read_history, query)
@@ -360,7 +360,7 @@ def _load_rejection_groups(
     failures = [(entry, has_more) for entries, has_more in pages for entry in entries]
     failures.sort(key=lambda failure: failure[0].place, reverse=True)
     entries_by_cause: dict[
-        tuple[RejectReason | str | None, EntryStatus], list[Line | KnownPayment]
+        tuple[RejectReason | str | None, EntryStatus], list[Line | IndexedPayment]
     ] = {}
     partial_causes = set()
     for entry, has_more in failures:

@@ -3,6 +3,6 @@ files. `app.pages` lists the pages.
 """
 
 from tallystick.services.books.web.login_methods import SignIn, TokenSignIn
-from tallystick.services.books.web.oidc_login import IssuerSignIn
+from tallystick.services.books.web.oidc_login import OidcSignIn
 
-__all__ = ["IssuerSignIn", "SignIn", "TokenSignIn"]
+__all__ = ["OidcSignIn", "SignIn", "TokenSignIn"]

@@ -73,7 +73,7 @@ class CompletedSignIn:
     next: str
 
 
-class IssuerSignIn:
+class OidcSignIn:
     """OpenID Connect client for the currently configured identity providers."""
 
     def __init__(

@@ -26,7 +26,7 @@ from tallystick.services.books.queries import snapshot_as_of
 from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.web.formatting import Day, Zone
 from tallystick.services.books.web.login_methods import SignIn
-from tallystick.services.books.web.oidc_login import IssuerSignIn
+from tallystick.services.books.web.oidc_login import OidcSignIn
 from tallystick.services.books.web.sessions import SESSION_COOKIE, Identity, Sessions, delete_cookie
 from tallystick.services.books.web.templating import PageRenderer
 
@@ -48,7 +48,7 @@ class WebDependencies:
     recorder: AccessRecorder
     list_payment_hits: Callable[[ReadSnapshot, Viewer, bytes, bool], Sequence[object]]
     """The compliance package's query, which the payment pages cannot import."""
-    issuers: IssuerSignIn | None = None
+    issuers: OidcSignIn | None = None
     """Identity providers offered in addition to token sign-in."""
 
 

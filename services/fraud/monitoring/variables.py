@@ -73,9 +73,9 @@ class Observation:
         return self._features
 
 
-InBand = Callable[[int], bool]
+BandPredicate = Callable[[int], bool]
 """Returns whether an amount meets the rule's conditions on `amount`."""
-Reader = Callable[[Observation, InBand], int]
+Reader = Callable[[Observation, BandPredicate], int]
 """Returns a variable's value, or `UNKNOWN`."""
 
 
@@ -121,7 +121,7 @@ def _make_passed_on_reader(days: int) -> Reader:
     read_sent = _make_sent_reader(days)
     read_received = _make_received_reader(days)
 
-    def read(observation: Observation, in_band: InBand) -> int:
+    def read(observation: Observation, in_band: BandPredicate) -> int:
         inflow = read_received(observation, in_band)
         return (
             min(read_sent(observation, in_band) * 100 // inflow, PERCENT_MAX) if inflow else UNKNOWN
@@ -137,7 +137,7 @@ def _get_counterparties(observation: Observation, direction: Direction) -> Count
 def _make_counterparty_reader(direction: Direction, days: int, *, only_new: bool) -> Reader:
     """Return a reader that counts the active or the new counterparties of the last `days` days."""
 
-    def read(observation: Observation, _: InBand) -> int:
+    def read(observation: Observation, _: BandPredicate) -> int:
         now_ms = observation.payment.time_ms
         counterparties = _get_counterparties(observation, direction)
         if direction == observation.direction:
@@ -153,13 +153,13 @@ def _make_counterparty_reader(direction: Direction, days: int, *, only_new: bool
     return read
 
 
-def _read_pair_age(observation: Observation, _: InBand) -> int:
+def _read_pair_age(observation: Observation, _: BandPredicate) -> int:
     pair = _get_counterparties(observation, observation.direction).get(observation.counterparty)
     return 0 if pair is None else observation.payment.time_ms - pair[0]
 
 
 def _make_in_band_reader(days: int) -> Reader:
-    def read(observation: Observation, in_band: InBand) -> int:
+    def read(observation: Observation, in_band: BandPredicate) -> int:
         since_ms = observation.payment.time_ms - days * DAY_MS
         recent = observation.activity.received
         if observation.is_outgoing:
@@ -174,7 +174,7 @@ def _elapsed_ms(observation: Observation, event_ms: int) -> int:
     return max(0, observation.payment.time_ms - event_ms) if event_ms else UNKNOWN
 
 
-def _read_dormancy(observation: Observation, _: InBand) -> int:
+def _read_dormancy(observation: Observation, _: BandPredicate) -> int:
     """Return how long the account was recently inactive, in milliseconds of whole days."""
     features = observation.features
     activity = observation.activity
@@ -192,7 +192,7 @@ def _read_dormancy(observation: Observation, _: InBand) -> int:
 
 
 def _make_pair_total_reader(days: int) -> Reader:
-    def read(observation: Observation, _: InBand) -> int:
+    def read(observation: Observation, _: BandPredicate) -> int:
         payment = observation.payment
         payer = observation.history.activity(payment.payer, payment)
         earlier_minor = (
@@ -203,7 +203,7 @@ def _make_pair_total_reader(days: int) -> Reader:
     return read
 
 
-def _read_near_threshold(observation: Observation, _: InBand) -> int:
+def _read_near_threshold(observation: Observation, _: BandPredicate) -> int:
     if observation.payment.threshold_minor == NO_THRESHOLD:
         return UNKNOWN
     features = observation.features

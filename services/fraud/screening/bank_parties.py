@@ -17,7 +17,7 @@ from tallystick.services.books.compliance.screening.requests import load_request
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.fraud.screening.account_holders import AccountHolders
 from tallystick.services.personal_data import payee_directory
-from tallystick.services.personal_data.identifiers import account_mark
+from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tallystick.services.personal_data.payee_directory import PAYEES, Entry
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
@@ -77,18 +77,18 @@ def read_payment_parties(
     identifiers = {
         party.mark for group in request_parties.values() for party in group if party.mark
     }
-    identifiers.update(map(account_mark, accounts))
+    identifiers.update(map(ledger_account_identifier, accounts))
     parties_by_identifier = _find_directory_parties(
         snapshot, vault, bank, identifiers, holders, reuse or EntryReuse({})
     )
     # Removing or renaming a directory entry must not lift a hit that nobody has cleared.
     for hit in list_uncleared_hits(connection, vault, bank, accounts):
-        parties_by_identifier[account_mark(hit.party.account or b"")].append(hit.party)
+        parties_by_identifier[ledger_account_identifier(hit.party.account or b"")].append(hit.party)
     results = []
     for key, payment in zip(keys, payments, strict=True):
         message_parties = request_parties.get(key, ())
         payment_identifiers = (
-            *map(account_mark, (payment.payer, *payment.counterparties)),
+            *map(ledger_account_identifier, (payment.payer, *payment.counterparties)),
             *(party.mark for party in message_parties),
         )
         directory_parties = [
@@ -188,7 +188,9 @@ def count_unnamed_accounts(
     )
     return sum(
         len(marks) - len(payee_directory.find_entries(snapshot.connection, vault, bank, marks))
-        for marks in batched(map(account_mark, snapshot.connection.scalars(bank_accounts).all()))
+        for marks in batched(
+            map(ledger_account_identifier, snapshot.connection.scalars(bank_accounts).all())
+        )
     )
 
 
@@ -203,7 +205,7 @@ def _build_parties(
         holder = holder_by_account.get(payee.account)
         is_shared = holder is not None and holder.is_shared
         is_customer = holder is not None and holder.bank == bank
-        account_identifier = "" if is_shared else account_mark(payee.account)
+        account_identifier = "" if is_shared else ledger_account_identifier(payee.account)
         primary_identifier = next(iter(payee.unique_identifiers), account_identifier)
         parties.append(
             ScreenedParty(

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from tallystick.services.fraud.screening.list_files import DamagedList, iter_csv_rows
+from tallystick.services.fraud.screening.list_files import InvalidListFile, iter_csv_rows
 from tallystick.services.fraud.screening.normalization import normalize_name
 from tallystick.services.fraud.screening.similarity import compare_names
 
@@ -57,25 +57,25 @@ _Scored = Sequence[tuple[float, bool]]
 
 
 def read_pairs(path: Path) -> list[Pair]:
-    """Read a CSV file with the columns name1, name2 and is_match. Raise `DamagedList` if a row is
-    malformed, or if there are too few pairs to cross-validate.
+    """Read a CSV file with the columns name1, name2 and is_match. Raise `InvalidListFile` if a row
+    is malformed, or if there are too few pairs to cross-validate.
     """
     rows = iter_csv_rows(path)
     _, header_cells = next(rows, (1, list[str]()))
     header = [column.strip().lower() for column in header_cells]
     if not set(header).issuperset(_COLUMNS):
-        raise DamagedList(path, 1, f"the header must have the columns {', '.join(_COLUMNS)}")
+        raise InvalidListFile(path, 1, f"the header must have the columns {', '.join(_COLUMNS)}")
     pairs = []
     for line, row in rows:
         if len(row) != len(header):
-            raise DamagedList(path, line, f"expected {len(header)} columns, found {len(row)}")
+            raise InvalidListFile(path, line, f"expected {len(header)} columns, found {len(row)}")
         fields = dict(zip(header, row, strict=True))
         label = _LABELS.get(fields["is_match"].strip().lower())
         if label is None:
-            raise DamagedList(path, line, "is_match must be true or false")
+            raise InvalidListFile(path, line, "is_match must be true or false")
         pairs.append(Pair(fields["name1"], fields["name2"], label, line, fields.get("quality", "")))
     if len(set(assign_folds(pairs))) < FOLDS:
-        raise DamagedList(path, None, f"at least {FOLDS} pairs of unrelated names are required")
+        raise InvalidListFile(path, None, f"at least {FOLDS} pairs of unrelated names are required")
     return pairs
 
 

@@ -24,7 +24,7 @@ _OTHER_SEPARATOR: Final = re.compile(r'(?i)sep=|"?\w+"?[;\t]')
 _AS_PUBLISHED: Final = "import the file as published, without saving it in a spreadsheet"
 
 
-class DamagedList(OperationalError):
+class InvalidListFile(OperationalError):
     """A list file cannot be imported. The list in force is not affected."""
 
     def __init__(self, path: Path, line: int | None, problem: str) -> None:
@@ -33,14 +33,14 @@ class DamagedList(OperationalError):
 
 
 def read_list_file(path: Path) -> bytes:
-    """Return a file's content. Raise `DamagedList` if it is too large or is an archive."""
+    """Return a file's content. Raise `InvalidListFile` if it is too large or is an archive."""
     with path.open("rb") as file:
         data = file.read(min(path.stat().st_size or FILE_BYTES_MAX, FILE_BYTES_MAX) + 1)
     if len(data) > FILE_BYTES_MAX:
-        raise DamagedList(path, None, f"the file is larger than {FILE_BYTES_MAX >> 20} MiB")
+        raise InvalidListFile(path, None, f"the file is larger than {FILE_BYTES_MAX >> 20} MiB")
     if data.startswith((b"PK\x03\x04", b"\x1f\x8b")):
         problem = "the file is an archive or a workbook; import the CSV or XML file as published"
-        raise DamagedList(path, None, problem)
+        raise InvalidListFile(path, None, problem)
     return data
 
 
@@ -61,32 +61,32 @@ def iter_csv_rows(
                 yield line, row
             line = reader.line_num + 1
     except csv.Error as error:
-        raise DamagedList(path, line, f"the row is not valid CSV ({error})") from None
+        raise InvalidListFile(path, line, f"the row is not valid CSV ({error})") from None
 
 
 def read_csv_text(path: Path, fallback_encoding: str | None = None) -> str:
-    """Return the text of a CSV file. Raise `DamagedList` if it is another kind of file."""
+    """Return the text of a CSV file. Raise `InvalidListFile` if it is another kind of file."""
     text = _decode_text(path, read_list_file(path), fallback_encoding)
     text = text.rstrip(f"\r\n{_DOS_END_OF_FILE}")
     if text.lstrip().startswith("<"):
-        raise DamagedList(path, 1, "the file is a web page or XML, not CSV; download it again")
+        raise InvalidListFile(path, 1, "the file is a web page or XML, not CSV; download it again")
     if _OTHER_SEPARATOR.match(text):
-        raise DamagedList(path, 1, f"the columns are not separated by commas; {_AS_PUBLISHED}")
+        raise InvalidListFile(path, 1, f"the columns are not separated by commas; {_AS_PUBLISHED}")
     if (offset := text.find("\0")) >= 0:
-        raise DamagedList(path, text.count("\n", 0, offset) + 1, "the line contains a NUL byte")
+        raise InvalidListFile(path, text.count("\n", 0, offset) + 1, "the line contains a NUL byte")
     return text
 
 
 def parse_publication_date(path: Path, line: int, field: str, text: str) -> str:
     """Return the date of an ISO 8601 timestamp, or "" if the text is empty.
 
-    Any other format raises `DamagedList`, because dates are compared to refuse an older list.
+    Any other format raises `InvalidListFile`, because dates are compared to refuse an older list.
     """
     try:
         return text.strip() and date.fromisoformat(text.strip()[:10]).isoformat()
     except ValueError:
         problem = f"{field} is not a date such as 2027-03-31; {_AS_PUBLISHED}"
-        raise DamagedList(path, line, problem) from None
+        raise InvalidListFile(path, line, problem) from None
 
 
 def read_file_date(path: Path) -> str:
@@ -107,4 +107,6 @@ def _decode_text(path: Path, data: bytes, fallback_encoding: str | None) -> str:
         if fallback_encoding is not None and not is_utf16:
             return data.decode(fallback_encoding)
         line = data.count(b"\n", 0, error.start) + 1
-        raise DamagedList(path, line, "the text is not UTF-8; download the file again") from None
+        raise InvalidListFile(
+            path, line, "the text is not UTF-8; download the file again"
+        ) from None

@@ -22,7 +22,7 @@ from tallystick.services.fraud.screening.identifiers import (
     find_payment_identifiers,
 )
 from tallystick.services.fraud.screening.list_files import (
-    DamagedList,
+    InvalidListFile,
     iter_csv_rows,
     read_csv_text,
     read_file_date,
@@ -74,18 +74,20 @@ def read_ofac(folder: Path, names: OfacFiles) -> SanctionsList:
     """Read one list from the folder that contains its files, whose names may be in any case.
 
     Raises:
-        DamagedList: A row is malformed, or the entries or aliases are missing.
+        InvalidListFile: A row is malformed, or the entries or aliases are missing.
     """
     files = {path.name.lower(): path for path in folder.iterdir()}
     for required_name in (names.entries, names.aliases):
         if required_name not in files:
-            raise DamagedList(folder / required_name, None, "the file is missing; download it too")
+            raise InvalidListFile(
+                folder / required_name, None, "the file is missing; download it too"
+            )
     primary_rows = _read_primary_rows(files[names.entries])
     aliases = _group_rows_by_entry(
         files[names.aliases], columns=5, entries=primary_rows, required_column=3
     )
     if not aliases:
-        raise DamagedList(files[names.aliases], None, "the file is empty; download it again")
+        raise InvalidListFile(files[names.aliases], None, "the file is empty; download it again")
     warnings = [
         f"{name} is missing, so entries lack {content}"
         for name, content in ((names.addresses, "addresses"), (names.comments, "long remarks"))
@@ -119,7 +121,7 @@ def _read_comments(path: Path, entries: Collection[str]) -> tuple[dict[str, str]
         rows = [
             (line, entry_id, text) for line, (entry_id, text) in _iter_ofac_rows(path, columns=2)
         ]
-    except DamagedList as error:
+    except InvalidListFile as error:
         rows = _salvage_comment_rows(path)
         outcome = "the file was read line by line" if rows else "entries lack long remarks"
         problems.append(f"line {error.line or 1}: {error.problem}; {outcome}")
@@ -134,7 +136,7 @@ def _salvage_comment_rows(path: Path) -> list[tuple[int, str, str]]:
     """Read each line as an entry number and a text, whatever quotes the text contains."""
     try:
         lines = read_csv_text(path, "latin-1").split("\n")
-    except DamagedList:
+    except InvalidListFile:
         return []
     return [
         (line, row[1], row[2].replace('""', '"'))
@@ -146,10 +148,10 @@ def _salvage_comment_rows(path: Path) -> list[tuple[int, str, str]]:
 def _iter_ofac_rows(path: Path, columns: int) -> Iterator[tuple[int, list[str]]]:
     for line, row in iter_csv_rows(path, fallback_encoding="latin-1"):
         if len(row) != columns:
-            raise DamagedList(path, line, f"expected {columns} columns, found {len(row)}")
+            raise InvalidListFile(path, line, f"expected {columns} columns, found {len(row)}")
         id_ = row[0].strip()
         if not (id_.isascii() and id_.isdigit()):
-            raise DamagedList(path, line, "the first column is not an entry number")
+            raise InvalidListFile(path, line, "the first column is not an entry number")
         yield line, [id_, *("" if cell.strip() in ("-0-", "-0") else cell for cell in row[1:])]
 
 
@@ -157,11 +159,11 @@ def _read_primary_rows(path: Path) -> dict[str, list[str]]:
     rows_by_id: dict[str, list[str]] = {}
     for line, row in _iter_ofac_rows(path, 12):
         if not row[1].strip():
-            raise DamagedList(path, line, "the entry has no name")
+            raise InvalidListFile(path, line, "the entry has no name")
         if rows_by_id.setdefault(row[0], row) is not row:
-            raise DamagedList(path, line, f"entry {row[0]} appears twice")
+            raise InvalidListFile(path, line, f"entry {row[0]} appears twice")
     if not rows_by_id:
-        raise DamagedList(path, None, "the file is empty; download it again")
+        raise InvalidListFile(path, None, "the file is empty; download it again")
     return rows_by_id
 
 
@@ -177,9 +179,9 @@ def _group_rows_by_entry(
                 f"entry {entry_id} is not on the list, so the files are incomplete or from "
                 "different dates; download all of them again"
             )
-            raise DamagedList(path, line, problem)
+            raise InvalidListFile(path, line, problem)
         if not row[required_column].strip():
-            raise DamagedList(path, line, f"column {required_column + 1} is empty")
+            raise InvalidListFile(path, line, f"column {required_column + 1} is empty")
         rows_by_entry[entry_id].append(row)
     return rows_by_entry
 

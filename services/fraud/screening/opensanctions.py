@@ -18,7 +18,7 @@ from tallystick.services.fraud.screening.entries import (
     SanctionsList,
 )
 from tallystick.services.fraud.screening.list_files import (
-    DamagedList,
+    InvalidListFile,
     iter_csv_rows,
     parse_publication_date,
     read_file_date,
@@ -44,7 +44,7 @@ def read_opensanctions(path: Path) -> SanctionsList:
     """Read the list.
 
     Raises:
-        DamagedList: The header lacks a required column, or a row is malformed.
+        InvalidListFile: The header lacks a required column, or a row is malformed.
     """
     rows = iter_csv_rows(path)
     line, header = next(rows, (1, list[str]()))
@@ -54,22 +54,22 @@ def read_opensanctions(path: Path) -> SanctionsList:
             f"the header lacks the columns {', '.join(missing_columns)}; "
             "expected the comma-separated file targets.simple.csv"
         )
-        raise DamagedList(path, line, problem)
+        raise InvalidListFile(path, line, problem)
     entries: dict[str, ListEntry] = {}
     publication_date = ""
     for line, row in rows:
         if len(row) != len(header):
-            raise DamagedList(path, line, f"expected {len(header)} columns, found {len(row)}")
+            raise InvalidListFile(path, line, f"expected {len(header)} columns, found {len(row)}")
         fields = dict(zip(header, row, strict=True))
         entry = _build_entry(fields)
         if not entry.id or not entry.name:
-            raise DamagedList(path, line, f"the entry has no {'name' if entry.id else 'id'}")
+            raise InvalidListFile(path, line, f"the entry has no {'name' if entry.id else 'id'}")
         if entries.setdefault(entry.id, entry) is not entry:
-            raise DamagedList(path, line, "the entry's id appears twice")
+            raise InvalidListFile(path, line, "the entry's id appears twice")
         last_seen = parse_publication_date(path, line, "last_seen", fields.get("last_seen", ""))
         publication_date = max(publication_date, last_seen)
     if not entries:
-        raise DamagedList(path, None, "the list has no entries; download it again")
+        raise InvalidListFile(path, None, "the list has no entries; download it again")
     return SanctionsList(tuple(entries.values()), publication_date, file_date=read_file_date(path))
 
 

@@ -20,7 +20,7 @@ from tallystick.services.fraud.screening.bank_parties import (
     PaymentToScreen,
     read_payment_parties,
 )
-from tallystick.services.personal_data.identifiers import account_mark
+from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tallystick.services.personal_data.vault import Vault
 
 CREDENTIAL_ROLE: Final = "payee credential"
@@ -127,7 +127,7 @@ def store_certified_names(
 def _build_certified_party(certified: CertifiedName, holder: AccountHolder) -> ScreenedParty:
     if holder.is_shared:
         return ScreenedParty(certified.name, CREDENTIAL_ROLE)
-    mark = account_mark(certified.account)
+    mark = ledger_account_identifier(certified.account)
     return ScreenedParty(certified.name, CREDENTIAL_ROLE, mark, account=certified.account)
 
 

@@ -12,7 +12,7 @@ from tallystick.services.fraud.screening.identifiers import (
     find_payment_identifiers,
 )
 from tallystick.services.fraud.screening.list_files import (
-    DamagedList,
+    InvalidListFile,
     parse_publication_date,
     read_file_date,
     read_list_file,
@@ -35,23 +35,23 @@ def read_united_nations(path: Path) -> SanctionsList:
     """Read the list.
 
     Raises:
-        DamagedList: The XML is malformed, or an entry has no name or reference number.
+        InvalidListFile: The XML is malformed, or an entry has no name or reference number.
     """
     root = _parse_xml(path)
     if root.tag != "CONSOLIDATED_LIST":
         problem = "the root element is not CONSOLIDATED_LIST, so this is not the UN list"
-        raise DamagedList(path, int(root.attrib[_LINE]), problem)
+        raise InvalidListFile(path, int(root.attrib[_LINE]), problem)
     entries: dict[str, ListEntry] = {}
     for element in (*root.iter("INDIVIDUAL"), *root.iter("ENTITY")):
         entry = _build_entry(element)
         line = int(element.attrib[_LINE])
         if not entry.id or not entry.name:
             missing_field = "name" if entry.id else "REFERENCE_NUMBER"
-            raise DamagedList(path, line, f"the {element.tag} has no {missing_field}")
+            raise InvalidListFile(path, line, f"the {element.tag} has no {missing_field}")
         if entries.setdefault(entry.id, entry) is not entry:
-            raise DamagedList(path, line, f"entry {entry.id} appears twice")
+            raise InvalidListFile(path, line, f"entry {entry.id} appears twice")
     if not entries:
-        raise DamagedList(path, None, "the list has no entries; download it again")
+        raise InvalidListFile(path, None, "the list has no entries; download it again")
     line = int(root.attrib[_LINE])
     date_text = root.get("dateGenerated", "")
     publication_date = parse_publication_date(path, line, "dateGenerated", date_text)
@@ -68,7 +68,7 @@ def _parse_xml(path: Path) -> Element:
 
     def refuse_doctype(*_: object) -> None:
         problem = "the file has a DOCTYPE, which the UN list does not; download it again"
-        raise DamagedList(path, parser.CurrentLineNumber, problem)
+        raise InvalidListFile(path, parser.CurrentLineNumber, problem)
 
     parser.buffer_text = True
     parser.StartElementHandler = on_start_element
@@ -79,7 +79,7 @@ def _parse_xml(path: Path) -> Element:
         parser.Parse(read_list_file(path), True)
     except expat.ExpatError as error:
         problem = f"the XML is malformed ({expat.ErrorString(error.code)}); download it again"
-        raise DamagedList(path, error.lineno, problem) from None
+        raise InvalidListFile(path, error.lineno, problem) from None
     return builder.close()
 
 

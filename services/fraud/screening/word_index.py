@@ -21,7 +21,7 @@ _SOUND_EDITS: Final = np.array([0, *word_pairs.SOUND_EDITS[1:]])
 """Words with the same sound count as equal here, which covers the lower cost of an umlaut."""
 
 
-class Partners(NamedTuple):
+class PairCandidates(NamedTuple):
     """Listed words that may pair with the screened word at `position`."""
 
     position: int
@@ -63,27 +63,27 @@ class WordIndex:
         self._joins = Postings(joins)
         self._lengths = np.array(lengths, np.intp)
 
-    def find_partners(self, name: Name, budget: float) -> Iterator[Partners]:
+    def find_partners(self, name: Name, budget: float) -> Iterator[PairCandidates]:
         """Yield the listed words that may pair with a word of `name` for at most `budget` points.
         Pairs of unrelated words and pairs of particles are left out.
         """
         for position, word in enumerate(name.words):
             if word.text in PARTICLES:
                 continue
-            yield Partners(position, *self._find_spellings(word, name.letter_count, budget))
+            yield PairCandidates(position, *self._find_spellings(word, name.letter_count, budget))
             yield from self._find_short_forms(word, position)
             edits_max = 1 if len(word.sound) >= word_pairs.INEXACT_JOIN_LETTERS_MIN else 0
             slots, edits = self._joins.find_within(word.sound, edits_max)
-            yield Partners(position, slots, _joined_word_cost(edits))
+            yield PairCandidates(position, slots, _joined_word_cost(edits))
         if name.length >= word_pairs.FULL_FIELD_LENGTH and len(name.words[-1].text) > 1:
             # The name fills its field, so its last word may have been cut short.
             slots = self._texts.find_by_prefix(name.words[-1].text)
-            yield Partners(len(name.words) - 1, slots, word_pairs.CUT_WORD_COST)
+            yield PairCandidates(len(name.words) - 1, slots, word_pairs.CUT_WORD_COST)
         for sound, positions in word_pairs.list_joinable_words(name):
             edits_max = 1 if len(sound) + 1 >= word_pairs.INEXACT_JOIN_LETTERS_MIN else 0
             slots, edits = self._sounds.find_within(sound, edits_max)
             costs = _joined_word_cost(edits)
-            yield from (Partners(position, slots, costs) for position in positions)
+            yield from (PairCandidates(position, slots, costs) for position in positions)
 
     def _find_spellings(
         self, word: Word, letter_count: int, budget: float
@@ -112,14 +112,14 @@ class WordIndex:
         is_possible = (costs <= budget) & (2 * edits <= np.minimum(lengths, length))
         return slots[is_possible], costs[is_possible]
 
-    def _find_short_forms(self, word: Word, position: int) -> Iterator[Partners]:
+    def _find_short_forms(self, word: Word, position: int) -> Iterator[PairCandidates]:
         """Yield the words that this one abbreviates, and those that abbreviate it."""
         texts, text = self._texts, word.text
         initials = texts.find_by_prefix(text) if len(text) == 1 else texts.find_equal(text[0])
         if text[0].isalpha():
-            yield Partners(position, initials, word_pairs.INITIAL_COST, is_initial=True)
+            yield PairCandidates(position, initials, word_pairs.INITIAL_COST, is_initial=True)
         for slots in (self._full_forms.find_equal(text), *map(texts.find_equal, word.full_forms)):
-            yield Partners(position, slots, word_pairs.ABBREVIATION_COST)
+            yield PairCandidates(position, slots, word_pairs.ABBREVIATION_COST)
 
 
 def _joined_word_cost(edits: Indexes) -> Costs:

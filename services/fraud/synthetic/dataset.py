@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from random import Random
 from typing import Final
 
-from tallystick.services.books.database.cursor import first_position_in
+from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.fraud.payment_record import (
     CustomerKind,
     LabelledPayment,
@@ -93,7 +93,7 @@ def build_ledger_payments(
         is_refused = attempt.amount_minor > limit or rng.random() < INSUFFICIENT_FUNDS_RATE
         time_ms = attempt.time_ms // BLOCK_MS * BLOCK_MS
         height = (time_ms - BEGIN_MS) // BLOCK_MS + 1
-        position = first_position_in(height)
+        position = first_block_position(height)
         if payments:
             position = max(position, payments[-1].payment.position + 1)
         payment = ObservedPayment(

@@ -20,7 +20,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.cursor import first_block_position, last_block_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.interbank import store
 from tallystick.services.iso.interbank.sender import InterbankSender
@@ -132,7 +132,7 @@ class LostMessages:
         payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts
         payer = accounts.alias("payer")
         payee = accounts.alias("payee")
-        newest_position = last_position_in(snapshot.as_of.height)
+        newest_position = last_block_position(snapshot.as_of.height)
         rows = snapshot.connection.execute(
             select(payments.position, payments.id, payer.c.participant)
             .select_from(snapshot.tables.payments)
@@ -166,7 +166,7 @@ def _starting_position(snapshot: ReadSnapshot, since_ms: int) -> int:
     if position is not None:
         return position
     height = connection.scalar(select(func.min(blocks.height)).where(blocks.time_ms >= since_ms))
-    return first_position_in(snapshot.as_of.height + 1 if height is None else height) - 1
+    return first_block_position(snapshot.as_of.height + 1 if height is None else height) - 1
 
 
 def _save_position(connection: Connection, position: int) -> None:

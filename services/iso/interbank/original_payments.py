@@ -9,7 +9,7 @@ from tallystick.network.iso20022.values import Content
 from tallystick.network.proofs.uetr_ids import derive_attempt_id, ids_for_uetr
 from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.data_subjects import Originals, referenced_uetrs
+from tallystick.services.iso.data_subjects import SubjectsByUetr, referenced_uetrs
 from tallystick.services.iso.interbank import store as passed
 from tallystick.services.iso.interbank.tables import HUB_CARDS
 from tallystick.services.iso.stored_messages import split_subject_ids
@@ -18,7 +18,7 @@ from tallystick.services.personal_data.vault import PersonId
 
 async def read_original_subjects(
     database: Database, contents: Iterable[Content | None]
-) -> Originals:
+) -> SubjectsByUetr:
     """Return the data subjects of the payments that these messages refer to, by UETR.
 
     Payments that are not in the store are omitted.
@@ -29,18 +29,18 @@ async def read_original_subjects(
     return await database.read(_read_data_subjects, uetrs) if uetrs else {}
 
 
-def _read_data_subjects(connection: Connection, uetrs: set[str]) -> Originals:
+def _read_data_subjects(connection: Connection, uetrs: set[str]) -> SubjectsByUetr:
     ids: dict[bytes, str] = {id_: uetr for uetr in uetrs for id_ in ids_for_uetr(uetr)}
     people: dict[str, list[PersonId]] = defaultdict(list)
     for id_, row in store.find_messages(connection, ids).items():
         people[ids[id_]] += split_subject_ids(row.people)
     banks = connection.scalars(select(HUB_CARDS.c.bank)).all()
-    for key, received in _received_messages(connection, banks, ids).items():
+    for key, received in _read_received_messages(connection, banks, ids).items():
         people[ids[key.id]] += received.people
     return people
 
 
-def _received_messages(
+def _read_received_messages(
     connection: Connection, banks: Sequence[int], uetrs_by_id: Mapping[bytes, str]
 ) -> dict[passed.Key, passed.Row]:
     """Return the messages with these ids that other banks have sent.

@@ -16,7 +16,7 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Content
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import ZERO
-from tallystick.services.iso.data_subjects import Originals, resolve_data_subjects
+from tallystick.services.iso.data_subjects import SubjectsByUetr, resolve_data_subjects
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.interbank.envelope import (
     AnnouncedPayment,
@@ -115,7 +115,7 @@ class NewMessage(NamedTuple):
 
 
 def encrypt_messages(
-    vault: Vault, messages: Sequence[NewMessage], originals: Originals
+    vault: Vault, messages: Sequence[NewMessage], originals: SubjectsByUetr
 ) -> list[Row]:
     """Encrypt messages into rows. This reads and writes keys, so call it outside the
     transaction.

@@ -13,7 +13,7 @@ from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.network.wire.vote_signing import batch_digest, build_batch_ack_message
 from tallystick.node.core.effects import Answer
-from tallystick.node.core.events import BadBody, CheckedBody
+from tallystick.node.core.events import CheckedBody, InvalidBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import BODY_MESSAGE, Forward, Held
@@ -105,7 +105,7 @@ class ClientChecker:
         unresolved_ids: list[BodyId] = []
         for body, state in self.admitted.items():
             result = self.bodies.check(self.raws[body])
-            if isinstance(result, BadBody):
+            if isinstance(result, InvalidBody):
                 raise Violation("I8", f"{state}, though it is {result.reason.code}")
             is_ordered = body in model.bodies or result.digest in model.places
             if not is_ordered and result.transaction.valid_until_ms >= time_ms:
@@ -154,7 +154,7 @@ class AcknowledgementChecker:
     def _check_final_or_expired(self, name: str, body: BodyId, ledger: Ledger) -> None:
         """Check that a transaction missing from a node's disk is final at that node or expired."""
         result = self.bodies.get_result(body)
-        if isinstance(result, BadBody):
+        if isinstance(result, InvalidBody):
             raise Violation("I3", f"{name} signed to hold what is {result.reason.code}")
         positions = (self.model.bodies.get(body), self.model.places.get(result.digest))
         is_final = any(

@@ -10,7 +10,7 @@
 
 from dataclasses import dataclass, field
 
-from tallystick.consensus.accountability.double_sign_guard import generation_of
+from tallystick.consensus.accountability.double_sign_guard import generation_for_view
 from tallystick.consensus.pbft import messages as pbft
 from tallystick.consensus.raft import messages as raft
 from tallystick.network.wire.frames import Channel
@@ -62,7 +62,7 @@ class GenerationChecker:
             require(is_kept, "I2", f"the block that was decided at height {height} was replaced")
 
     def _check_machine(self, host: Host, view: int) -> None:
-        generation = generation_of(view)
+        generation = generation_for_view(view)
         first_machine = self.machines.setdefault((host.node, generation), host.name)
         require(
             first_machine == host.name,

@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry
 
 from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.metrics import RequestMetrics
-from tallystick.server.http.middleware import MiddlewareParts, make_application
+from tallystick.server.http.middleware import MiddlewareDependencies, make_application
 from tallystick.server.http.plain_response import PlainResponse
 from tallystick.server.http.route import Route
 from tallystick.server.ratelimit.quotas import Quotas
@@ -36,7 +36,7 @@ async def echo(request: web.Request) -> web.Response:
 async def port() -> AsyncIterator[int]:
     quotas, meters = Quotas(1, 1, 1, time.monotonic), RequestMetrics(CollectorRegistry())
     routes = [Route("echo", "POST", path, None, "", None) for path in ("/v1/echo", "/echo")]
-    parts = MiddlewareParts(AccessControl(None, {}), quotas, meters)
+    parts = MiddlewareDependencies(AccessControl(None, {}), quotas, meters)
     async with TestServer(make_application(parts, routes, {"echo": echo})) as server:
         yield server.port
 

@@ -18,7 +18,7 @@ from tallystick.wallet.core import instruction_builder, tx_builder
 from tallystick.wallet.core.authorization import satisfies_request
 from tallystick.wallet.core.deal import attempt_id
 from tallystick.wallet.core.payment_request import PaymentRequest2, Share
-from tallystick.wallet.core.text_token import ShortText
+from tallystick.wallet.core.text_token import TextTokenCodec
 from tallystick.wallet.core.tx_builder import Terms, has_same_intent
 
 A, B, C = (bytes([each]) * 20 for each in (1, 2, 3))
@@ -59,7 +59,7 @@ def test_version_1_wallet_refuses_version_2_request(asked: PaymentRequest2) -> N
     assert PaymentRequest.read(str(asked)) == asked
     assert asked.commitment != PaymentRequest(1, *REQUEST_FIELDS).commitment
     with pytest.raises(Refused):
-        ShortText(Codec(Version1Request, 2_048), "TALLYSTICK", "a request").read(str(asked))
+        TextTokenCodec(Codec(Version1Request, 2_048), "TALLYSTICK", "a request").read(str(asked))
 
 
 @pytest.mark.parametrize(

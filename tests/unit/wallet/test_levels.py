@@ -25,7 +25,7 @@ from tallystick.wallet.core.upgrade_readiness import (
     decode_readiness_file,
     encode_readiness_file,
     required_ready_count,
-    to_ready_answers,
+    to_readiness_responses,
     verify_readiness,
 )
 from tallystick.wallet.errors import NotSent, Unreachable
@@ -129,7 +129,7 @@ def test_signature_with_later_expiry_is_preferred(
 def test_readiness_file_round_trips(network: SmallNetwork) -> None:
     answers = tuple(sign_readiness(network, member) for member in range(4))
     decoded = decode_readiness_file(
-        encode_readiness_file(to_ready_answers(check_readiness(network, *answers)))
+        encode_readiness_file(to_readiness_responses(check_readiness(network, *answers)))
     )
     assert decoded == answers
     for malformed in (b"", b"[]", b'{"format": "tallystick/approval"}', b"\xff"):

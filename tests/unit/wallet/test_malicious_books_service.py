@@ -35,13 +35,13 @@ UNVERIFIED_FIELDS = {
 IGNORED_FIELDS = {"other.participant"}
 """Fields that the SDK ignores."""
 TRUSTED_FIELDS = {
-    "PageAnswer": {"lines", "as_of", "next"},  # the lines, their order, and indexing lag
-    "AsOfAnswer": {"height", "time_ms"},
+    "HistoryPageResponse": {"lines", "as_of", "next"},  # the lines, their order, and indexing lag
+    "AsOfResponse": {"height", "time_ms"},
     # fallback height if no node reports one; day boundaries
     "StatusAnswer": {"height", "time_zone"},
-    "PaymentAnswer": {"place", "status", "reason"},  # for tokens without access to receipts
-    "StatementAnswer": {"account", "first_height", "last_height", "totals", "lines", "as_of"},
-    "TotalsAnswer": {
+    "PaymentResponse": {"place", "status", "reason"},  # for tokens without access to receipts
+    "StatementResponse": {"account", "first_height", "last_height", "totals", "lines", "as_of"},
+    "TotalsResponse": {
         "asset",
         "exponent",
         "opening_minor",
@@ -52,7 +52,7 @@ TRUSTED_FIELDS = {
         "reserved_change_minor",
     },
     # history of rule changes; each line identifies the receipt that proves it
-    "ChangesAnswer": {"changes", "as_of", "next"},
+    "ChangesResponse": {"changes", "as_of", "next"},
     "ChangeAnswer": {"place", "time_ms", "account", "keys", "id", "decisions"},
     "DecisionAnswer": {
         "kind",
@@ -68,7 +68,7 @@ TRUSTED_FIELDS = {
         "setting",
     },
     # progress of historical proofs; the resulting statement is verified separately
-    "ProofsAnswer": {"made"},
+    "ProofsResponse": {"made"},
     "ProofJobResult": {"why"},
 }
 """Other fields that the SDK trusts. Statements are proven by `proven_statement`."""

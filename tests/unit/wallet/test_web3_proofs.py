@@ -12,7 +12,7 @@ from tallystick.network.proofs.receipts import Receipt
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Unreachable, Untrusted
 from tallystick.wallet.web3.address_owners import AddressVerifier
-from tallystick.wallet.web3.verified_reads import ProvenReads
+from tallystick.wallet.web3.verified_reads import VerifiedReads
 from tests.unit.wallet.fake_node import queue_all, settle_all
 from tests.unit.wallet.test_client import FakeCluster, world
 from tests.unit.wallet.test_used_ids import LONG_TIMEOUTS
@@ -46,7 +46,7 @@ class FakeBooks:
 async def fetch_receipt(world: FakeCluster, wallet: Wallet, has_proof: bool) -> Any:
     (receipt,) = world.ledger.receipts.values()
     books: Any = FakeBooks(receipt, world.creditor, has_proof)
-    reads = ProvenReads(
+    reads = VerifiedReads(
         wallet, books, AddressVerifier(wallet, books), AssetRegistry(world.network.genesis)
     )
     return await reads.get_receipt([books.hash])

@@ -17,7 +17,7 @@ from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.network.wire.errors import require_present
 from tallystick.services.books.compliance.alerts.tables import ALERTS, TITLE_MAX
-from tallystick.services.personal_data.identifiers import name_mark
+from tallystick.services.personal_data.identifiers import name_identifier
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import PersonId, Vault
 
@@ -140,7 +140,7 @@ def _build_alert_row(key: bytes, alert: NewAlert, vault: Vault | None) -> dict[s
     screened_name = alert.details.screened_name
     if screened_name or alert.subject_marks:
         required_vault = require_present(vault, "an alert with a screened name requires the vault")
-        identifiers = alert.subject_marks or (name_mark(screened_name),)
+        identifiers = alert.subject_marks or (name_identifier(screened_name),)
         person = required_vault.get_or_create_person(*identifiers)
         details = required_vault.encrypt([person], details, alert_associated_data(key))
     return {

@@ -18,7 +18,7 @@ from tallystick.services.books.compliance.cases.freezes import list_pooled_accou
 from tallystick.services.books.compliance.cases.views import CaseFile
 from tallystick.services.books.compliance.holds.queries import load_legs_at
 from tallystick.services.books.compliance.restrictions.queries import (
-    KnownRestriction,
+    IndexedRestriction,
     list_active_restrictions,
 )
 from tallystick.services.books.compliance.screening.hits import HitState, NextStep
@@ -42,7 +42,7 @@ _STEPS: Final[dict[HitState, NextStep]] = {
 class BlockedAmount:
     """An amount that is blocked because of a screening hit."""
 
-    restriction: KnownRestriction
+    restriction: IndexedRestriction
     hit: str | None
     """The hit's id in hex. None if it was erased, or if another service attested it."""
     step: NextStep
@@ -108,7 +108,7 @@ def list_blocked_in_case(
 
 def _iter_active_restrictions(
     snapshot: ReadSnapshot, viewer: Viewer, account: bytes | None
-) -> Iterator[KnownRestriction]:
+) -> Iterator[IndexedRestriction]:
     query = ControlQuery(account=account, limit=LIMIT_MAX)
     while True:
         page = list_active_restrictions(snapshot, viewer, query)
@@ -118,7 +118,7 @@ def _iter_active_restrictions(
         query = replace(query, before=page.next)
 
 
-def _assign_to_hit(restriction: KnownRestriction, claims: Sequence[_Claim]) -> BlockedAmount:
+def _assign_to_hit(restriction: IndexedRestriction, claims: Sequence[_Claim]) -> BlockedAmount:
     """Choose the hit that decides next. Money that no confirmed hit stopped is never seized."""
     for state, step in _STEPS.items():
         candidates = [
@@ -136,7 +136,7 @@ def _assign_to_hit(restriction: KnownRestriction, claims: Sequence[_Claim]) -> B
 
 
 def _load_claims(
-    snapshot: ReadSnapshot, viewer: Viewer, restriction: KnownRestriction
+    snapshot: ReadSnapshot, viewer: Viewer, restriction: IndexedRestriction
 ) -> list[_Claim]:
     """Return the claims of the payment that caused a restriction, and of those that share it.
 
@@ -188,7 +188,7 @@ def _load_claims(
 def _find_attempt(
     snapshot: ReadSnapshot,
     viewer: Viewer,
-    restriction: KnownRestriction,
+    restriction: IndexedRestriction,
     digest: bytes,
     first_position: int,
 ) -> tuple[int, int] | None:

@@ -44,7 +44,7 @@ from tallystick.services.books.compliance.cases.views import (
 from tallystick.services.books.compliance.holds.queries import load_payments_at
 from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Asset, KnownPayment
+from tallystick.services.books.database.view_models import Asset, IndexedPayment
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.queries.name_lookup import bank_name
 from tallystick.services.books.queries.receipt_redaction import redact_receipt
@@ -112,7 +112,7 @@ def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: i
 
 def _load_case_payments(
     snapshot: ReadSnapshot, officer: Officer, case: CaseFile
-) -> dict[int, KnownPayment]:
+) -> dict[int, IndexedPayment]:
     """Return the payments of a case's money flow, alerts and seizures, by position."""
     flow_positions = set(case.flow.positions[:FLOW_RECEIPTS_MAX])
     payments = dict(load_payments_at(snapshot, officer.viewer, flow_positions))

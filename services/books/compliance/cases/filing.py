@@ -35,7 +35,7 @@ from tallystick.services.books.compliance.cases.store import (
     create_case,
 )
 from tallystick.services.books.compliance.fraud_alerts.queries import load_fraud_alerts_at
-from tallystick.services.books.database.cursor import decode_position, last_position_in
+from tallystick.services.books.database.cursor import decode_position, last_block_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_head
 from tallystick.services.books.database.store.case_tables import CASES, HEADS, OPERATOR
@@ -122,7 +122,7 @@ def _read_new_model_alerts(snapshot: ReadSnapshot) -> tuple[list[NewAlert], int 
     rows = snapshot.connection.execute(
         select(position, NOTICES.c.bank)
         .where(NOTICES.c.is_high == true(), position > after_position)
-        .where(position <= last_position_in(snapshot.as_of.height))
+        .where(position <= last_block_position(snapshot.as_of.height))
         .order_by(position)
         .limit(BATCH_SIZE)
     ).all()

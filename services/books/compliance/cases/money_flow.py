@@ -8,7 +8,7 @@ from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.compliance.cases.views import AssetFlow, Counterparty, MoneyFlow
-from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.cursor import first_block_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
@@ -83,8 +83,8 @@ def _load_settled_entries(
     entries = snapshot.tables.entries.c
     payments = snapshot.tables.payments.c
     from_ms, to_ms = period_ms
-    first_position = first_position_in(find_height_at(snapshot, from_ms - 1) + 1)
-    last_position = last_position_in(min(find_height_at(snapshot, to_ms), snapshot.as_of.height))
+    first_position = first_block_position(find_height_at(snapshot, from_ms - 1) + 1)
+    last_position = last_block_position(min(find_height_at(snapshot, to_ms), snapshot.as_of.height))
     query = (
         select(snapshot.tables.entries, payments.amount_minor.label("asked_minor"))
         .join_from(

@@ -49,7 +49,7 @@ from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.database.view_models import KnownPayment, Party
+from tallystick.services.books.database.view_models import IndexedPayment, Party
 from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.name_lookup import parties_by_account
@@ -281,7 +281,7 @@ def build_alert_views(
     ]
     states = load_hit_states(snapshot.connection, vault, officer.bank, alert_details)
 
-    def get_final_payment(position: int | None) -> KnownPayment | None:
+    def get_final_payment(position: int | None) -> IndexedPayment | None:
         if position is None or position not in end_positions:
             return None
         return final_payments.get(end_positions[position])

@@ -27,7 +27,7 @@ from tallystick.services.books.database.store.access_log import (
     lock_head,
 )
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
-from tallystick.services.personal_data.identifiers import account_mark
+from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.record_kinds import (
     DataSubject,
@@ -105,7 +105,7 @@ def _count_shared_cases(
 def _reassign_cases(connection: Connection, vault: Vault, separation: Separation) -> None:
     """Re-encrypt the cases and alerts on each account with the key of that account's owner."""
     for account in DataSubject((), tuple(separation.owners)).accounts:
-        owner = separation.owners[account_mark(account)]
+        owner = separation.owners[ledger_account_identifier(account)]
         misplaced_filter = CASES.c.account == account, CASES.c.person != owner
         rows = connection.execute(select_events().where(*misplaced_filter)).all()
         for row, salted_text in zip(rows, decrypt_event_texts(vault, rows), strict=True):

@@ -37,7 +37,7 @@ from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_head
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS
-from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.index.projection.controls import find_binding_orders_position
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.name_lookup import parties_by_account
@@ -178,7 +178,7 @@ def _decode_plan(value: str) -> _StoredPlan:
 
 def _find_sent_transactions(
     snapshot: ReadSnapshot, officer: Officer, sender: bytes, id_: bytes
-) -> list[KnownPayment]:
+) -> list[IndexedPayment]:
     positions = find_positions_by_id(snapshot, officer.viewer, PaymentQuery(id=id_))
     payments = load_payments_at(snapshot, officer.viewer, positions).values()
     return [payment for payment in payments if payment.payer.account == sender]

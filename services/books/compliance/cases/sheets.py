@@ -32,7 +32,7 @@ from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.books.database.unknown_entries import STATUS_NAMES
-from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.database.view_models import IndexedPayment
 
 PAGE_ROWS: Final = 200
 _END_MS: Final = 2**62
@@ -170,7 +170,7 @@ def _fetch_page(
     return list(snapshot.connection.execute(query.order_by(*order).limit(PAGE_ROWS)))
 
 
-def _build_payment_cells(payment: KnownPayment | None) -> tuple[Cell, ...]:
+def _build_payment_cells(payment: IndexedPayment | None) -> tuple[Cell, ...]:
     if payment is None:
         return (None,) * 6
     asset, amount_minor = payment.asset, payment.asked_minor

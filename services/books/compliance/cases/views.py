@@ -16,7 +16,13 @@ from tallystick.services.books.compliance.screening.hits import (
 )
 from tallystick.services.books.compliance.screening.lists import ListVersion
 from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.view_models import AsOf, Asset, Balance, KnownPayment, Party
+from tallystick.services.books.database.view_models import (
+    AsOf,
+    Asset,
+    Balance,
+    IndexedPayment,
+    Party,
+)
 
 
 class CaseOutcome(StrEnum):
@@ -132,9 +138,9 @@ class AlertView:
     account: bytes | None
     side: AlertSide | None
     details: AlertDetails
-    payment: KnownPayment | None
+    payment: IndexedPayment | None
     """None if there is no payment, or the bank may not see it, or it has not been ordered."""
-    ended: KnownPayment | None
+    ended: IndexedPayment | None
     """The final outcome, if the payment was held and the hold has ended."""
     hit_state: HitState | None
     """The state of its sanctions hit, which several alerts may share."""

@@ -15,7 +15,7 @@ from tallystick.network.proofs.aml_findings import Finding2, Unit
 from tallystick.services.books.database.cursor import (
     LedgerPosition,
     decode_position,
-    first_position_in,
+    first_block_position,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import ALARMS, INCOMING, id_suffixes
@@ -32,7 +32,7 @@ from tallystick.services.books.queries.versions import (
 
 
 @dataclass(frozen=True, slots=True)
-class KnownIncomingFinding:
+class IndexedIncomingFinding:
     """A limit row of a payee that reported or rejected a payment."""
 
     height: int
@@ -52,7 +52,7 @@ class KnownIncomingFinding:
 class IncomingPage:
     """One page of findings, newest first."""
 
-    lines: tuple[KnownIncomingFinding, ...]
+    lines: tuple[IndexedIncomingFinding, ...]
     next: LedgerPosition | None
     as_of: AsOf
     complete_through: int
@@ -72,7 +72,7 @@ def list_incoming_findings(
     table = INCOMING.findings
     conditions = [
         visible_banks_condition(viewer, ControlDetail.INCOMING_FINDINGS, table),
-        table.c.position >= first_position_in(first_height),
+        table.c.position >= first_block_position(first_height),
     ]
     if query.account is not None:
         require_readable_account(snapshot, viewer, query.account)
@@ -82,7 +82,7 @@ def list_incoming_findings(
     assets = assets_by_code(snapshot, (row.asset for row in rows))
     positions = _find_settled_positions(snapshot, rows)
     findings = tuple(
-        KnownIncomingFinding(
+        IndexedIncomingFinding(
             height=decode_position(row.position).height,
             time_ms=row.time_ms,
             participant=row.bank,

@@ -34,13 +34,13 @@ from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.services.books.compliance.controls.basic_limit_replay import BasicLimitSimulation
 from tallystick.services.books.compliance.controls.past_assessments import PastAssessments
 from tallystick.services.books.compliance.holds.queries import load_legs_at
-from tallystick.services.books.database.cursor import decode_position, first_position_in
+from tallystick.services.books.database.cursor import decode_position, first_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.unknown_entries import (
     decode_limit_findings,
     known_row_condition,
 )
-from tallystick.services.books.database.view_models import Asset, KnownPayment
+from tallystick.services.books.database.view_models import Asset, IndexedPayment
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
 from tallystick.services.books.index.projection.controls import decode_rows
 from tallystick.services.books.index.projection.decoded_transactions import (
@@ -82,7 +82,7 @@ _STOP_REASONS: Final = (RejectReason.DECLINED.number, RejectReason.LIMIT_EXCEEDE
 class Difference(NamedTuple):
     """A payment with a different result under the proposed rows."""
 
-    payment: KnownPayment
+    payment: IndexedPayment
     """The payment's first leg in the asset."""
     amount_minor: int
     before: RowResult
@@ -285,7 +285,7 @@ def _load_past_legs(
     payments = snapshot.tables.payments.c
     end_position = last_position(snapshot)
     period_query = select(payments.position).where(
-        payments.position.between(first_position_in(first_height), end_position)
+        payments.position.between(first_block_position(first_height), end_position)
     )
     cutoff_position = snapshot.connection.scalar(
         period_query.order_by(payments.position.desc()).offset(SCANNED_MAX).limit(1)
@@ -297,7 +297,7 @@ def _load_past_legs(
         payment_range(snapshot, (), ())
         .statement.add_columns(payments.digest_end)
         .where(
-            payments.position.between(first_position_in(first_height), end_position),
+            payments.position.between(first_block_position(first_height), end_position),
             payments.kind.in_((ISSUE, TRANSFER, PAYMENT, INSTRUCTION)),
             payments.asset.in_(sorted(asset_numbers)),
             or_(settled_condition(snapshot), is_interim, payments.reason.in_(sorted(reasons))),
@@ -310,7 +310,7 @@ def _load_past_legs(
     ).all()
     if len(rows) > REPLAYED_MAX:
         first_height = decode_position(rows[-1].position).height + 1
-    replayed_rows = (row for row in rows if row.position >= first_position_in(first_height))
+    replayed_rows = (row for row in rows if row.position >= first_block_position(first_height))
     return sorted(replayed_rows, key=lambda row: (row.position, row.asset, row.leg)), first_height
 
 

@@ -27,7 +27,7 @@ from tallystick.services.books.compliance.controls.incoming_findings import (
 from tallystick.services.books.compliance.controls.node_limits import AccountUsage, RowUsage
 from tallystick.services.books.compliance.restrictions.customers import Customer, find_customer
 from tallystick.services.books.compliance.restrictions.queries import (
-    KnownRestriction,
+    IndexedRestriction,
     list_active_restrictions,
     list_restriction_history,
 )
@@ -37,7 +37,7 @@ from tallystick.services.books.database.visibility import ControlDetail, Viewer
 from tallystick.services.books.payments import control_signing
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.limit_findings import amount_formatter
-from tallystick.services.books.queries.limit_rows import KnownLimitSet, list_active_limit_sets
+from tallystick.services.books.queries.limit_rows import IndexedLimitSet, list_active_limit_sets
 from tallystick.services.books.queries.name_lookup import (
     parties_by_number,
     require_readable_account,
@@ -66,11 +66,11 @@ class AccountControls:
 
     holder: Party
     customer: Customer | None
-    limit_sets: tuple[KnownLimitSet, ...]
-    restrictions: tuple[KnownRestriction, ...]
+    limit_sets: tuple[IndexedLimitSet, ...]
+    restrictions: tuple[IndexedRestriction, ...]
     uncleared: frozenset[bytes]
     """The references of the amounts that must be decided in a case, and not lifted here."""
-    history: Page[KnownRestriction]
+    history: Page[IndexedRestriction]
     incoming: IncomingPage
 
 
@@ -88,7 +88,7 @@ async def show_account_controls_page(page_request: PageRequest) -> web.StreamRes
         for row in row_usages
     }
 
-    def find_row_usage(limit_set: KnownLimitSet, row: LimitRow) -> RowUsage | None:
+    def find_row_usage(limit_set: IndexedLimitSet, row: LimitRow) -> RowUsage | None:
         source = limit_set.source.name.lower()
         period = Period(row.period).name.lower()
         measure = MEASURES[row.measure].name
@@ -155,7 +155,7 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
 
 def _find_restrictions_to_lift(
     controls: AccountControls, form: Mapping[str, str]
-) -> list[KnownRestriction]:
+) -> list[IndexedRestriction]:
     """Return the bank's restrictions under the reference that the form names, in all assets."""
     restrictions = []
     for entry in controls.restrictions:

@@ -16,7 +16,7 @@ from tallystick.network.proofs.governance_records import ATTESTER
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment
-from tallystick.services.books.database.cursor import first_position_in
+from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.index.projection.controls import find_binding_orders_position
 from tallystick.services.books.queries.periods import find_height_at
@@ -39,7 +39,7 @@ class PastAssessments:
         table = snapshot.tables.controls.attestations
         digest_ends = {row.digest_end for row in payments}
         since_ms = payments[0].time_ms - snapshot.genesis.parameters.max_validity_ms
-        first_position = first_position_in(find_height_at(snapshot, since_ms - 1))
+        first_position = first_block_position(find_height_at(snapshot, since_ms - 1))
         in_period = table.c.position.between(first_position, payments[-1].position)
         query = select(table).where(in_period).order_by(table.c.position)
         if len(digest_ends) <= FILTERED_PAYMENTS_MAX:

@@ -13,7 +13,7 @@ from tallystick.services.books.database.unknown_entries import (
     decode_limit_findings,
     known_row_condition,
 )
-from tallystick.services.books.database.view_models import KnownPayment, Page
+from tallystick.services.books.database.view_models import IndexedPayment, Page
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
 from tallystick.services.books.queries.active_limits import last_position
 from tallystick.services.books.queries.index_ranges import bank_condition
@@ -25,7 +25,7 @@ SCANNED_MAX: Final = 20_000
 
 def list_reported_payments(
     snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
-) -> Page[KnownPayment]:
+) -> Page[IndexedPayment]:
     """Return the first leg of each reported payment of the viewer's bank, newest first.
 
     A supervisor gets those of `query.bank` or of all banks. A page can be short and still have a

@@ -332,7 +332,7 @@ def _serialize_limit_row(row: LimitRow) -> documents.LimitRow:
     )
 
 
-def _serialize_limit_set(limit_set: limit_rows.KnownLimitSet) -> documents.LimitSet:
+def _serialize_limit_set(limit_set: limit_rows.IndexedLimitSet) -> documents.LimitSet:
     change = limit_set.change
     change_document = None
     if change is not None:
@@ -366,7 +366,7 @@ def _serialize_role_change(change: limit_rows.BankRoleChange) -> documents.BankR
     )
 
 
-def _serialize_restriction(restriction: restrictions.KnownRestriction) -> documents.Restriction:
+def _serialize_restriction(restriction: restrictions.IndexedRestriction) -> documents.Restriction:
     asset = restriction.asset
     return documents.Restriction(
         place=str(restriction.place),
@@ -388,7 +388,7 @@ def _serialize_restriction(restriction: restrictions.KnownRestriction) -> docume
     )
 
 
-def _serialize_limit_sets(page: Page[limit_rows.KnownLimitSet]) -> documents.LimitSets:
+def _serialize_limit_sets(page: Page[limit_rows.IndexedLimitSet]) -> documents.LimitSets:
     sets = list(map(_serialize_limit_set, page.lines))
     return documents.LimitSets(sets=sets, next=format_position(page.next), as_of=page.as_of)
 
@@ -400,7 +400,7 @@ def _serialize_role_changes(page: Page[limit_rows.BankRoleChange]) -> documents.
     )
 
 
-def _serialize_restrictions(page: Page[restrictions.KnownRestriction]) -> documents.Restrictions:
+def _serialize_restrictions(page: Page[restrictions.IndexedRestriction]) -> documents.Restrictions:
     entries = list(map(_serialize_restriction, page.lines))
     return documents.Restrictions(
         restrictions=entries, next=format_position(page.next), as_of=page.as_of

@@ -24,8 +24,8 @@ from tallystick.services.books.compliance.holds.queries import load_payments_at
 from tallystick.services.books.database.cursor import (
     LedgerPosition,
     decode_position,
-    first_position_in,
-    last_position_in,
+    first_block_position,
+    last_block_position,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.fraud_dispositions import (
@@ -41,7 +41,7 @@ from tallystick.services.books.database.store.fraud_tables import (
     Health,
     Reason,
 )
-from tallystick.services.books.database.view_models import KnownPayment, Page
+from tallystick.services.books.database.view_models import IndexedPayment, Page
 from tallystick.services.books.database.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.name_lookup import lookup_account_number
@@ -157,7 +157,7 @@ def load_fraud_alerts_at(
 
 
 def find_fraud_alert(
-    snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment
+    snapshot: ReadSnapshot, viewer: Viewer, payment: IndexedPayment
 ) -> FraudAlertView | None:
     """Return a payment's fraud alert, or None if it has none that the viewer may see.
 
@@ -234,11 +234,11 @@ def _find_position_range(snapshot: ReadSnapshot, query: FraudAlertQuery) -> tupl
     first = (
         0
         if query.from_ms is None
-        else first_position_in(find_height_at(snapshot, query.from_ms - 1) + 1)
+        else first_block_position(find_height_at(snapshot, query.from_ms - 1) + 1)
     )
-    upper_bounds = [last_position_in(snapshot.as_of.height)]
+    upper_bounds = [last_block_position(snapshot.as_of.height)]
     if query.to_ms is not None:
-        upper_bounds.append(last_position_in(find_height_at(snapshot, query.to_ms - 1)))
+        upper_bounds.append(last_block_position(find_height_at(snapshot, query.to_ms - 1)))
     if query.before is not None:
         upper_bounds.append(query.before.position - 1)
     return first, min(upper_bounds)
@@ -271,7 +271,7 @@ def _iter_alert_views(
     Visibility is derived from the payment, not from the row's `bank` column.
     """
     positions = {
-        row.position for row in rows if row.position <= last_position_in(snapshot.as_of.height)
+        row.position for row in rows if row.position <= last_block_position(snapshot.as_of.height)
     }
     payments = load_payments_at(snapshot, viewer, positions)
     end_positions = {
@@ -307,7 +307,7 @@ def _iter_alert_views(
         )
 
 
-def _can_see_alert(viewer: Viewer, known_payment: KnownPayment) -> bool:
+def _can_see_alert(viewer: Viewer, known_payment: IndexedPayment) -> bool:
     payee = (
         (None, None)
         if known_payment.payee is None
@@ -322,7 +322,7 @@ def _can_see_alert(viewer: Viewer, known_payment: KnownPayment) -> bool:
 
 
 def _format_reasons(
-    viewer: Viewer, payment: KnownPayment, reasons: Iterable[Reason]
+    viewer: Viewer, payment: IndexedPayment, reasons: Iterable[Reason]
 ) -> tuple[str, ...]:
     """Return the reasons for a score as text, hiding details about another bank's payee.
 

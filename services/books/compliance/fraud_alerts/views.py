@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from tallystick.services.books.database.store.fraud_tables import Health
-from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.database.view_models import IndexedPayment
 
 POINTS_PER_TENFOLD: Final = 2_500
 """Increase in score, in basis points, that makes a payment ten times as rare."""
@@ -23,9 +23,9 @@ class Verdict:
 class FraudAlertView:
     """A fraud alert: a model's score for a payment, and the dispositions recorded for it."""
 
-    payment: KnownPayment
+    payment: IndexedPayment
     """The payment as it was first ordered."""
-    ended: KnownPayment | None
+    ended: IndexedPayment | None
     """The final outcome, if the payment was held and the hold has ended."""
     score: int
     """The fraud score, in basis points."""

@@ -10,7 +10,7 @@ from typing import Final
 from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, PayerActivity
 from tallystick.services.books.index.projection.writer_cache import NO_ASSET
@@ -62,7 +62,7 @@ def _load_later_payments(
     entries = snapshot.tables.entries.c
     payments = snapshot.tables.payments.c
     waits = snapshot.tables.waits.c
-    end_position = last_position_in(snapshot.as_of.height)
+    end_position = last_block_position(snapshot.as_of.height)
     base_query = select(payments.position, payments.payee, payments.amount_minor, payments.status)
     settled_query = base_query.join_from(
         snapshot.tables.entries, snapshot.tables.payments, entry_join_condition(snapshot)

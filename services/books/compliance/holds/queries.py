@@ -17,14 +17,14 @@ from tallystick.services.books.compliance.holds.payer_activity import summarize_
 from tallystick.services.books.database.cursor import (
     LedgerPosition,
     decode_position,
-    first_position_in,
-    last_position_in,
+    first_block_position,
+    last_block_position,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import (
     Case,
     CasePage,
-    KnownPayment,
+    IndexedPayment,
     ReviewDecision,
     TypicalActivity,
 )
@@ -57,7 +57,7 @@ def query_held_payments(
 ) -> CasePage:
     """Return one page of held payments, oldest first."""
     waits = snapshot.tables.waits.c
-    end = last_position_in(snapshot.as_of.height)
+    end = last_block_position(snapshot.as_of.height)
     is_still_held = and_(waits.position <= end, or_(waits.ended.is_(None), waits.ended > end))
     return _read_hold_page(snapshot, viewer, is_still_held, limit, after, with_activity=True)
 
@@ -71,9 +71,9 @@ def list_ended_holds(
     after: LedgerPosition | None = None,
 ) -> CasePage:
     """Return one page of the holds that ended in an inclusive block range, oldest hold first."""
-    end_position = min(last_position_in(last_height), last_position_in(snapshot.as_of.height))
+    end_position = min(last_block_position(last_height), last_block_position(snapshot.as_of.height))
     ended_in_range = snapshot.tables.waits.c.ended.between(
-        first_position_in(first_height), end_position
+        first_block_position(first_height), end_position
     )
     return _read_hold_page(snapshot, viewer, ended_in_range, limit, after, with_activity=False)
 
@@ -125,7 +125,7 @@ def _build_review_cases(
     snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[Any], with_activity: bool
 ) -> tuple[Case, ...]:
     """Convert rows of held payments into review cases, with the details that the viewer may see."""
-    end_position = last_position_in(snapshot.as_of.height)
+    end_position = last_block_position(snapshot.as_of.height)
     positions = {row.position for row in rows} | {row.ended for row in rows if row.ended}
     legs = load_legs_at(snapshot, viewer, positions)
     payments = {position: position_legs[0] for position, position_legs in legs.items()}
@@ -179,7 +179,7 @@ def _visible_holds_condition(snapshot: ReadSnapshot, viewer: Viewer) -> ColumnEl
 
 def load_payments_at(
     snapshot: ReadSnapshot, viewer: Viewer, positions: set[int]
-) -> Mapping[int, KnownPayment]:
+) -> Mapping[int, IndexedPayment]:
     """Return the first visible leg of the payment at each of these positions."""
     return {
         position: legs[0] for position, legs in load_legs_at(snapshot, viewer, positions).items()
@@ -188,13 +188,13 @@ def load_payments_at(
 
 def load_legs_at(
     snapshot: ReadSnapshot, viewer: Viewer, positions: set[int]
-) -> Mapping[int, Sequence[KnownPayment]]:
+) -> Mapping[int, Sequence[IndexedPayment]]:
     """Return the legs that the viewer may see at each of these positions, in order."""
     if not positions:
         return {}
     statement = payment_range(snapshot, (), ()).statement
     payments = snapshot.tables.payments.c
-    legs = dict[int, list[KnownPayment]]()
+    legs = dict[int, list[IndexedPayment]]()
     query = statement.where(payments.position.in_(sorted(positions))).order_by(payments.leg)
     for leg in build_payments(snapshot, viewer, snapshot.connection.execute(query).all()):
         legs.setdefault(leg.place.position, []).append(leg)
@@ -215,7 +215,7 @@ def _load_review_decisions(
         return {}
     payments = snapshot.tables.payments.c
     blocks = snapshot.tables.blocks.c
-    end_position = last_position_in(snapshot.as_of.height)
+    end_position = last_block_position(snapshot.as_of.height)
     reviewer_rows = snapshot.connection.execute(
         select(payments.position, payments.payer).where(payments.position.in_(sorted(positions)))
     )
@@ -264,7 +264,7 @@ def _summarize_typical_activity(snapshot: ReadSnapshot, hold: Any) -> TypicalAct
             entries.account == hold.payer,
             entries.asset == hold.asset,
             is_payer_entry(snapshot),
-            entries.position.between(first_position_in(first_height), hold.position - 1),
+            entries.position.between(first_block_position(first_height), hold.position - 1),
             payments.status == int(Status.SETTLED),
         )
         .order_by(entries.position.desc())

@@ -53,7 +53,7 @@ _CAUSES: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class KnownRestriction:
+class IndexedRestriction:
     """A restriction after one change. It has no flags if that change lifted it."""
 
     place: LedgerPosition
@@ -80,7 +80,7 @@ class KnownRestriction:
 
 def list_active_restrictions(
     snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
-) -> Page[KnownRestriction]:
+) -> Page[IndexedRestriction]:
     """Return one page of the restrictions in force, most recently changed first.
 
     Raises:
@@ -94,7 +94,7 @@ def list_active_restrictions(
 
 def list_restriction_history(
     snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
-) -> Page[KnownRestriction]:
+) -> Page[IndexedRestriction]:
     """Return one page of the changes to restrictions, newest first."""
     return _fetch_restriction_page(snapshot, viewer, query, [])
 
@@ -115,7 +115,7 @@ def _fetch_restriction_page(
     viewer: Viewer,
     query: ControlQuery,
     conditions: list[ColumnElement[bool]],
-) -> Page[KnownRestriction]:
+) -> Page[IndexedRestriction]:
     table = snapshot.tables.controls.restrictions
     conditions.append(visible_banks_condition(viewer, ControlDetail.RESTRICTIONS, table))
     if query.bank is not None:
@@ -134,7 +134,7 @@ def _fetch_restriction_page(
 
 def _build_restrictions(
     snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[Any]
-) -> tuple[KnownRestriction, ...]:
+) -> tuple[IndexedRestriction, ...]:
     parties = parties_by_account(
         snapshot, (account for row in rows for account in (row.actor, row.creditor))
     )
@@ -147,7 +147,7 @@ def _build_restrictions(
         else:
             accounts = (row.subject,)
         restrictions.append(
-            KnownRestriction(
+            IndexedRestriction(
                 place=decode_position(row.position),
                 time_ms=row.time_ms,
                 cause=_CAUSES.get(row.kind, RestrictionCause.SCREENING_HIT),

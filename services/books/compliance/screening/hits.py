@@ -32,7 +32,7 @@ from tallystick.services.books.database.store.access_log import (
     append_access,
     lock_head,
 )
-from tallystick.services.personal_data.identifiers import fold_text, name_mark
+from tallystick.services.personal_data.identifiers import fold_text, name_identifier
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import PersonId, Vault
 
@@ -94,7 +94,7 @@ class ScreenedParty(Struct, frozen=True):
     @property
     def marks(self) -> tuple[str, ...]:
         """The identifiers of the data subject."""
-        return tuple(filter(None, (self.name and name_mark(self.name), self.mark)))
+        return tuple(filter(None, (self.name and name_identifier(self.name), self.mark)))
 
     @property
     def identity(self) -> tuple[str, str, str]:

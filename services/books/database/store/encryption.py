@@ -7,7 +7,7 @@ own identity so that it cannot be moved.
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from tallystick.services.personal_data.identifiers import account_mark
+from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.vault import PersonId, Vault
 
@@ -17,7 +17,9 @@ BANK_PERSON_MARK: Final = "house:books"
 
 def lookup_account_owners(vault: Vault, accounts: Sequence[bytes]) -> list[PersonId]:
     """Return the person who owns each account."""
-    return vault.get_or_create_persons([[account_mark(account)] for account in accounts])
+    return vault.get_or_create_persons(
+        [[ledger_account_identifier(account)] for account in accounts]
+    )
 
 
 def encode_people(people: Iterable[PersonId]) -> bytes:

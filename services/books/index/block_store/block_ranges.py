@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 
 from sqlalchemy import Connection, func, insert, select
 
-from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -70,7 +70,7 @@ def _encode_range(block_range: VerifiedRange, pruned_blocks: Mapping[int, Block]
     return encode_pruned_range(StoredRange(BLOCK_RUN.decode_trusted(block_range.data)), blocks)
 
 
-def store_conflicting_range(connection: Connection, block_range: BlockRun) -> None:
+def store_conflicting_range(connection: Connection, block_range: BlockRange) -> None:
     """Store certified blocks that conflict with the indexed chain, as evidence of a fork.
 
     They are stored under negated heights, which keeps them apart from the chain's own blocks.
@@ -88,7 +88,7 @@ def is_following_feed(connection: Connection) -> bool:
     return data is not None and is_feed_page(data)
 
 
-def load_full_range(connection: Connection, height: int) -> BlockRun:
+def load_full_range(connection: Connection, height: int) -> BlockRange:
     """Like `load_stored_range`, but with whole blocks. Raises `OperationalError` in a shard."""
     stored = load_stored_range(connection, height)
     if stored.gaps is not None:

@@ -11,7 +11,7 @@ from functools import partial
 
 from sqlalchemy import Connection, select
 
-from tallystick.network.proofs.block_range import BlockRun
+from tallystick.network.proofs.block_range import BlockRange
 from tallystick.network.proofs.epoch_steps import list_proven_epochs
 from tallystick.network.proofs.merkle import Log, Tree, leaf_hash
 from tallystick.network.proofs.receipts import (
@@ -160,11 +160,11 @@ class _ProvableBlock:
         return build_receipt(body, self.proof, item)
 
 
-def _first_height(block_range: BlockRun) -> int:
+def _first_height(block_range: BlockRange) -> int:
     return block_range.blocks[0].header.height
 
 
-def _build_anchor(block_range: BlockRun, height: int) -> Anchor | None:
+def _build_anchor(block_range: BlockRange, height: int) -> Anchor | None:
     """Return a Merkle proof that a block is an ancestor of the last block in its range, which
     carries the quorum certificate. Return None for the last block itself.
     """

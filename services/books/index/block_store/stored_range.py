@@ -1,8 +1,8 @@
 """The encodings of a stored block range: whole, pruned to a shard's transactions, or a feed page.
 
-A whole range is a zlib stream of the `BlockRun` as a node sent it. A pruned range keeps the headers
-and the certificate. Once decoded, it has empty bytes in place of each omitted transaction, outcome
-and finding. A page is stored with its signatures, and decodes like a pruned range.
+A whole range is a zlib stream of the `BlockRange` as a node sent it. A pruned range keeps the
+headers and the certificate. Once decoded, it has empty bytes in place of each omitted transaction,
+outcome and finding. A page is stored with its signatures, and decodes like a pruned range.
 """
 
 import zlib
@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun, RunBlock
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange, RangeBlock
 from tallystick.network.proofs.feed_pages import FEED_PAGE, FeedPage
 from tallystick.network.proofs.pruned_tree import PrunedTree, gap_roots
 from tallystick.network.proofs.quorum_certificates import Certificate
@@ -43,7 +43,7 @@ _PAGE_MARKER: Final = b"\x01"
 class StoredRange(msgspec.Struct, frozen=True):
     """A block range from the block store."""
 
-    run: BlockRun
+    run: BlockRange
     gaps: tuple[tuple[bytes, bytes], ...] | None = None
     """For each block, the `gap_roots` of its transactions and outcomes. None for a whole range."""
     page: FeedPage | None = None
@@ -86,14 +86,14 @@ class _PrunedBlock(msgspec.Struct, array_like=True, frozen=True):
     """
     gaps: tuple[bytes, bytes]
 
-    def to_padded_block(self) -> RunBlock:
+    def to_padded_block(self) -> RangeBlock:
         """Return the block with empty bytes in place of everything that was omitted."""
         leaf_lists = [[b""] * size for size in self.sizes]
         for index, row in self.rows:
             for leaves, leaf in zip(leaf_lists, row, strict=True):
                 if leaf:
                     leaves[index] = leaf
-        return RunBlock(self.header, self.result, *map(tuple, leaf_lists))
+        return RangeBlock(self.header, self.result, *map(tuple, leaf_lists))
 
 
 class _PrunedRange(msgspec.Struct, array_like=True, frozen=True):
@@ -114,13 +114,15 @@ def decode_range(data: bytes) -> StoredRange:
     if data.startswith(_PRUNED_MARKER):
         pruned_range = _decode_pruned(zlib.decompress(data[1:]))
         blocks = tuple(block.to_padded_block() for block in pruned_range.blocks)
-        run = BlockRun(1, blocks, pruned_range.certificate, pruned_range.peaks, pruned_range.opens)
+        run = BlockRange(
+            1, blocks, pruned_range.certificate, pruned_range.peaks, pruned_range.opens
+        )
         return StoredRange(run, tuple(block.gaps for block in pruned_range.blocks))
     return StoredRange(BLOCK_RUN.decode_trusted(zlib.decompress(data)))
 
 
 def encode_full_range(encoded_range: bytes) -> bytes:
-    """Return the stored form of an encoded `BlockRun`."""
+    """Return the stored form of an encoded `BlockRange`."""
     return compress(encoded_range, _COMPRESSION_LEVEL)
 
 

@@ -12,7 +12,7 @@ from sqlalchemy import Connection, bindparam, update
 from tallystick.network.proofs.feed_pages import ANNOUNCED_SERIALS
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.database.cursor import first_position_in
+from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.books.index.certified_block import Block
 from tallystick.services.books.index.projection.bulk_insert import insert_rows
 from tallystick.services.books.index.projection.writer_cache import WriterCache
@@ -52,7 +52,7 @@ def _write_accounts(
     """Insert or complete the rows of another bank's accounts with these serial numbers."""
     accounts = {account_id(chain, ParticipantId(bank), serial): serial for serial in serials}
     cache.load_accounts(connection, accounts)
-    position = first_position_in(height)
+    position = first_block_position(height)
     new_rows = []
     mentioned_rows = []
     for account, serial in accounts.items():

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from sqlalchemy import Connection, delete, func, select, update
 
 from tallystick.network.proofs.business_calendar import find_shortened_dates
-from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.queue_tables import QueueTables
 from tallystick.services.books.database.tables import Tables
 from tallystick.services.books.index.projection.bulk_insert import insert_rows
@@ -80,7 +80,7 @@ def _find_last_shortening(
         before = load_calendar(connection, tables, asset, position - 1)
         after = load_calendar(connection, tables, asset, position)
         if date in find_shortened_dates(before, after):
-            return last_position_in(after.height)
+            return last_block_position(after.height)
     return 0
 
 

@@ -23,7 +23,7 @@ from tallystick.services.books.database.store.approvals import (
 )
 from tallystick.services.books.database.store.tables import APPROVALS
 from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.database.view_models import AsOf, KnownPayment
+from tallystick.services.books.database.view_models import AsOf, IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.duplicate_check import find_payment_by_key
 from tallystick.services.personal_data.authors import resolve_pseudonyms
@@ -58,7 +58,7 @@ class ApprovalView:
 
     stored: StoredApproval
     state: ApprovalState
-    payment: KnownPayment | None
+    payment: IndexedPayment | None
     """The ledger's record of the transaction that used the id, if there is one."""
     author_names: dict[str, str]
     """The user name for each pseudonym in the history."""
@@ -161,7 +161,7 @@ def build_view(
 
 
 def _state_on_ledger(
-    snapshot: ReadSnapshot, approval: StoredApproval, payment: KnownPayment
+    snapshot: ReadSnapshot, approval: StoredApproval, payment: IndexedPayment
 ) -> ApprovalState:
     payments = snapshot.tables.payments.c
     query = select(payments.digest_end).where(payments.position == payment.place.position)

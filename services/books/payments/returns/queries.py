@@ -9,7 +9,7 @@ from typing import Final
 from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Status
-from tallystick.network.proofs.uetr_ids import return_ids_of
+from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition
@@ -53,7 +53,7 @@ def fetch_return_totals(
             RejectReason.NOT_FOUND,
             f"The account received no payment at ledger position {position}.",
         )
-    return_ids = return_ids_of(original.id)
+    return_ids = derive_return_ids(original.id)
     if not return_ids:
         return 0, 0, snapshot.as_of
     rows = snapshot.connection.execute(

@@ -104,7 +104,7 @@ def find_proof_job(
     return None if row is None else _job_from_row(row)
 
 
-def pending_proof_jobs(connection: Connection) -> list[ProofJob]:
+def list_pending_proof_jobs(connection: Connection) -> list[ProofJob]:
     """Return all pending proof jobs."""
     rows = connection.execute(
         select(PROOF_JOBS).where(

@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, select
 
-from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun
-from tallystick.network.proofs.state_map import blind_of
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange
+from tallystick.network.proofs.state_map import derive_blinding_salt
 from tallystick.network.proofs.state_proof import StateProof
 from tallystick.network.proofs.state_records import FORMAT, ProvenRecord
 from tallystick.network.proofs.statement_verifier import RECORD_INTERVAL_MS_MAX
@@ -43,7 +43,7 @@ from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.statements.historical_proofs.jobs import (
     ProofJob,
     fail_proof_jobs,
-    pending_proof_jobs,
+    list_pending_proof_jobs,
     record_job_progress,
 )
 from tallystick.services.books.sync.node_history import NodeHistory
@@ -68,7 +68,7 @@ async def generate_proofs(
 
     A shard has no whole blocks, so it must pass `nodes` to fetch them from.
     """
-    jobs = await database.read(pending_proof_jobs)
+    jobs = await database.read(list_pending_proof_jobs)
     if not jobs:
         return 0
     accounts_by_height = await database.read(_plan_proof_heights, jobs)
@@ -90,7 +90,7 @@ async def generate_proofs(
 
 async def _iter_block_ranges(
     database: Database, nodes: NodeHistory | None
-) -> AsyncIterator[BlockRun]:
+) -> AsyncIterator[BlockRange]:
     """Yield the whole block ranges from block 1 on."""
     if nodes is not None:
         first_header = (await database.read(load_stored_range, 1)).run.blocks[0].header
@@ -109,7 +109,7 @@ async def _replay_and_prove(
     jobs: list[ProofJob],
     accounts_by_height: Mapping[int, set[bytes]],
     on_progress: ReplayProgressCallback,
-    block_ranges: AsyncIterator[BlockRun],
+    block_ranges: AsyncIterator[BlockRange],
 ) -> int:
     """Replay the blocks on a temporary ledger, store the planned proofs and return their count."""
     last_height = max(accounts_by_height)
@@ -193,7 +193,7 @@ class Replay:
         self._checker = BodyChecker(genesis)
 
     def execute_range(
-        self, block_range: BlockRun, accounts_by_height: Mapping[int, set[bytes]]
+        self, block_range: BlockRange, accounts_by_height: Mapping[int, set[bytes]]
     ) -> list[ReplayedAccount]:
         """Execute a range of blocks on the temporary ledger, and return the requested account
         states with their Merkle proofs.
@@ -233,4 +233,6 @@ class Replay:
         proof = state.map.prove(sha256(key).digest())
         if row is None:
             return ReplayedAccount(height, key, None, ZERO, proof)
-        return ReplayedAccount(height, key, row.value, blind_of(row.seed, row.height), proof)
+        return ReplayedAccount(
+            height, key, row.value, derive_blinding_salt(row.seed, row.height), proof
+        )

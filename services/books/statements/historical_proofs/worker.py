@@ -12,7 +12,7 @@ import structlog
 from tallystick.common.child_processes import tallystick_command
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.statements.historical_proofs.jobs import pending_proof_jobs
+from tallystick.services.books.statements.historical_proofs.jobs import list_pending_proof_jobs
 
 POLL_INTERVAL_S: Final = 3.0
 """Polling interval for pending jobs."""
@@ -29,7 +29,7 @@ async def run_proof_jobs(source: Path, database: Database) -> None:
     while True:
         pause_s = POLL_INTERVAL_S
         try:
-            if await database.read(pending_proof_jobs):
+            if await database.read(list_pending_proof_jobs):
                 exit_code = await _run_prover_process(source)
                 if exit_code:
                     log.warning("historical proof generation failed", code=exit_code)

@@ -22,7 +22,7 @@ from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.database.cursor import (
     LedgerPosition,
     decode_position,
-    last_position_in,
+    last_block_position,
 )
 from tallystick.services.books.database.payment_messages import PaymentMessage
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -144,7 +144,7 @@ def load_funds(
 ) -> dict[bytes, Funds]:
     """Return each account's balance and the effect of its restrictions. Checks no access."""
     asset_id = lookup_asset_number(snapshot, asset)
-    end_position = last_position_in(snapshot.as_of.height)
+    end_position = last_block_position(snapshot.as_of.height)
     banks = load_bank_history(snapshot).banks
     suspended_banks = {bank for bank in banks if banks[bank].entry.flags & BankFlag.SUSPENDED}
     parties = parties_by_account(snapshot, accounts) if suspended_banks else {}

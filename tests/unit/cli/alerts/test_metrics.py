@@ -22,7 +22,7 @@ from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
 from tallystick.server.auth.oidc_discovery import IdentityProviders
 from tallystick.server.http.access_control import AccessControl
-from tallystick.server.http.middleware import MiddlewareParts, make_application
+from tallystick.server.http.middleware import MiddlewareDependencies, make_application
 from tallystick.server.process.credential_expiry import CredentialKind, Expiry, ExpiryMonitor
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.redis_quotas import create_sharing_gauge
@@ -72,7 +72,7 @@ def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
 def test_counters_used_in_alerts_start_at_zero() -> None:
     """`increase` returns 0 for a counter that first appears with the errors already counted."""
     meters = NodeRequestMetrics(registry := CollectorRegistry())
-    middleware_parts = MiddlewareParts(
+    middleware_parts = MiddlewareDependencies(
         AccessControl(None, {}), Quotas(1, 1, 1, time.monotonic), meters
     )
     make_application(middleware_parts, ROUTES, HANDLERS)

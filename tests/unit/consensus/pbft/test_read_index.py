@@ -24,7 +24,7 @@ def request_read_index(
     effects = cluster.handle_event(node, engine_api.ReadIndex(round_))
     for sender, reply in replies:
         effects += cluster.handle_event(node, message_event(sender, reply))
-    indexes = [effect.index for effect in effects if isinstance(effect, engine_api.IndexKnown)]
+    indexes = [effect.index for effect in effects if isinstance(effect, engine_api.ReadIndexResult)]
     return indexes[0] if indexes else None
 
 
@@ -58,7 +58,9 @@ def test_read_index_includes_block_finalized_by_only_one_validator(silent: int) 
     for sender, _, message in replies:
         if sender != silent:
             effects += cluster.handle_event(3, engine_api.MessageReceived(sender, message))
-    assert [effect.index for effect in effects if isinstance(effect, engine_api.IndexKnown)] == [1]
+    assert [
+        effect.index for effect in effects if isinstance(effect, engine_api.ReadIndexResult)
+    ] == [1]
 
 
 def test_byzantine_reply_cannot_lower_or_inflate_index() -> None:

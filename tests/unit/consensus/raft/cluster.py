@@ -25,7 +25,6 @@ from tallystick.consensus.engine_api import (
     EpochAhead,
     Event,
     Final,
-    IndexKnown,
     MakeBlock,
     MessageReceived,
     PeerDown,
@@ -34,6 +33,7 @@ from tallystick.consensus.engine_api import (
     PersistGuard,
     PersistRecord,
     ReadIndex,
+    ReadIndexResult,
     RestoredState,
     SendMessage,
     Setup,
@@ -314,7 +314,7 @@ class Cluster:
                 member.behind = certificate
             case EpochAhead(sender):
                 member.hint = sender
-            case IndexKnown(round_, index):
+            case ReadIndexResult(round_, index):
                 member.known[round_] = index
                 self.checks.check_read_index(round_, index)
             case Anomaly(description):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.consensus.engine_api import IndexKnown
+from tallystick.consensus.engine_api import ReadIndexResult
 from tallystick.consensus.raft import elections, follower, read_index_and_transfer
 from tallystick.consensus.raft.state import RaftState
 from tallystick.network.wire.ids import Height, NodeId
@@ -72,7 +72,7 @@ def _serve_read_unconfirmed(state: RaftState, requester: NodeId, token: int, now
     infinite lease.
     """
     if requester == state.me:
-        state.effects.append(IndexKnown(token, state.commit_index))
+        state.effects.append(ReadIndexResult(token, state.commit_index))
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from tallystick.network.ethereum.json_objects import log_to_json
 from tallystick.network.ethereum.ledger_port import EthereumPayment
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.verification.response_checks import outcome_from_receipt
-from tallystick.wallet.web3.verified_reads import ProvenReads
+from tallystick.wallet.web3.verified_reads import VerifiedReads
 from vectors.examples import ExampleNetwork
 from vectors.receipts import ReceiptBuilder
 from vectors.receipts_v2 import make_receipt_v2, make_unknown_kind_receipt
@@ -41,9 +41,9 @@ def build_log(place: tuple[int, int]) -> Any:
     return log_to_json(payment, ASSETS)
 
 
-def make_proven_reads(response: object) -> ProvenReads:
-    """Return a `ProvenReads` whose fake books service returns `response` and has receipts for both
-    positions.
+def make_proven_reads(response: object) -> VerifiedReads:
+    """Return a `VerifiedReads` whose fake books service returns `response` and has receipts for
+    both positions.
     """
     exponents = {asset.code: asset.exponent for asset in BUILDER.network.genesis.assets}
     receipts = {LATER_PLACE: make_unknown_kind_receipt(BUILDER), KNOWN_PLACE: KNOWN}
@@ -56,7 +56,7 @@ def make_proven_reads(response: object) -> ProvenReads:
 
     async def skip_check(*_: object) -> None: ...
 
-    proven = ProvenReads(
+    proven = VerifiedReads(
         None, SimpleNamespace(call_method=fake_ask), SimpleNamespace(check=skip_check), ASSETS
     )
     proven._proofs = SimpleNamespace(fetch_outcomes=fake_payments)

@@ -16,8 +16,8 @@ from tallystick.network.proofs.state_map import (
     EMPTY_ROOT,
     Layer,
     StateMap,
-    blind_of,
     blinded_leaves,
+    derive_blinding_salt,
     leaf_hash,
     verify_state_proof,
 )
@@ -64,7 +64,7 @@ def test_hashes_use_specified_tags() -> None:
     assert inner_hash(b"x" * 520) == Tag(b"tallystick/inner").hash(b"x" * 520)
     assert bucket_hash(b"") == EMPTY_ROOT
     blind = Tag(b"tallystick/blind").hash(b"s" * 16 + (7).to_bytes(8, "big"))
-    assert blind_of(b"s" * 16, 7) == blind
+    assert derive_blinding_salt(b"s" * 16, 7) == blind
     preimage = blind + b"\x00\x03" + b"key" + b"value"
     assert leaf_hash(b"key", b"value", blind) == Tag(b"tallystick/leaf").hash(preimage)
     assert leaf_hash(b"key", b"value") != leaf_hash(b"keyv", b"alue")
@@ -240,7 +240,7 @@ def test_batch_leaf_hashing_matches_individual_hashing() -> None:
         for size in range(200)
     ]
     assert blinded_leaves(records) == {
-        sha256(key).digest(): leaf_hash(key, value, blind_of(seed, height))
+        sha256(key).digest(): leaf_hash(key, value, derive_blinding_salt(seed, height))
         for key, value, seed, height in records
     }
     longest_key = b"k" * 65_535

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.network.proofs.receipts import Finding, Receipt, Status
-from tallystick.network.proofs.state_map import StateMap, blind_of, leaf_hash
+from tallystick.network.proofs.state_map import StateMap, derive_blinding_salt, leaf_hash
 from tallystick.network.proofs.verification_result import (
     EXIT_INTERIM,
     EXIT_NOT_VERIFIED,
@@ -495,7 +495,7 @@ SEED, OWNER = b"\x09" * 16, b"\x11" * 20
 
 
 def build_account_state(accounts: int) -> tuple[StateMap, dict[bytes, bytes]]:
-    blind = blind_of(SEED, 1)
+    blind = derive_blinding_salt(SEED, 1)
     owners = {sha256(bytes([n % 256, n // 256])).digest()[:20]: b"record" for n in range(accounts)}
     owners[OWNER] = b"my record"
     leaves = {
@@ -517,7 +517,7 @@ def chain_with_state_root(root: bytes) -> Chain:
 def test_account_inclusion_and_non_inclusion_proofs_verify(accounts: int) -> None:
     state, _ = build_account_state(accounts)
     block = chain_with_state_root(state.root).build_proof(1)
-    blind = blind_of(SEED, 1)
+    blind = derive_blinding_salt(SEED, 1)
     inclusion_proof = state.prove(sha256(b"account/" + OWNER).digest())
     unknown_account = b"\x12" * 20
     absence_proof = state.prove(sha256(b"account/" + unknown_account).digest())

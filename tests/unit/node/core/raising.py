@@ -19,7 +19,7 @@ from tallystick.network.wire.transactions import RaiseLevel, Ready
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.network.wire.vote_signing import Phase, ready_message
 from tallystick.node.core.effects import CheckBodies, Outgoing
-from tallystick.node.core.events import BadBody, BodiesChecked, BodyVerdict
+from tallystick.node.core.events import BodiesChecked, BodyVerdict, InvalidBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import STEADY, FakeNode, ReplicaNetwork
@@ -69,7 +69,7 @@ class UpgradeCluster(ReplicaNetwork):
     def _check_as_old_release(self, raw: bytes) -> BodyVerdict:
         """Check a transaction as release 0.1.0 would. The second byte is the transaction type."""
         if raw[1] > 6:
-            return BadBody(body_id(raw), RejectReason.MALFORMED, "unknown kind")
+            return InvalidBody(body_id(raw), RejectReason.MALFORMED, "unknown kind")
         return self.bodies.check(raw)
 
     # -- protocol upgrades --

@@ -16,7 +16,7 @@ from tallystick.node.maintenance.store_factory import create_scratch_store, open
 from tallystick.node.maintenance.verify.findings import EXIT_OK, Depth
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.folder_lock import FolderLock
-from tallystick.node.storage.key_encryption_key import KeyInMemory
+from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.keyring import KeyringDamaged
 from tallystick.node.storage.store_factory import open_store
 from tests.unit.node.core.lab import ReplicaNetwork
@@ -24,8 +24,8 @@ from tests.unit.node.maintenance.backup.test_backup import select_ledger_rows, w
 from tests.unit.node.maintenance.disk import flip_bits
 from tests.unit.node.maintenance.stage import FakePeer, build_populated_cluster, read_stored_rows
 
-KEY = KeyInMemory(b"\x07" * 32, "a test")
-OTHER_KEY = KeyInMemory(b"\x08" * 32, "another node")
+KEY = InMemoryKey(b"\x07" * 32, "a test")
+OTHER_KEY = InMemoryKey(b"\x08" * 32, "another node")
 
 
 @pytest.fixture(scope="module")

@@ -13,9 +13,9 @@ from tallystick.node.maintenance import segment_files
 from tallystick.node.maintenance.backup_segments import SEGMENT
 from tallystick.node.maintenance.data_folder import write_file
 from tallystick.node.maintenance.segment_files import decrypt_segment, encrypt_segment
-from tallystick.node.storage.key_encryption_key import KeyInMemory
+from tallystick.node.storage.key_encryption_key import InMemoryKey
 
-OLD_KEY, NEW_KEY = (KeyInMemory(bytes([number]) * 32, f"key {number}") for number in (1, 2))
+OLD_KEY, NEW_KEY = (InMemoryKey(bytes([number]) * 32, f"key {number}") for number in (1, 2))
 SEGMENT_PATH = Path("archive/blocks-0000000000000001-0000000000000002.seg")
 ROWS = [(schema.height_key(schema.BLOCK, height), b"known text" * height) for height in (1, 2)]
 PLAINTEXT = SEGMENT.encode(ROWS)

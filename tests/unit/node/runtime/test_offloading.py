@@ -11,7 +11,7 @@ import pytest
 
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.core.events import BadBody, BodyVerdict
+from tallystick.node.core.events import BodyVerdict, InvalidBody
 from tallystick.node.runtime.signature_workers import (
     HANDOFF_MIN,
     OffloadingVerifiers,
@@ -23,13 +23,13 @@ class PidReportingChecker:
     """A fake checker that reports the process in which it runs."""
 
     def check_all(self, raws: list[bytes], ids: Sequence[BodyId], /) -> list[BodyVerdict]:
-        return [BadBody(body_id, RejectReason.MALFORMED, str(os.getpid())) for body_id in ids]
+        return [InvalidBody(body_id, RejectReason.MALFORMED, str(os.getpid())) for body_id in ids]
 
 
 async def get_checker_pid(verifiers: OffloadingVerifiers, count: int) -> int:
     verdicts = await verifiers.check([b"x"] * count, [BodyId(b"x")] * count)
     assert len(verdicts) == count
-    (pid,) = {verdict.detail for verdict in verdicts if isinstance(verdict, BadBody)}
+    (pid,) = {verdict.detail for verdict in verdicts if isinstance(verdict, InvalidBody)}
     return int(pid)
 
 

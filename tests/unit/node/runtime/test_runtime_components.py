@@ -27,7 +27,7 @@ from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.core.events import BadBody, BodyVerdict
+from tallystick.node.core.events import BodyVerdict, InvalidBody
 from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner, write_checkpoint_key
 from tallystick.node.runtime.signature_workers import (
     SLICE_SIZE,
@@ -130,7 +130,7 @@ class LengthChecker:
 
     def check_all(self, raws: list[bytes], ids: Sequence[BodyId], /) -> list[BodyVerdict]:
         return [
-            BadBody(body_id, RejectReason.MALFORMED, str(len(raw)))
+            InvalidBody(body_id, RejectReason.MALFORMED, str(len(raw)))
             for raw, body_id in zip(raws, ids, strict=True)
         ]
 
@@ -169,7 +169,7 @@ async def test_inline_verifier_yields_to_event_loop_between_chunks() -> None:
     class RecordingChecker:
         def check_all(self, raws: list[bytes], ids: Sequence[BodyId], /) -> list[BodyVerdict]:
             turns.extend(["body"] * len(raws))
-            return [BadBody(body_id, RejectReason.MALFORMED) for body_id in ids]
+            return [InvalidBody(body_id, RejectReason.MALFORMED) for body_id in ids]
 
     checking = asyncio.create_task(
         InlineVerifiers(RecordingChecker()).check(*_make_bodies(2 * SLICE_SIZE))
@@ -343,7 +343,7 @@ async def test_sigterm_is_handled_during_large_page_setup(
         os.kill(os.getpid(), signal.SIGTERM)
         return 0
 
-    monkeypatch.setattr("tallystick.server.process.supervisor.use_large_pages", send_sigterm)
+    monkeypatch.setattr("tallystick.server.process.supervisor.request_huge_pages", send_sigterm)
     calls: list[str] = []
     assert await Supervisor([_make_component("api", calls)], _wait_forever).run() == EXIT_OK
     assert calls == ["start api", "stop api"]

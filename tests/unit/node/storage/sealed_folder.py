@@ -3,16 +3,16 @@
 from pathlib import Path
 
 from tallystick.node.storage.encrypted_store import EncryptedStore
-from tallystick.node.storage.key_encryption_key import KeyInMemory
+from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.store_factory import open_store
 
-OLD = KeyInMemory(bytes(range(32)), "the old key")
-NEW = KeyInMemory(bytes(range(1, 33)), "the new key")
-OTHER = KeyInMemory(bytes(range(2, 34)), "another key")
+OLD = InMemoryKey(bytes(range(32)), "the old key")
+NEW = InMemoryKey(bytes(range(1, 33)), "the new key")
+OTHER = InMemoryKey(bytes(range(2, 34)), "another key")
 
 
-def opened(folder: Path, *keys: KeyInMemory) -> EncryptedStore:
+def opened(folder: Path, *keys: InMemoryKey) -> EncryptedStore:
     store = open_store(folder, keys or (OLD,))
     assert isinstance(store, EncryptedStore)
     return store

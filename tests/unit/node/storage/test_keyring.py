@@ -12,7 +12,7 @@ import pytest
 
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.node.storage import key_sources, keyring
-from tallystick.node.storage.key_encryption_key import KeyInMemory
+from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.key_sources import (
     create_key_file,
     find_file_system_type,
@@ -110,7 +110,7 @@ def test_vfat_key_file_error_suggests_umask_not_chmod(
 
 def test_wrong_key_size_violates_invariant() -> None:
     with pytest.raises(InvariantError):
-        KeyInMemory(bytes(16), "short")
+        InMemoryKey(bytes(16), "short")
 
 
 # -- the keyring --
@@ -257,7 +257,7 @@ from pathlib import Path
 import pkcs11
 from pkcs11 import Attribute, KeyType, ObjectClass
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.storage.key_encryption_key import KeyInMemory
+from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.key_sources import open_key
 from tallystick.node.storage.store_factory import open_store
 
@@ -273,7 +273,7 @@ def uri(label):
     return f"pkcs11:token=bank;object={label}?module-path={module}&pin-source=file:pin"
 
 first, copy = open_key(uri("first"), folder), open_key(uri("copy"), folder)
-in_file = KeyInMemory(bytes(range(32)), "file")
+in_file = InMemoryKey(bytes(range(32)), "file")
 assert first.unwrap(first.wrap(bytes(range(32)))) == bytes(range(32))
 assert copy.unwrap(first.wrap(bytes(range(32)))) is None
 assert first.unwrap(b"x" * 40) is None and first.unwrap(b"x") is None

@@ -14,13 +14,13 @@ from tallystick.node.runtime.checkpoint_key import write_checkpoint_key
 from tallystick.node.runtime.crash_report import write_diagnosis
 from tallystick.node.runtime.vote_signer import write_vote_key
 from tallystick.node.storage.guard_file import GuardFile
-from tallystick.node.storage.key_encryption_key import KeyInMemory
+from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.key_sources import create_key_file
 from tallystick.node.storage.keyring import KEYRING_FILES, Keyring
 from tallystick.wallet.keys.keystore import write_private
 from tests.unit.node.storage.power import DirectoryModel
 
-KEY = KeyInMemory(bytes(range(32)), "test")
+KEY = InMemoryKey(bytes(range(32)), "test")
 
 
 def write_ready_marker(folder: Path) -> None:

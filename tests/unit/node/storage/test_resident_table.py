@@ -15,14 +15,14 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger import schema
 from tallystick.node.storage import resident_table
 from tallystick.node.storage.encrypted_store import EncryptedStore
-from tallystick.node.storage.key_encryption_key import KeyInMemory
+from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.keyring import Keyring
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.node.storage.resident_table import JOURNAL, PAGE, ResidentTable
 from tallystick.node.storage.store_factory import HEIGHT_TABLES, open_store
 
-KEY = KeyInMemory(bytes(32), "the test's")
+KEY = InMemoryKey(bytes(32), "the test's")
 NAMES = st.builds(
     lambda first, last: b"a" + first + bytes(16) + last,
     st.sampled_from([b"\x07\x00", b"\x07\x01", b"\x08\x00", b"\xff\xff"]),

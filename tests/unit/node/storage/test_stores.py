@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.node.storage.encrypted_store import EncryptedStore
-from tallystick.node.storage.key_encryption_key import KeyInMemory
+from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.node.storage.resident_table import INTERNAL_TABLES
@@ -20,7 +20,7 @@ from tests.unit.node.maintenance.disk import flip_bits
 
 Store = LevelStore | MemoryStore | EncryptedStore
 
-KEY = KeyInMemory(bytes(range(32)), "test")
+KEY = InMemoryKey(bytes(range(32)), "test")
 
 
 def open_sealed_store(folder: Path) -> Store:

@@ -19,7 +19,7 @@ from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.page_files import ROW_BYTES_MIN
 from tallystick.node.storage.resident_table import PAGE
 from tallystick.node.storage.store_factory import open_store
-from tallystick.node.storage.temporary_copy import readable_copy
+from tallystick.node.storage.temporary_copy import open_temporary_copy
 from tests.unit.node.storage.sealed_folder import OLD, opened
 
 ROWS: dict[bytes, bytes | None] = {b"t%04d" % number: b"%d" % number * 40 for number in range(500)}
@@ -75,7 +75,7 @@ def test_read_only_ledger_is_readable_via_copy(
         with read_only(folder):
             with pytest.raises(OperationalError, match=r"cannot write to .*: Permission denied"):
                 open_store(folder, keys)
-            with readable_copy(folder) as copy:
+            with open_temporary_copy(folder) as copy:
                 store = open_store(copy, keys)
                 assert dict(store.scan(b"")) == rows
                 store.close()
@@ -92,7 +92,7 @@ def test_copy_cannot_modify_original_page_files(shared_folder: Path) -> None:
         store.write([{PAGE + b"a": row * ROW_BYTES_MIN}])
     store.close()
     before = read_files(shared_folder)
-    with readable_copy(shared_folder) as copy:
+    with open_temporary_copy(shared_folder) as copy:
         store = LevelStore(copy)
         with pytest.raises(OperationalError, match="cannot write"):
             store.write([{PAGE + b"a": b"4" * ROW_BYTES_MIN}])
@@ -102,12 +102,12 @@ def test_copy_cannot_modify_original_page_files(shared_folder: Path) -> None:
 
 def test_folder_of_running_node_cannot_be_copied(shared_folder: Path) -> None:
     store = LevelStore(shared_folder / "data")
-    with pytest.raises(FolderInUse), readable_copy(shared_folder / "data"):
+    with pytest.raises(FolderInUse), open_temporary_copy(shared_folder / "data"):
         pass
     store.close()
     with (
-        readable_copy(shared_folder / "data"),
-        readable_copy(shared_folder / "data"),
+        open_temporary_copy(shared_folder / "data"),
+        open_temporary_copy(shared_folder / "data"),
         pytest.raises(FolderInUse),
     ):
         LevelStore(shared_folder / "data")
@@ -124,5 +124,5 @@ def test_unreadable_folder_gives_clear_error(shared_folder: Path) -> None:
         expect_error = pytest.raises(
             OperationalError, match=r"cannot read .*data.*: Permission denied"
         )
-        with expect_error, readable_copy(shared_folder / "data"):
+        with expect_error, open_temporary_copy(shared_folder / "data"):
             pass

@@ -24,14 +24,14 @@ KERNEL_VERSION = tuple(int(part) for part in platform.release().split(".")[:2])
 HUGE_PAGE_SCRIPT = """
 from pathlib import Path
 from random import Random
-from tallystick.server.process.huge_pages import use_large_pages
+from tallystick.server.process.huge_pages import request_huge_pages
 
 def large():
     rollup = Path("/proc/self/smaps_rollup").read_text()
     return int(rollup.partition("AnonHugePages:")[2].split()[0])
 
 held = [Random(seed).randbytes(64 * 1024) for seed in range(256)]
-got = use_large_pages()
+got = request_huge_pages()
 assert held == [Random(seed).randbytes(64 * 1024) for seed in range(256)]
 print(got, large())
 """

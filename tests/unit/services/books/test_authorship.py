@@ -12,7 +12,7 @@ from tallystick.services.books.database.store import fraud_dispositions, notes
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.people import payee_directory
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
-from tallystick.services.personal_data.identifiers import account_mark
+from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tests.books.ledgers import ALDER, load_books
 from tests.books.noticed import build_fraud_alert_scenario
 
@@ -81,7 +81,9 @@ async def test_authors_are_pseudonymized_and_erased_with_user(authored_records, 
 
 async def test_legal_hold_on_customer_blocks_author_erasure(authored_records, vault):
     books, account, _ = authored_records
-    vault.set_legal_hold(vault.get_or_create_person(account_mark(account)), "a court", 1)
+    vault.set_legal_hold(
+        vault.get_or_create_person(ledger_account_identifier(account)), "a court", 1
+    )
     subject_records = await load_subject_data(
         books, KINDS, *vault.search_persons("user:anna.clerk")
     )

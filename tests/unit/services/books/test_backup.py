@@ -26,7 +26,7 @@ from tallystick.services.books.database.store import notes, payment_references
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
-from tallystick.services.personal_data.identifiers import account_mark, name_mark
+from tallystick.services.personal_data.identifiers import ledger_account_identifier, name_identifier
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
 from tallystick.services.personal_data.vault import open_vault
 from tests.books.customers import BANK_VIEWER, build_books_with_two_customers
@@ -230,7 +230,7 @@ async def test_reapplied_erasure_does_not_affect_returning_customer(site, newer_
     ids = await site.erase_erika()
     async with site.running() as books:
         returning_customer = books.keys.get_or_create_person(
-            account_mark(site.erika.account), name_mark("Erika Neu")
+            ledger_account_identifier(site.erika.account), name_identifier("Erika Neu")
         )
         books.keys.set_legal_hold(returning_customer, "a new case", 9)
         await books.database.write_durably(

@@ -26,7 +26,7 @@ from tallystick.services.books.people.erasure import (
     load_subject_data,
 )
 from tallystick.services.books.people.person_separation import separate_person
-from tallystick.services.personal_data.identifiers import account_mark
+from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tests.books.investigated import ANNA, LISTED_NAME, build_mule_scenario
 from tests.books.keys import share_one_key
 from tests.books.ledgers import ALDER, load_books
@@ -35,7 +35,7 @@ from tests.unit.services.books.test_backup import Installation
 STORY = build_mule_scenario()
 NOW, TODAY = STORY.town.now_ms, date(2026, 6, 1)
 CLOSE = CaseChange(CaseAction.DECIDE, "Mule account.", outcome=CaseOutcome.REPORTED)
-MULE = account_mark(STORY.mule.account)
+MULE = ledger_account_identifier(STORY.mule.account)
 
 
 @pytest.fixture
@@ -111,7 +111,7 @@ async def test_erasing_counterparty_or_officer_keeps_case(books, vault):
 
 @pytest.mark.slow
 async def test_case_follows_account_when_subjects_are_separated(books, vault):
-    share_one_key(vault, account_mark(STORY.other.account), MULE)
+    share_one_key(vault, ledger_account_identifier(STORY.other.account), MULE)
     await open_case(books, ANNA, STORY.mule.account, "A victim called.", NOW)
     await separate_person(books, KINDS, vault.get_or_create_person(MULE), [MULE])
     await erase_subject(

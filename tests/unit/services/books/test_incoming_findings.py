@@ -20,7 +20,7 @@ from tallystick.services.books.database.shard import record_shard
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.sync.incoming_collector import RETRY_MS, IncomingCollector
-from tallystick.services.books.sync.node_client import NoAnswer
+from tallystick.services.books.sync.node_client import NodeRequestError
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, load_books
 from tests.books.settlement import SettlementScenario
 from tests.books.visitor import PageClient, PagesHarness
@@ -68,7 +68,7 @@ class FakeLogNodes:
 
     async def incoming_batches(self, name, height, after):
         if name == "pruned" and height < self._reader.height:
-            raise NoAnswer("pruned")
+            raise NodeRequestError("pruned")
         batches = msgspec.msgpack.decode(self._reader.incoming_batches(height, after))
         return {
             "honest": batches,

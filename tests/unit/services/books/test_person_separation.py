@@ -15,7 +15,7 @@ from tallystick.services.books.people import payee_directory, person_separation
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.personal_data import person_keys
-from tallystick.services.personal_data.identifiers import account_mark, iban_mark
+from tallystick.services.personal_data.identifiers import iban_identifier, ledger_account_identifier
 from tests.books.customers import BANK_VIEWER
 from tests.books.keys import share_one_key
 from tests.books.ledgers import ALDER, FakeLedger, load_books
@@ -78,8 +78,8 @@ async def assert_separated(office):
 async def test_erasing_one_person_keeps_others_records(clerk, format_1):
     books, vault = clerk.books, clerk.vault
     if format_1:
-        accounts = map(account_mark, (clerk.max, clerk.anna))
-        share_one_key(vault, iban_mark(MAX_IBAN), iban_mark(ANNA_IBAN), *accounts)
+        accounts = map(ledger_account_identifier, (clerk.max, clerk.anna))
+        share_one_key(vault, iban_identifier(MAX_IBAN), iban_identifier(ANNA_IBAN), *accounts)
     await clerk.add_payee(MAX, MAX_IBAN, clerk.max)
     await clerk.add_payee(ANNA, ANNA_IBAN, clerk.max)
     await clerk.add_payee(ANNA, ANNA_IBAN, clerk.anna)
@@ -132,7 +132,7 @@ async def test_former_account_and_name_stay_with_customer(clerk):
     await clerk.add_payee("Anna Married", OTHER_IBAN, clerk.anna)
     subject = (await clerk.get_subject_data(ANNA)).subject
     assert set(subject.accounts) == {clerk.anna, clerk.spare}
-    assert {iban_mark(OTHER_IBAN), "name:anna married"} <= set(subject.identifiers)
+    assert {iban_identifier(OTHER_IBAN), "name:anna married"} <= set(subject.identifiers)
 
 
 async def test_legal_hold_stays_with_original_person(clerk):
@@ -159,7 +159,7 @@ async def test_officer_can_split_off_unlisted_account(clerk):
     async def split_off():
         (person,) = clerk.vault.search_persons(ANNA)
         await person_separation.separate_person(
-            clerk.books, KINDS, person, {account_mark(clerk.max)}
+            clerk.books, KINDS, person, {ledger_account_identifier(clerk.max)}
         )
 
     await clerk.add_payee(ANNA, ANNA_IBAN, clerk.max)

@@ -6,7 +6,7 @@ from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.people import person_separation
 from tallystick.services.books.people.erasure import erase_subject
 from tallystick.services.iso.personal_records import GATEWAY_RECORDS
-from tallystick.services.personal_data.identifiers import iban_mark
+from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.keys import share_one_key
 from tests.unit.network.iso20022.samples import IBAN, sample_document
@@ -26,14 +26,14 @@ async def test_separating_data_subjects_reassigns_messages_by_account(tmp_path):
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
     async with running_gateway(tmp_path, database) as bank:
         vault, books = bank.vault, SimpleNamespace(keys=bank.vault, database=database)
-        share_one_key(vault, iban_mark(OTHER_IBAN), iban_mark(IBAN))
+        share_one_key(vault, iban_identifier(OTHER_IBAN), iban_identifier(IBAN))
         await bank.take(payment_xml(*make_uetrs(1)).replace(IBAN, OTHER_IBAN))
         await bank.take(SUBJECT_PAYMENT)
         await bank.take(sample_document("camt.056.001.08").replace("</Rsn>", REASON_WITH_NAME))
         await bank.process_due()
 
         await person_separation.separate_person(
-            books, [GATEWAY_RECORDS], *vault.search_persons(IBAN), {iban_mark(IBAN)}
+            books, [GATEWAY_RECORDS], *vault.search_persons(IBAN), {iban_identifier(IBAN)}
         )
         other_subject, subject = (
             DataSubject(*vault.get_ids_and_identifiers(*vault.search_persons(iban)))

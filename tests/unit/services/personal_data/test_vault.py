@@ -14,10 +14,10 @@ from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.personal_data.identifiers import (
-    account_mark,
-    iban_mark,
-    name_mark,
-    number_mark,
+    account_number_identifier,
+    iban_identifier,
+    ledger_account_identifier,
+    name_identifier,
 )
 from tallystick.services.personal_data.key_database import open_key_database
 from tallystick.services.personal_data.key_location import key_database_url
@@ -28,10 +28,10 @@ from tallystick.services.personal_data.tables import (
     pair_with_key_database,
     unlink_records,
 )
-from tallystick.services.personal_data.vault import KEY_CACHE_S, Erased, Vault
+from tallystick.services.personal_data.vault import KEY_CACHE_S, SubjectErased, Vault
 from tests.books.keys import create_vault
 
-ERIKA_NAME = name_mark("Erika Mustermann")
+ERIKA_NAME = name_identifier("Erika Mustermann")
 
 
 def delete_keys(vault, *people):
@@ -65,7 +65,7 @@ def test_erasure_makes_shared_records_unreadable(vault, open_another_vault):
     vault.clear_cache()
     plaintexts = vault.decrypt_many([([erika, max_], shared, "m"), ([max_], max_only, "m")])
     assert plaintexts == [None, b"his own"]
-    with pytest.raises(Erased):
+    with pytest.raises(SubjectErased):
         vault.encrypt([erika], b"too late", "m")
 
 
@@ -87,16 +87,16 @@ def test_encryption_requires_data_subject(vault):
 
 
 def test_person_is_found_by_any_normalized_identifier(vault, open_another_vault):
-    erika = vault.get_or_create_person(iban_mark("de89 3704 0044 0532 0130 00"), ERIKA_NAME)
+    erika = vault.get_or_create_person(iban_identifier("de89 3704 0044 0532 0130 00"), ERIKA_NAME)
     assert (
         open_another_vault().get_or_create_person(
-            "iban:DE89370400440532013000", number_mark("COBADEFF", "53-20130")
+            "iban:DE89370400440532013000", account_number_identifier("COBADEFF", "53-20130")
         )
         == erika
     )
-    assert vault.find_person(number_mark("cobadeffxxx", "5320130")) == erika
-    assert vault.find_person(name_mark("  ERIKA   mustermann ")) == erika
-    assert vault.find_person(account_mark(bytes(20))) is None
+    assert vault.find_person(account_number_identifier("cobadeffxxx", "5320130")) == erika
+    assert vault.find_person(name_identifier("  ERIKA   mustermann ")) == erika
+    assert vault.find_person(ledger_account_identifier(bytes(20))) is None
 
 
 def test_people_sharing_name_stay_separate(vault):
@@ -265,8 +265,10 @@ def test_erased_person_is_not_found_by_any_identifier(vault, open_another_vault)
 )
 def test_person_is_found_by_typed_identifier(tmp_path, typed, found):
     vault = create_vault(tmp_path)
-    marks = iban_mark("DE89370400440532013000"), account_mark(b"\xab" * 20)
-    erika = vault.get_or_create_person(*marks, number_mark("COBADEFFXXX", "5320130"), ERIKA_NAME)
+    marks = iban_identifier("DE89370400440532013000"), ledger_account_identifier(b"\xab" * 20)
+    erika = vault.get_or_create_person(
+        *marks, account_number_identifier("COBADEFFXXX", "5320130"), ERIKA_NAME
+    )
     assert vault.search_persons(typed) == ([erika] if found else [])
     vault.close()
 
@@ -299,7 +301,7 @@ async def test_keys_can_share_books_database(server):
 def test_cache_eviction_is_not_mistaken_for_erasure(vault, monkeypatch):
     """One of two keys is cached, and is evicted while the other is being read."""
     first, second, *others = vault.get_or_create_persons(
-        [[name_mark(f"Person {n}")] for n in range(5)]
+        [[name_identifier(f"Person {n}")] for n in range(5)]
     )
     ciphertext = vault.encrypt([first, second], b"text", "message")
     vault.clear_cache()

@@ -17,7 +17,7 @@ from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import body_id, decode, encode
 from tallystick.network.wire.vote_signing import batch_digest, build_batch_ack_message
-from tallystick.node.core.events import BadBody, Wait
+from tallystick.node.core.events import InvalidBody, Wait
 from tallystick.node.core.mempool.pool import PEER_PENDING_MAX
 from tallystick.node.core.messages import BODY_MESSAGE, Forward, Held
 from tests.security.bad_inputs import (
@@ -105,7 +105,7 @@ def test_batch_with_invalid_transaction_is_dropped(lab: ReplicaNetwork, name: st
         )
     verdict = lab.bodies.check(case.raw)
     if "PAST_DEADLINE" not in case.codes and "TOO_FAR_DEADLINE" not in case.codes:
-        assert isinstance(verdict, BadBody)
+        assert isinstance(verdict, InvalidBody)
         assert verdict.reason.code in case.codes
         assert lab.get_node(1).find_traces("bad-bodies") or lab.get_node(1).find_traces(
             "peer-garbage"

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRangeResponse, BlockRun
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange, BlockRangeResponse
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger.ledger import Ledger
@@ -32,7 +32,7 @@ def cluster() -> ReplicaNetwork:
     return cluster
 
 
-def fetch_block_range(ledger: Ledger, first: int) -> BlockRun:
+def fetch_block_range(ledger: Ledger, first: int) -> BlockRange:
     response = msgspec.msgpack.decode(run_from(ledger, first), type=BlockRangeResponse)
     assert response.height == ledger.height
     return BLOCK_RUN.decode(bytes(response.run))

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from tallystick.consensus.accountability.double_sign_guard import generation_of
+from tallystick.consensus.accountability.double_sign_guard import generation_for_view
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.membership import EpochMembers
 from tallystick.node.core.events import ReadAtQuorum
@@ -25,7 +25,7 @@ def network(request: pytest.FixtureRequest) -> DisasterNetwork:
 def get_generation(network: DisasterNetwork, node: int) -> int:
     certificate = network.get_replica(node).ledger.blocks.certificate
     assert certificate is not None
-    return generation_of(certificate.view)
+    return generation_for_view(certificate.view)
 
 
 def finalize_on_lost_validators(network: DisasterNetwork, transaction: bytes) -> tuple[int, bytes]:

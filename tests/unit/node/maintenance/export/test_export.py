@@ -16,7 +16,7 @@ from tallystick.node.maintenance.export.exporter import Exporter
 from tallystick.node.maintenance.export.mismatch import Mismatch
 from tallystick.node.maintenance.export.tables import DAY_MS, utc_date
 from tallystick.node.maintenance.export.verifier import ExportVerifier
-from tallystick.node.maintenance.replay.problems import ProblemFound
+from tallystick.node.maintenance.replay.problems import ReplayError
 from tallystick.node.storage.folder_lock import FolderLock
 from tests.unit.node.maintenance.export.histories import (
     FIRST,
@@ -111,10 +111,10 @@ def test_corrupt_saved_state_is_ignored(
 def test_only_complete_days_are_exported_from_incomplete_source(
     records: list[BlockRecord], tmp_path: Path
 ) -> None:
-    with pytest.raises(ProblemFound, match=f"ends early.*no certified block after {THIRD}"):
+    with pytest.raises(ReplayError, match=f"ends early.*no certified block after {THIRD}"):
         run_export(tmp_path, MemoryBlockSource(records[:-2]))
     assert sorted(path.name for path in tmp_path.glob("day=*")) == [f"day={FIRST}", f"day={SECOND}"]
-    with pytest.raises(ProblemFound, match=r"ends early, at block 3: block \d+ is needed"):
+    with pytest.raises(ReplayError, match=r"ends early, at block 3: block \d+ is needed"):
         run_export(tmp_path, MemoryBlockSource(records[:3]))
 
 
@@ -130,7 +130,7 @@ def test_forged_source_block_is_refused(
         "header": replace(genuine.header, time_ms=genuine.header.time_ms + DAY_MS),
     }
     forged = [records[0], replace(genuine, **{part: forged_parts[part]}), *records[2:]]
-    with pytest.raises(ProblemFound, match=r"^block 2 .*\(in memory\)"):
+    with pytest.raises(ReplayError, match=r"^block 2 .*\(in memory\)"):
         run_export(tmp_path, MemoryBlockSource(forged))
     assert not read_export_files(tmp_path)
 

@@ -22,7 +22,7 @@ from tallystick.node.core.messages import (
 )
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.online_pruner import make_archiver
-from tallystick.node.maintenance.verify.checked_reads import Damaged
+from tallystick.node.maintenance.verify.checked_reads import CorruptRowError
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
 from tests.unit.node.core.lab import FakeNode, ReplicaNetwork
@@ -247,7 +247,7 @@ def test_join_restarts_when_sources_prune_needed_blocks(
                 prune_node(network, node, tmp_path)
         return response
 
-    with pytest.raises(Damaged, match="no longer have blocks below"):
+    with pytest.raises(CorruptRowError, match="no longer have blocks below"):
         run_join(
             network,
             FakeSnapshotSources(

@@ -12,7 +12,7 @@ from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.archive_check import ArchiveReport, check_archive
 from tallystick.node.maintenance.prune.pruner import prune
 from tallystick.node.maintenance.prune.unarchive import parse_archive_rows
-from tallystick.node.storage.key_encryption_key import KeyInMemory
+from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import ReplicaNetwork
 from tests.unit.node.core.test_epoch_change import EpochNetwork, settle_transaction
@@ -37,9 +37,9 @@ def run_archive_check(
 
 
 @pytest.mark.parametrize("alone", [False, True])
-@pytest.mark.parametrize("keys", [(), (KeyInMemory(b"\x07" * 32, "a test"),)])
+@pytest.mark.parametrize("keys", [(), (InMemoryKey(b"\x07" * 32, "a test"),)])
 def test_intact_archive_passes_check(
-    lab: ReplicaNetwork, tmp_path: Path, alone: bool, keys: tuple[KeyInMemory, ...]
+    lab: ReplicaNetwork, tmp_path: Path, alone: bool, keys: tuple[InMemoryKey, ...]
 ) -> None:
     archive, store = Archive(tmp_path, keys), MemoryStore(read_stored_rows(lab))
     prune(store, lab.genesis, archive)

@@ -28,7 +28,7 @@ from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.maintenance.store_factory import Keys
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.ledger_diff import StoredLedger, compare
-from tallystick.node.storage.key_encryption_key import KeyInMemory
+from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import STEADY, ReplicaNetwork
 from tests.unit.node.maintenance.backup.test_backup import (
@@ -45,7 +45,7 @@ from tests.unit.node.maintenance.join.joiners import (
 from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows, verify_rows
 
 SHORT = replace(STEADY, max_validity_ms=70_000)
-KEY = KeyInMemory(b"\x07" * 32, "a test")
+KEY = InMemoryKey(b"\x07" * 32, "a test")
 WITH_AND_WITHOUT_KEY = pytest.mark.parametrize("keys", [(), (KEY,)], ids=["clear", "sealed"])
 
 
@@ -276,7 +276,7 @@ def test_unreadable_archive_file_does_not_block_pruning(
     make_pruned_store(lab, tmp_path, (KEY,))
     if what == "rot":
         overwrite_bytes(min(tmp_path.iterdir()), 90, b"\xff\xff")
-    keys = (KEY,) if what == "rot" else (KeyInMemory(b"\x08" * 32, "the new one"),)
+    keys = (KEY,) if what == "rot" else (InMemoryKey(b"\x08" * 32, "the new one"),)
     store = MemoryStore(read_stored_rows(lab))
     assert prune(store, lab.genesis, Archive(tmp_path, keys)).files > 2
     assert restore_archive(lab, store, Archive(tmp_path, (KEY, *keys))).first == 1

@@ -23,7 +23,7 @@ from tallystick.node.maintenance import data_folder as folder_module
 from tallystick.node.maintenance.atomic_swap import StagingFolder, find_unfinished_operation
 from tallystick.node.maintenance.data_folder import DataFolder
 from tallystick.node.maintenance.repair.procedure import RepairResult, RepairTarget, repair
-from tallystick.node.maintenance.repair.rebuild import AskPeers, LedgerRebuilder
+from tallystick.node.maintenance.repair.rebuild import FetchPeerBlocks, LedgerRebuilder
 from tallystick.node.maintenance.repair.safety_state import VoteRecordLost, recover_commitments
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.memory_store import MemoryStore
@@ -51,7 +51,7 @@ def rows(lab: ReplicaNetwork) -> dict[bytes, bytes]:
 def run_repair(
     network: ReplicaNetwork,
     folder: Path,
-    fetch_blocks: AskPeers | None,
+    fetch_blocks: FetchPeerBlocks | None,
     rebuild: bool = False,
     give_up_held: bool = False,
 ) -> RepairResult:

@@ -32,8 +32,8 @@ from tallystick.node.maintenance.replay.state_snapshots import (
     SnapshotWriter,
     list_snapshots,
 )
-from tallystick.node.maintenance.verify.reexecution import NotReproduced
-from tallystick.node.storage.key_encryption_key import KeyInMemory
+from tallystick.node.maintenance.verify.reexecution import ReexecutionError
+from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.controlled import ControlsNetwork
 from tests.unit.node.core.lab import ReplicaNetwork
@@ -111,7 +111,7 @@ class ReplaySources:
         row = encode(replace(self.block(height), **changes))
         self.rows[schema.height_key(schema.BLOCK, height)] = row
 
-    def archive(self, directory: Path, first: int, last: int, *keys: KeyInMemory) -> Archive:
+    def archive(self, directory: Path, first: int, last: int, *keys: InMemoryKey) -> Archive:
         archive, heights = Archive(directory, keys), range(first, last + 1)
         rows = [
             (key := schema.height_key(schema.BLOCK, height), self.rows[key]) for height in heights
@@ -363,7 +363,7 @@ def test_certified_block_with_different_result_is_reported_as_divergence(
         ledger: Any, record: BlockRecord, bodies: Any, real_reexecute: Any = segment.reexecute
     ) -> Any:
         if record.header.height == 4:
-            raise NotReproduced("another state root", diverged=True)
+            raise ReexecutionError("another state root", diverged=True)
         return real_reexecute(ledger, record, bodies)
 
     monkeypatch.setattr(segment, "reexecute", reexecute)
@@ -406,7 +406,7 @@ def test_archive_ending_early_is_reported(sources: ReplaySources, tmp_path: Path
 
 def test_other_network_and_missing_key_are_refused(sources: ReplaySources, tmp_path: Path) -> None:
     other_history = History(replace(sources.lab.genesis, created_ms=1))
-    archive = sources.archive(tmp_path / "archive", 1, 3, KeyInMemory(bytes(32), "test"))
+    archive = sources.archive(tmp_path / "archive", 1, 3, InMemoryKey(bytes(32), "test"))
     for add_source in (
         lambda: other_history.add_ledger("ledger", MemoryStore(sources.rows)),
         lambda: other_history.add_archive(archive),

@@ -8,7 +8,7 @@ import pytest
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotKeeper, SnapshotPolicy
+from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotPolicy, SnapshotService
 from tallystick.node.maintenance.replay.state_snapshots import SEGMENT, StoredState, list_snapshots
 from tallystick.node.storage.leveldb import LevelStore
 from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows
@@ -22,8 +22,8 @@ def ledger(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ledger]:
         yield Ledger(cluster.genesis, store)
 
 
-def make_keeper(ledger: Ledger, directory: Path, bytes_max: int = 10**6) -> SnapshotKeeper:
-    return SnapshotKeeper(ledger, ledger.store, SnapshotPolicy(directory, 1, bytes_max), tuple)
+def make_keeper(ledger: Ledger, directory: Path, bytes_max: int = 10**6) -> SnapshotService:
+    return SnapshotService(ledger, ledger.store, SnapshotPolicy(directory, 1, bytes_max), tuple)
 
 
 async def test_snapshot_matches_state_of_last_block(ledger: Ledger, tmp_path: Path) -> None:

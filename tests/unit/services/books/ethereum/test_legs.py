@@ -19,7 +19,7 @@ from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.verification.response_checks import Checker
-from tallystick.wallet.web3.verified_reads import ProvenReads
+from tallystick.wallet.web3.verified_reads import VerifiedReads
 from tests.books.ledgers import BIRCH, load_books
 from tests.books.settlement import shared_settlement_scenario
 from tests.unit.network.proofs.test_instruction_proofs import get_offsetting_ledger
@@ -56,7 +56,7 @@ class RpcHarness:
             SimpleNamespace(checker=Checker(genesis)),
             SimpleNamespace(check=self._check_owner),
         )
-        self.proven = ProvenReads(wallet, self, owners, AssetRegistry(genesis))
+        self.proven = VerifiedReads(wallet, self, owners, AssetRegistry(genesis))
 
     async def call_method(self, method: str, params: Any, **_: Any) -> Any:
         return self.forged.get(method) or await self._books.run_query(

@@ -4,7 +4,7 @@ import pytest
 from sqlalchemy import select
 
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tests.books.ledgers import build_random_ledger, load_books
 
@@ -17,7 +17,7 @@ def query_balances(snapshot: ReadSnapshot, height: int) -> dict[tuple[bytes, str
         select(accounts.c.account, assets.c.code, entries.c.balance_minor)
         .join_from(entries, accounts, entries.c.account == accounts.c.number)
         .join(assets, entries.c.asset == assets.c.number)
-        .where(entries.c.position <= last_position_in(height), assets.c.exponent.is_not(None))
+        .where(entries.c.position <= last_block_position(height), assets.c.exponent.is_not(None))
         .order_by(entries.c.position, entries.c.side)
     )
     return {(account, code): balance_minor for account, code, balance_minor in rows}

@@ -9,7 +9,7 @@ from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.proofs.verification_result import EXIT_INTERIM, EXIT_VERIFIED
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.cursor import LedgerPosition, last_position_in
+from tallystick.services.books.database.cursor import LedgerPosition, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
 from tests.books.ledgers import load_books
@@ -22,7 +22,7 @@ def query_balances(snapshot: ReadSnapshot, height: int) -> dict[bytes, int]:
     rows = snapshot.connection.execute(
         select(accounts.c.account, entries.c.balance_minor)
         .join_from(entries, accounts, entries.c.account == accounts.c.number)
-        .where(entries.c.position <= last_position_in(height))
+        .where(entries.c.position <= last_block_position(height))
         .order_by(entries.c.position, entries.c.side)
     )
     return dict(tuple(row) for row in rows)

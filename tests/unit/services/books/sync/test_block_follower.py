@@ -18,7 +18,7 @@ from tallystick.services.books.index.block_store.block_ranges import load_blocks
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.books.sync.block_follower import BlockFollower
-from tallystick.services.books.sync.node_client import NoAnswer
+from tallystick.services.books.sync.node_client import NodeRequestError
 from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.books.sync.progress import read_follower_progress
 from tests.books.ledgers import ALDER, FakeLedger, build_random_ledger, make_test_genesis
@@ -46,7 +46,7 @@ class HonestNode:
 class SilentNode(HonestNode):
     async def blocks(self, first: int, wait_ms: int) -> BlockRangeResponse:
         self.asked.append(first)
-        raise NoAnswer("nobody is there")
+        raise NodeRequestError("nobody is there")
 
 
 class RolledBackNode(HonestNode):

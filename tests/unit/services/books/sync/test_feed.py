@@ -29,7 +29,7 @@ from tallystick.services.books.index.incoming_findings import find_complete_heig
 from tallystick.services.books.index.rebuild import rebuild_tables
 from tallystick.services.books.statements.historical_proofs.jobs import add_proof_job
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
-from tallystick.services.books.sync.range_source import WholeBlocks
+from tallystick.services.books.sync.range_source import FullBlockSource
 from tests.books.feeds import KEYS, FeedNetwork, iter_pages
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, AccountHolder, FakeLedger, load_books
 from tests.books.member_banks import ELM, shared_bank_scenario
@@ -289,4 +289,4 @@ async def test_shard_switches_to_feed_but_not_back(database):
     assert await database.read(read_balances) == list_certified_balances(town, BIRCH)
     assert "feed" in (await database.write(add_proof_job, payee.account, 1, 2)).error_message
     with pytest.raises(OperationalError, match="filled from a feed"):
-        await WholeBlocks().prepare(database)
+        await FullBlockSource().prepare(database)

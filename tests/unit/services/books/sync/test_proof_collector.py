@@ -15,7 +15,7 @@ from tallystick.services.books.index.account_proofs import (
     PROOF_INTERVAL_MS,
     enable_proofs,
 )
-from tallystick.services.books.sync.node_client import NoAnswer
+from tallystick.services.books.sync.node_client import NodeRequestError
 from tallystick.services.books.sync.proof_collector import ProofCollector
 from tests.books.ledgers import build_everyday_scenario, load_books
 
@@ -29,7 +29,7 @@ class FakeProofSource:
 
     async def record(self, account: bytes) -> ProvenRecord:
         if account in self.silent:
-            raise NoAnswer("no node answered")
+            raise NodeRequestError("no node answered")
         return self.reader.prove_record(ACCOUNT_KEY_PREFIX + account)
 
 

@@ -16,7 +16,7 @@ from tallystick.services.fraud.screening.entries import (
     decode_entries,
     encode_entries,
 )
-from tallystick.services.fraud.screening.list_files import DamagedList
+from tallystick.services.fraud.screening.list_files import InvalidListFile
 from tallystick.services.fraud.screening.list_import import READERS
 
 NULL = "-0- ,"
@@ -80,7 +80,7 @@ def test_ofac_files_are_merged_including_continued_remarks(tmp_path, encoding):
     ],
 )
 def test_damaged_ofac_files_are_refused(tmp_path, changes, message):
-    with pytest.raises(DamagedList, match=message):
+    with pytest.raises(InvalidListFile, match=message):
         READERS["ofac-sdn"](write_ofac_files(tmp_path, **changes))
 
 
@@ -152,7 +152,7 @@ def test_entry_stored_with_eleven_fields_keeps_its_fingerprint():
 
 def test_ofac_list_without_alias_file_is_refused(tmp_path):
     (write_ofac_files(tmp_path) / "ALT.CSV").unlink()
-    with pytest.raises(DamagedList, match=r"alt\.csv: the file is missing"):
+    with pytest.raises(InvalidListFile, match=r"alt\.csv: the file is missing"):
         READERS["ofac-sdn"](tmp_path)
 
 
@@ -197,7 +197,7 @@ def test_opensanctions_fields_hold_quoted_lists(tmp_path):
     ],
 )
 def test_other_damaged_lists_are_refused(tmp_path, list_format, text, message):
-    with pytest.raises(DamagedList, match=message) as exc_info:
+    with pytest.raises(InvalidListFile, match=message) as exc_info:
         READERS[list_format](write_list_file(tmp_path, text))
     assert "varnik" not in str(exc_info.value).lower()
 
@@ -206,7 +206,7 @@ def test_oversized_file_is_refused(tmp_path, monkeypatch):
     path = write_list_file(tmp_path, SIMPLE)
     monkeypatch.setattr(list_files, "FILE_BYTES_MAX", len(SIMPLE))
     assert len(READERS["opensanctions"](path).entries) == 2
-    with pytest.raises(DamagedList, match="larger than"):
+    with pytest.raises(InvalidListFile, match="larger than"):
         READERS["opensanctions"](write_list_file(tmp_path, SIMPLE + "\n"))
 
 
@@ -222,5 +222,5 @@ def test_published_lists_import_completely(shared_vectors, tmp_path):
     assert encode_entries(consolidated.entries) == encode_entries(consolidated.entries[::-1])
     shutil.copyfile(folder / "ofac" / "sdn.csv", tmp_path / "sdn.csv")
     shutil.copyfile(folder / "malformed" / "alt.csv", tmp_path / "alt.csv")
-    with pytest.raises(DamagedList, match=r"alt\.csv, line 9683: expected 5 columns"):
+    with pytest.raises(InvalidListFile, match=r"alt\.csv, line 9683: expected 5 columns"):
         READERS["ofac-sdn"](tmp_path)

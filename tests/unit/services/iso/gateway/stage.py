@@ -27,10 +27,10 @@ from tallystick.services.iso.intake import Intake
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.payment_attempts import PaymentAttempts
-from tallystick.services.iso.payment_routes import Paid, Verdicts
+from tallystick.services.iso.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.payment_status import Verdict
 from tallystick.services.iso.responses import GatewayResponses
-from tallystick.services.iso.worker import GatewayWorker, WorkerParts
+from tallystick.services.iso.worker import GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
 from tests.unit.network.iso20022.samples import UETR, sample_document
@@ -51,7 +51,7 @@ class FakePaymentProcessor:
         self.paid: list[bytes] = []
         self.verdict: Callable[[store.MessageRow, Message], Verdict] = lambda row, message: SETTLED
 
-    async def pay(self, payments: Sequence[Paid]) -> AsyncIterator[Verdicts]:
+    async def pay(self, payments: Sequence[PaymentWithRow]) -> AsyncIterator[StatusesByMessage]:
         self.paid += [row.key for row, _ in payments if row.key not in self.paid]
         yield {row.number: self.verdict(row, message) for row, message in payments}
 
@@ -99,7 +99,7 @@ class GatewayHarness:
         )
         self.intake = Intake(self.database, self.vault, clock, self.zone)
         attempts = PaymentAttempts(UnusedIds(), UnusedIds(), self.database, self.vault)
-        parts = WorkerParts(
+        parts = WorkerDependencies(
             self.database, self.vault, self.payments, attempts, self.answers, self, clock
         )
         self.worker = GatewayWorker(parts, open_after_ms=30_000)
@@ -107,7 +107,7 @@ class GatewayHarness:
         await self.intake.begin()
         await self.answers.begin()
 
-    async def answer(self, inquiries: Sequence[Paid]) -> InquiryResults:
+    async def answer(self, inquiries: Sequence[PaymentWithRow]) -> InquiryResults:
         """Record the messages and leave them unanswered, in place of `InquiryHandler`."""
         self.inquiries += [message for _, message in inquiries]
         return InquiryResults(silent=[row.number for row, _ in inquiries])

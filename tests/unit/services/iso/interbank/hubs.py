@@ -46,7 +46,7 @@ from tallystick.services.iso.interbank.peer_client import PATH
 from tallystick.services.iso.interbank.receiver import EnvelopeReceiver
 from tallystick.services.iso.interbank.root_keys import RootKeys
 from tallystick.services.iso.interbank.sender import InterbankSender, OutboundPayment
-from tallystick.services.personal_data.identifiers import iban_mark
+from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
 from tests.books.ledgers import AccountHolder, FakeLedger, load_books
@@ -139,7 +139,9 @@ class GatewayHarness:
         return await self.receiver.handle(request)
 
     def _look_up_accounts(self, snapshot: Any, marks: Any) -> Any:
-        accounts_by_mark = {iban_mark(iban): account for iban, account in self.directory.items()}
+        accounts_by_mark = {
+            iban_identifier(iban): account for iban, account in self.directory.items()
+        }
         return {mark: accounts_by_mark[mark] for mark in marks if mark in accounts_by_mark}
 
     def renew_descriptor(self, created_ms: int, **changes: Any) -> GatewayDescriptor:

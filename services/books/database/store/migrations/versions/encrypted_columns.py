@@ -8,7 +8,7 @@ import sqlalchemy as sa
 from alembic import context, op
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.personal_data.identifiers import account_mark, fold_text
+from tallystick.services.personal_data.identifiers import fold_text, ledger_account_identifier
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import PersonId, Vault
 
@@ -105,7 +105,9 @@ def _encrypt_all_rows(
 
 
 def _holders(vault: Vault, accounts: Sequence[bytes]) -> list[PersonId]:
-    return vault.get_or_create_persons([[account_mark(account)] for account in accounts])
+    return vault.get_or_create_persons(
+        [[ledger_account_identifier(account)] for account in accounts]
+    )
 
 
 def _references(vault: Vault, rows: Rows) -> None:
