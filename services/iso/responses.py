@@ -16,6 +16,7 @@ from tallystick.network.iso20022 import status_writer
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.versions import PAIN_001_2009
+from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.call_batcher import batch_lookups
@@ -238,7 +239,11 @@ class GatewayResponses:
 
     async def read_contents(self, numbers: Sequence[int]) -> list[bytes]:
         """Return the current responses to these messages, in order."""
-        by_message = await self._look_up_responses(numbers)
+        try:
+            by_message = await self._look_up_responses(numbers)
+        except OperationalError:  # a corrupt record may belong to another request of the batch
+            own_responses = await self.load_responses(numbers)
+            by_message = [own_responses.get(number, []) for number in numbers]
         return [content for responses in by_message for _, content in responses]
 
     async def list_open_messages(self, numbers: Sequence[int]) -> list[store.MessageRow]:

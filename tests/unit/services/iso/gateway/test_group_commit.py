@@ -10,6 +10,7 @@ from tallystick.services.books.database.connections import open_database
 from tallystick.services.iso import inbox, store
 from tallystick.services.iso.inbox import Inbox
 from tallystick.services.iso.open_files import WriterState
+from tallystick.services.iso.tables import ANSWERS
 from tests.unit.network.iso20022.samples import UETR, sample_document
 from tests.unit.services.iso.gateway.stage import make_uetrs, payment_xml, running_gateway
 
@@ -79,6 +80,17 @@ async def test_concurrent_requests_share_one_read_of_their_responses(gateway, mo
     assert responses[3] == responses[0]
     for uetr, response in zip(make_uetrs(3), responses[0] + responses[1][::-1], strict=True):
         assert uetr.encode() in response
+
+
+async def test_corrupt_response_fails_only_its_own_request(gateway):
+    intact, corrupt = await post_together(gateway, *map(payment_xml, make_uetrs(2)))
+    await gateway.process_due()
+    overwrite = ANSWERS.update().filter_by(message=corrupt.numbers[0]).values(sealed=b"\1" * 64)
+    await gateway.database.write(lambda connection: connection.execute(overwrite))
+    reads = map(gateway.answers.read_contents, (intact.numbers, corrupt.numbers))
+    (response,), error = await asyncio.gather(*reads, return_exceptions=True)
+    assert b"ACSC" in response
+    assert isinstance(error, OperationalError)
 
 
 async def test_invalid_request_does_not_affect_its_group(gateway):
