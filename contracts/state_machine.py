@@ -80,6 +80,8 @@ from tallystick.contracts.state import (
     BlockInput,
     BlockResult,
     CheckedTransaction,
+    PassReport,
+    ResolvedPayment,
     StateReader,
     WorkingSet,
     read_level,
@@ -284,11 +286,7 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         expire_entries(working_set, expired_entries)
     if level.controls:
         expire_overdue_payments(working_set, entries_max, transaction_budget(block.parameters))
-    ended_payments = settle_resolved_payments(working_set)
-    passes = run_passes(working_set, block) if level.queues else []
-    if level.cost > 1:
-        charge_ended_payments(working_set)
-    ended_payments += settle_resolved_payments(working_set, len(ended_payments))
+    ended_payments, passes = _settle_and_net(working_set, block, level)
     if level.changes_banks:
         check_leaving_accounts(working_set)
 
@@ -317,6 +315,18 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     )
     _check_result(state, block, result, working_set, level, decisions)
     return result
+
+
+def _settle_and_net(
+    working_set: WorkingSet, block: BlockInput, level: Level
+) -> tuple[list[ResolvedPayment], list[PassReport]]:
+    """Move the funds of the payments that have ended, before and after the netting passes."""
+    ended_payments = settle_resolved_payments(working_set)
+    passes = run_passes(working_set, block) if level.queues else []
+    if level.cost > 1:
+        charge_ended_payments(working_set)
+    ended_payments += settle_resolved_payments(working_set, len(ended_payments))
+    return ended_payments, passes
 
 
 def _check_result(

@@ -67,10 +67,8 @@ def pay(working_set: WorkingSet, transaction: Transfer | Payment, debtor: Accoun
     if creditor is None:
         return outcomes.UNKNOWN_CREDITOR
     if working_set.level.binding_business_day and debtor.participant != creditor.participant:
-        stopped_accounts = working_set.queues.stopped_accounts_cache.get(
-            (debtor.participant, asset)
-        )
-        if stopped_accounts is None or payer_id in stopped_accounts:
+        stopped_payers = working_set.queues.stopped_accounts_cache.get((debtor.participant, asset))
+        if stopped_payers is None or payer_id in stopped_payers:
             stop_reason = find_plain_stop_reason(working_set, transaction)
             if stop_reason:
                 return rejected_decision(stop_reason)
@@ -101,9 +99,7 @@ def pay(working_set: WorkingSet, transaction: Transfer | Payment, debtor: Accoun
             return _pay_under_controls(working_set, transaction, debtor)
         if reason is not None and type(transaction) is Payment:
             return hold_for_review(working_set, transaction, debtor, limits, findings, reason)
-        return rejected_decision(
-            RejectReason.INSUFFICIENT_FUNDS if reason is None else reason, findings
-        )
+        return rejected_decision(reason or RejectReason.INSUFFICIENT_FUNDS, findings)
     row_findings: Sequence[RowFinding] = ()
     if has_controls:
         digest = working_set.used_ids[payer_id + transaction.id]

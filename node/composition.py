@@ -139,9 +139,8 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
     the configuration, keys or data are unusable.
     """
     if config.role != "member":
-        raise OperationalError(
-            f"{config.source} configures an observer: use `tallystick observer run`"
-        )
+        message = f"{config.source} configures an observer: use `tallystick observer run`"
+        raise OperationalError(message)
     clock = clock or WallClock()
     genesis = load_genesis(config)
     check_node_id(config, genesis)

@@ -143,15 +143,7 @@ def prepare(
     )
 
     is_validator = id_ < OBSERVER_ID_MIN
-    if is_validator and not host:
-        fail(
-            as_json,
-            "a validator requires --host: the address at which other banks' nodes can reach it",
-        )
-    if vote_key and not is_validator:
-        fail(as_json, "an observer has no vote key; omit --vote-key")
-    if folder is None and "/" in name:
-        fail(as_json, f"{name!r} cannot be used as a directory name; specify --folder")
+    _check_node_options(is_validator, host, vote_key, name, folder, as_json)
     try:
         check_node_address(host, peer_port if host else 0, "--host")
         parsed_invitation = read_invitation(invitation)
@@ -195,6 +187,21 @@ def prepare(
         f"Then: tallystick {group} install --config {quote(str(new_node.config))}",
     ]
     print_result(as_json, document, *lines)
+
+
+def _check_node_options(
+    is_validator: bool, host: str, vote_key: str, name: str, folder: Path | None, as_json: bool
+) -> None:
+    """Exit with an error if the options of `prepare` do not fit together."""
+    if is_validator and not host:
+        fail(
+            as_json,
+            "a validator requires --host: the address at which other banks' nodes can reach it",
+        )
+    if vote_key and not is_validator:
+        fail(as_json, "an observer has no vote key; omit --vote-key")
+    if folder is None and "/" in name:
+        fail(as_json, f"{name!r} cannot be used as a directory name; specify --folder")
 
 
 def add_peer(

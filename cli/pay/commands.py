@@ -110,11 +110,11 @@ def pay(
       6 a node returned an invalid proof
       130 interrupted before anything was sent
     """
-    review_period = None if review_days is None else timedelta(days=review_days)
+    review_time = None if review_days is None else timedelta(days=review_days)
     if again and (job is not None or not _is_request(creditor, asset)):
         raise typer.BadParameter("--again applies only to a payment request; use a new --id")
     if job is not None:
-        if creditor or amount or asset or id_ or payer.approvals or review_period:
+        if creditor or amount or asset or id_ or payer.approvals or review_time:
             raise typer.BadParameter(
                 "--file cannot be combined with CREDITOR, AMOUNT, ASSET, --id, --approvals or "
                 "--review-days"
@@ -131,17 +131,9 @@ def pay(
             raise typer.BadParameter(
                 "a payment request cannot be combined with ASSET, --keep, --valid-for or --wait"
             )
+        should_ask = not yes
         _pay_request(
-            payer,
-            creditor,
-            amount,
-            id_,
-            timeout,
-            json,
-            should_confirm=not yes,
-            allow_hold=allow_hold,
-            review_period=review_period,
-            again=again,
+            payer, creditor, amount, id_, timeout, json, should_ask, allow_hold, review_time, again
         )
         return
     if not (creditor and amount and asset):
@@ -157,7 +149,6 @@ def pay(
         journal = None if keep is None else Journal.open(keep, wallet.digester)
         if keep or valid_for:  # an approval has other bytes and a later deadline
             wallet.prepares_approvals = False
-
         try:
             outcome = await wallet.pay(
                 creditor,
@@ -169,7 +160,7 @@ def pay(
                 timeout_s=sender.timeout_s,
                 keep=None if journal is None else lambda signed: journal.record_signed([signed]),
                 allow_hold=allow_hold,
-                review_until=review_period,
+                review_until=review_time,
             )
         except ApprovalPending as pending:
             await _save_reference(wallet, pending.reference, id_)

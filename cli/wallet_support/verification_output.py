@@ -44,7 +44,7 @@ def show_verification_result(
     """
     from tallystick.network.proofs.payment_details import ExpectedPayment
     from tallystick.network.proofs.receipts import Receipt
-    from tallystick.wallet.verification.response_checks import outcome_from_receipt
+    from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 
     outcome = outcome_from_receipt(proof) if result.ok and isinstance(proof, Receipt) else None
     details: dict[str, Any] = {}

@@ -211,7 +211,7 @@ class RowSimulation:
         return self._assessments[for_network]
 
     def _apply_incoming(self, legs: Sequence[Credit]) -> RowResult:
-        """Apply the simulated payees' rows to a payment, and return the first new finding."""
+        """Apply the simulated payees' rows, and return the first flagged payee's last finding."""
         controls = self._controls
         simulated_legs = [leg for leg in legs if leg.creditor in self.accounts]
         profiles = (controls.profiles[leg.creditor, leg.asset] for leg in simulated_legs)

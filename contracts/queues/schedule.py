@@ -55,7 +55,7 @@ def compute_step_budget(block: BlockInput) -> int:
 
 
 def run_passes(working_set: WorkingSet, block: BlockInput) -> list[PassReport]:
-    """Run the passes that are due, and add the payments that they end to `working.ending`."""
+    """Run the passes that are due, and add the payments that they end to `ended_payments`."""
     assets_record = working_set.record(QUEUED_ASSETS_KEY)
     if assets_record is None and not working_set.queues.changed_banks:
         return []

@@ -355,7 +355,6 @@ class Verifier:
         if not checks[-1].ok:
             return Verdict(ok=False, exit_code=EXIT_NOT_VERIFIED, checks=checks)
         reject_reason = reason_from_number(reason)
-        is_id_consumed = reject_reason not in UNAUTHORISED
         return Verdict(
             ok=True,
             exit_code=EXIT_INTERIM if status in INTERIM_STATUSES else EXIT_VERIFIED,
@@ -365,7 +364,7 @@ class Verifier:
             time_ms=block.header.time_ms,
             status=Status(status) if status else None,
             reason=reject_reason,
-            consumed=is_id_consumed if status else None,
+            consumed=(reject_reason not in UNAUTHORISED) if status else None,
         )
 
     # Block checks: the header belongs to this network, and a quorum signed this block or a later
@@ -424,26 +423,21 @@ class Verifier:
         """Check that the certificate covers the block, directly or through a later block."""
         block_hash = compute_link(block.header, block.result)
         height = block.header.height
+        certified_hash = block.certificate.link
         if block.anchor is None:
-            require_proof(
-                block_hash == block.certificate.link, "the certificate is about another link"
-            )
+            require_proof(block_hash == certified_hash, "the certificate is about another link")
             return f"the block hash {block_hash.hex()} matches the quorum certificate"
         anchor = block.anchor
         self._check_header(anchor.header)
         anchor_hash = compute_link(anchor.header, anchor.result)
-        require_proof(
-            anchor_hash == block.certificate.link, "the certificate is about another link"
-        )
-        size = anchor.header.height
-        root = anchor.header.history_root
+        require_proof(anchor_hash == certified_hash, "the certificate is about another link")
+        size, root = anchor.header.height, anchor.header.history_root
         require_proof(
             verify_inclusion(leaf_hash(block_hash), height, size, anchor.path, root),
             "the later block's history does not lead to this block's link",
         )
-        return (
-            f"the block hash {block_hash.hex()} is in the history tree certified at height {size}"
-        )
+        hash_hex = block_hash.hex()
+        return f"the block hash {hash_hex} is in the history tree certified at height {size}"
 
     def _check_certificate(self, block: BlockProof) -> str:
         header = block.header if block.anchor is None else block.anchor.header
@@ -457,9 +451,7 @@ class Verifier:
     # certified its outcome.
 
     def _check_transaction(self, receipt: Receipt) -> tuple[Check, ...]:
-        raw = receipt.transaction
-        outcome = receipt.outcome
-        header = receipt.block.header
+        raw, outcome, header = receipt.transaction, receipt.outcome, receipt.block.header
         if unknown_kind_number(raw) is not None:
             return self._check_unknown_transaction(receipt)
         try:
@@ -486,17 +478,14 @@ class Verifier:
         The transaction's fields and signatures cannot be checked here, and are left to the
         validators that signed the block.
         """
-        raw = receipt.transaction
-        outcome = receipt.outcome
+        raw, outcome = receipt.transaction, receipt.outcome
 
         def check_envelope() -> str:
             lane = self.genesis.lane
-            matches_outcome = starts_with_fields(
+            is_match = starts_with_fields(
                 raw, outcome.kind, self.chain, lane, outcome.account, outcome.id
             )
-            require_proof(
-                matches_outcome, "the transaction is for another network, or not the outcome's"
-            )
+            require_proof(is_match, "the transaction is for another network, or not the outcome's")
             return (
                 f"the transaction is for this network, and of kind {outcome.kind}, which this "
                 "release does not know: only the validators that signed the block have checked "

@@ -63,11 +63,10 @@ class Replica:
         self.pool = pool = create_mempool(self.ledger, self.node_id)
         self.clock = clock = WallClockTracker(final_ms=now_ms)
         self.proposal_validator = validator = ProposalValidator(self.ledger, pool, clock)
-        self.intake = Intake(self.ledger, pool, signer, verify, clock, validator.is_proposed_alone)
+        intake = Intake(self.ledger, pool, signer, verify, clock, validator.is_proposed_alone)
+        self.intake = intake
         self._batches = self.intake.batches
-        self.block_builder = BlockBuilder(
-            self.node_id, self.ledger, pool, clock, self.intake.upgrades
-        )
+        self.block_builder = BlockBuilder(self.node_id, self.ledger, pool, clock, intake.upgrades)
         self.catch_up = CatchUp(self.ledger, verify)
         self.checkpoints = CheckpointCollector(self.ledger, signer, verify)
         self._catch_up_server = CatchUpServer()
@@ -133,10 +132,9 @@ class Replica:
         self._members = ledger.members
         self._pending_counts = (0, 0, 0)
         self._has_voted |= self.is_voter
-        member_ids = ledger.members.ids
+        member_ids, parameters = ledger.members.ids, ledger.genesis.parameters
         self.stall_times = StallTimes.from_members(self.node_id, member_ids, ledger.height, now_ms)
         self.peers.set_members(member_ids)
-        parameters = ledger.genesis.parameters
         self.censorship_detector = CensorshipDetector.from_parameters(self.pool, parameters)
         setup = recovery.build_engine_setup(ledger, self.node_id)
         self._engine = create_engine(ledger.genesis.engine, setup, self._crypto, restored, now_ms)
@@ -150,9 +148,8 @@ class Replica:
         self.checkpoints.signer = self.select_keys(self.ledger.members)
         guard = step.pairs.get(schema.GUARD) or self._store.get(schema.GUARD)
         step.pairs[schema.ENGINE] = None
-        self._start_engine(
-            recovery.build_next_epoch_state(self.ledger, self.node_id, guard), now_ms
-        )
+        next_state = recovery.build_next_epoch_state(self.ledger, self.node_id, guard)
+        self._start_engine(next_state, now_ms)
         epoch_change.discard_epoch_state(
             self.ledger, old_members, self.proposal_validator, self.pool, self._batches.forwarding
         )
@@ -221,8 +218,7 @@ class Replica:
         """Run the follow-up work for an event: retry validations, forward transactions, serve
         readers and request missing data.
         """
-        batches = self._batches
-        validator = self.proposal_validator
+        batches, validator = self._batches, self.proposal_validator
         if batches.arrived:
             validator.on_bodies_arrived(batches.arrived)
             batches.arrived.clear()
@@ -271,9 +267,8 @@ class Replica:
                     leader, self._arrivals_at_resend, RESEND_COUNT, self._step
                 )
                 self.censorship_detector.record_resend(last_resent)
-            censorship_event = self.intake.upgrades.detect_censorship(self._engine, self.peers.up)
-            if censorship_event is not None:
-                self._drive_engine(censorship_event, now_ms)
+            if censorship := self.intake.upgrades.detect_censorship(self._engine, self.peers.up):
+                self._drive_engine(censorship, now_ms)
             self._arrivals_at_resend = self.pool.arrival_count
             self._batches.submissions.sweep()
             self._catch_up_server.snapshots.close_idle_snapshots(now_ms)
@@ -290,9 +285,8 @@ class Replica:
         self.stall_times.on_peer_up(peer)
         if peer in self.ledger.members:
             self._drive_engine(engine_api.PeerUp(peer), now_ms)
-            self.intake.members.resend_oldest(
-                peer, self.pool.arrival_count, len(self.pool), self._step
-            )
+            pool = self.pool
+            self.intake.members.resend_oldest(peer, pool.arrival_count, len(pool), self._step)
         self.checkpoints.on_peer_up(peer, self._step)
 
     def _on_persisted(self, token: int, now_ms: int) -> bool:

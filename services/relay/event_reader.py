@@ -218,25 +218,9 @@ def _build_events(
     events = []
     refunds = find_refund_originals(snapshot, [row for row in rows if row[_REQUEST] is not None])
     for row in rows:
-        (
-            position,
-            leg,
-            account_number,
-            counterparty,
-            asset_id,
-            moved_minor,
-            balance,
-            amount,
-            status_number,
-            reason_number,
-            id_,
-            encoded_findings,
-            time_ms,
-            kind,
-            cause,
-            request,
-            *_,
-        ) = row
+        position, leg, account_number, counterparty, asset_id, *columns = row
+        moved_minor, balance, amount, status_number, reason_number, *columns = columns
+        id_, encoded_findings, time_ms, kind, cause, request, *_ = columns
         visible_details = event_filter.visible_details(leg)
         asset = assets[asset_id]
         status = resolve_entry_status(kind, status_number, cause)

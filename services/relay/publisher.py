@@ -141,9 +141,8 @@ class Relay:
         read_task = asyncio.create_task(self._read_batch(position.place))
         try:
             while (batch := await read_task) is not None:
-                if (
-                    stop_position == START
-                ):  # with `once`, stop where the ledger ended at the first read
+                # With `once`, stop where the ledger ended at the first read.
+                if stop_position == START:
                     stop_position = batch.newest
                 is_last = once and batch.until >= stop_position
                 if not batch.is_caught_up:

@@ -184,8 +184,8 @@ class ApprovalsMixin(WalletBase):
                 raise NotAccepted(RejectReason.ID_TAKEN, "another transaction has used this id")
             raise OutcomeUnknown(f"The approval is {approval.state}.", approval.reference)
         signed = encode_signed(approval.transaction, self.digester)
-        is_instruction = isinstance(approval.transaction, Instruction | Payment)
-        wait: Wait = "ordered" if is_instruction else "final"
+        may_stay_pending = isinstance(approval.transaction, Instruction | Payment)
+        wait: Wait = "ordered" if may_stay_pending else "final"
         try:
             with attach_payee_credential(approval.payee_credential or ""):
                 return await self.send_idempotent(signed, timeout_s, wait=wait)

@@ -328,24 +328,16 @@ def _parse_line(
         parser.errors.append(LineError(parser.row.number, "", 0, message))
         return None
 
-    def parse_account_cell(text: str) -> AccountId:
-        if _SCIENTIFIC_NOTATION.fullmatch(text):
-            message = (
-                f"a spreadsheet has shortened this account to {text!r}: {_FORMAT_AS_TEXT_HINT}"
-            )
-            raise Refused(RejectReason.BAD_FIELD, message)
-        return parse_account(text)
-
     def parse_payer(text: str) -> AccountId:
         if text:
-            return parse_account_cell(text)
+            return _parse_account_cell(text)
         if default_payer is None:
             message = "no paying account: fill in the account column or pass --account"
             raise Refused(RejectReason.BAD_FIELD, message)
         return default_payer
 
     def parse_creditor(text: str) -> AccountId:
-        parse = parse_account_cell if _looks_like_account(text) else context.resolve_payee
+        parse = _parse_account_cell if _looks_like_account(text) else context.resolve_payee
         return parse(text)
 
     payment_id = parser.parse_cell("id", lambda text: _parse_id_cell(text, parser.cell_kind("id")))
@@ -384,6 +376,13 @@ def _parse_line(
         settle_by_ms=settle_by_ms,
         payee="" if _looks_like_account(creditor_text) else creditor_text,
     )
+
+
+def _parse_account_cell(text: str) -> AccountId:
+    if _SCIENTIFIC_NOTATION.fullmatch(text):
+        message = f"a spreadsheet has shortened this account to {text!r}: {_FORMAT_AS_TEXT_HINT}"
+        raise Refused(RejectReason.BAD_FIELD, message)
+    return parse_account(text)
 
 
 def _looks_like_account(text: str) -> bool:

@@ -89,9 +89,8 @@ async def refund(
         requested_minor = None if amount is None else wallet.terms.minor(amount, payment.asset)
         height, index = parse_position(payment.place)
         labels = _build_refund_labels(wallet, payment, name, request)
-        refund_reference = encode_refund_reference(height, index, labels[0])
-    # A held refund counts as refunded, because the payee takes no further step before it is
-    # released.
+        reference = encode_refund_reference(height, index, labels[0])
+    # A held refund counts as refunded, because its release needs no further step by the payee.
     refunded_total_minor = 0
     attempt = 0
     last_refund: Settled | Interim | None = None
@@ -121,7 +120,7 @@ async def refund(
                 if not isinstance(last_refund, Interim):
                     last_refund = earlier_refund
             elif isinstance(earlier_refund, Rejected) and _is_cancelled_refund(
-                earlier_refund, payment, refund_reference
+                earlier_refund, payment, reference
             ):
                 cancelled_refund = earlier_refund
             continue
@@ -134,14 +133,7 @@ async def refund(
         refundable_minor = await fetch_refundable_minor()
         refund_minor = _resolve_refund_amount(wallet, payment, requested_minor, refundable_minor)
         draft = _build_refund(
-            wallet,
-            payer,
-            refund_minor,
-            payment.asset,
-            attempt_id,
-            now_ms,
-            refund_reference,
-            allow_hold,
+            wallet, payer, refund_minor, payment.asset, attempt_id, now_ms, reference, allow_hold
         )
         outcome = await _send_refund(wallet, draft, timeout_s, allow_hold)
         if not (isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN):

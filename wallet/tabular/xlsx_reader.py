@@ -259,21 +259,10 @@ def _read_rows(book: _Workbook, part: str) -> Iterator[Row]:
             is_row_struck = (
                 attributes.get("customFormat") in _TRUE and _get_style(book, attributes, "s").struck
             )
-            if is_row_struck:
-                struck_cells |= unstyled_cells
-            else:
-                struck_cells |= unstyled_cells & struck_columns
+            struck_cells |= unstyled_cells if is_row_struck else unstyled_cells & struck_columns
             unstyled_cells.clear()
-            yield Row(
-                row_number,
-                texts,
-                kinds,
-                "",
-                is_hidden,
-                hidden_columns,
-                numbers,
-                frozenset(struck_cells),
-            )
+            struck = frozenset(struck_cells)
+            yield Row(row_number, texts, kinds, "", is_hidden, hidden_columns, numbers, struck)
             cells, kinds, numbers = {}, {}, {}
             struck_cells = set()
             column = 0

@@ -6,7 +6,7 @@ digest. The signed bytes are therefore compared, and different bytes count only 
 keys signed them. The cryptographic checks are in `network.proofs.verifier`.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
@@ -14,7 +14,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from tallystick.network.proofs.admissions import list_known_banks
-from tallystick.network.proofs.aml_findings import Unit, label_findings, matches_commitment
+from tallystick.network.proofs.aml_findings import matches_commitment
 from tallystick.network.proofs.control_proofs import (
     ProvenControls,
     SignedControls,
@@ -54,11 +54,8 @@ from tallystick.network.proofs.receipts import (
     BundleItem,
     Receipt,
     Receipt2,
-    Status,
     build_receipt,
 )
-from tallystick.network.proofs.receipts import Finding as WireFinding
-from tallystick.network.proofs.receipts import Outcome as WireOutcome
 from tallystick.network.proofs.signed_reads import SignedStatements
 from tallystick.network.proofs.state_records import (
     ProvenRecord,
@@ -74,7 +71,7 @@ from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.blocks import Header
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
-from tallystick.network.wire.ids import AccountId, BodyId, NodeId, PaymentId, TxDigest
+from tallystick.network.wire.ids import AccountId, BodyId, NodeId
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.reason_codes import BY_CODE, RejectReason, reason_from_number
 from tallystick.network.wire.transactions import Transaction
@@ -83,21 +80,17 @@ from tallystick.network.wire.vote_signing import batch_digest, build_batch_ack_m
 from tallystick.wallet.core import account_record
 from tallystick.wallet.core.account_record import AccountRecord, account_key
 from tallystick.wallet.core.outcomes import (
-    DECISIONS,
     Accepted,
     Expired,
-    Interim,
     ReceiptOutcome,
     Reference,
-    Rejected,
-    RuleFinding,
-    Settled,
 )
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Denied, NotAccepted, Untrusted, from_problem
 from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.responses import AccountAnswer, SignedAccountResponse, SubmitResult
 from tallystick.wallet.verification.epoch_download import EpochFetcher
+from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 
 T = TypeVar("T")
 
@@ -500,82 +493,6 @@ class Checker:
             )
         if verdict.height is not None and verdict.height > self.height:
             self.height, self.time_ms = verdict.height, verdict.time_ms or self.time_ms
-
-
-def outcome_from_receipt(
-    receipt: Receipt, exponents: Mapping[str, int] | None = None
-) -> ReceiptOutcome:
-    """Convert an already verified receipt to an outcome.
-
-    `exponents` maps asset codes to decimal places. Without it, the outcome has no payment details.
-    """
-    outcome = receipt.outcome
-    reference = _build_reference(outcome)
-    findings = _extract_findings(receipt)
-    reason = reason_from_number(outcome.reason)
-    match outcome.status, outcome.final:
-        case Status.SETTLED, True:
-            opened_account = AccountId(outcome.opened) if outcome.opened else None
-            return Settled(reference, receipt, findings, opened_account, exponents)
-        case Status.EXPIRED, True:
-            return Expired(
-                reference,
-                receipt,
-                evidence=None,
-                findings=findings,
-                absence=None,
-                exponents=exponents,
-            )
-        case Status.REJECTED, True if reason is not None:
-            return Rejected(reference, receipt, reason, findings, exponents)
-        case Status.QUEUED | Status.HELD, False if reason is not None:
-            state = Status(outcome.status).name.lower()
-            return Interim(reference, receipt, state, reason, findings, exponents)
-    description = f"status {outcome.status}, reason {outcome.reason} and final {outcome.final}"
-    raise Untrusted(f"this release does not support a receipt with {description}")
-
-
-def _build_reference(wire: WireOutcome) -> Reference:
-    return Reference(
-        AccountId(wire.account), PaymentId(wire.id), TxDigest(wire.digest), BodyId(wire.body_id)
-    )
-
-
-def _extract_findings(receipt: Receipt) -> tuple[RuleFinding, ...]:
-    """Return the AML rule results in a receipt that are expressed as amounts.
-
-    Results that are counts or ratios are omitted, because `RuleFinding` holds only minor units.
-    """
-    if not isinstance(receipt, Receipt2):
-        return tuple([_convert_finding(wire_finding) for wire_finding in receipt.outcome.findings])
-    findings = () if receipt.findings is None else receipt.findings.findings
-    return tuple(
-        [
-            RuleFinding(
-                f"R{finding.rule:02}",
-                finding.version,
-                DECISIONS[finding.outcome],
-                finding.observed,
-                finding.threshold,
-                finding.headroom,
-                label,
-            )
-            for finding, label in zip(findings, label_findings(findings), strict=True)
-            if finding.unit == Unit.MINOR
-        ]
-    )
-
-
-def _convert_finding(finding: WireFinding) -> RuleFinding:
-    return RuleFinding(
-        f"R{finding.rule:02}",
-        finding.version,
-        DECISIONS[finding.outcome],
-        finding.observed_minor,
-        finding.threshold_minor,
-        finding.headroom_minor,
-        f"R{finding.rule:02}",
-    )
 
 
 def _parse_or_raise(node: str, label: str, parse: Callable[[], T]) -> T:

@@ -17,7 +17,7 @@ from tallystick.network.proofs.incoming_findings import INCOMING_BATCH
 from tallystick.network.proofs.payment_events import PaymentKind, decode_payment_event
 from tallystick.network.proofs.postings import derive_postings
 from tallystick.network.proofs.quorum_certificates import Certificate
-from tallystick.network.proofs.receipts import OUTCOME, Cause, Status
+from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Status
 from tallystick.network.wire.blocks import HEADER, RESULT
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.json_codec import to_readable
@@ -196,25 +196,30 @@ class _BlockRowBuilder:
                 )
                 for leg in event.legs
             ]
-            for posting_index, posting in enumerate(derive_postings(transaction, outcome)):
-                if posting.in_minor or posting.out_minor or posting.reserved_minor:
-                    entries.append(
-                        (
-                            height,
-                            index,
-                            posting_index,
-                            step,
-                            self._time_ms,
-                            self._business_date(posting.asset),
-                            digest,
-                            *describe_party(posting.account),
-                            posting.asset,
-                            posting.in_minor,
-                            posting.out_minor,
-                            posting.reserved_minor,
-                        )
-                    )
+            entries += self._build_entry_rows(transaction, outcome, step)
         return payments, entries
+
+    def _build_entry_rows(self, transaction: Transaction, outcome: Outcome, step: int) -> list[Row]:
+        """Return a row for each posting that moves or reserves funds."""
+        digest = outcome.digest.hex()
+        return [
+            (
+                self._height,
+                outcome.index,
+                posting_index,
+                step,
+                self._time_ms,
+                self._business_date(posting.asset),
+                digest,
+                *self._describe_party(posting.account),
+                posting.asset,
+                posting.in_minor,
+                posting.out_minor,
+                posting.reserved_minor,
+            )
+            for posting_index, posting in enumerate(derive_postings(transaction, outcome))
+            if posting.in_minor or posting.out_minor or posting.reserved_minor
+        ]
 
     def build_payer_finding_rows(self) -> Iterator[Row]:
         encoded_findings = self._layer.changes.findings

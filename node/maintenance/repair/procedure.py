@@ -49,7 +49,13 @@ from tallystick.node.maintenance.verify.checked_reads import (
     read_block,
     read_boundary,
 )
-from tallystick.node.maintenance.verify.findings import Depth, Finding, Progress, ignore_progress
+from tallystick.node.maintenance.verify.findings import (
+    Depth,
+    Finding,
+    Progress,
+    Report,
+    ignore_progress,
+)
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.keyring import KeyringDamaged
 from tallystick.node.storage.leveldb import REPAIR_HINT
@@ -159,17 +165,7 @@ async def repair_locked_folder(
             findings = report.findings
             if not (findings or rebuild):
                 staging.delete()
-                return RepairResult(
-                    findings=(),
-                    height=report.height,
-                    link=report.link,
-                    state_root=report.state_root,
-                    rebuilt=False,
-                    fetched_heights=(),
-                    old_ledger_folder=None,
-                    lost_batches=(),
-                    outline_heights=_find_outline_heights(source),
-                )
+                return _describe_intact_ledger(report, _find_outline_heights(source))
             min_height = find_highest_height(source, report.height)
             if node.is_validator and node.genesis.engine == "raft":
                 min_height = max(min_height, _read_raft_final_height(source))
@@ -213,6 +209,20 @@ async def repair_locked_folder(
         lost_batches=commitments.lost_batches,
         outline_heights=outline_heights,
         unarchived_heights=unarchived_heights,
+    )
+
+
+def _describe_intact_ledger(report: Report, outline_heights: tuple[int, ...]) -> RepairResult:
+    return RepairResult(
+        findings=(),
+        height=report.height,
+        link=report.link,
+        state_root=report.state_root,
+        rebuilt=False,
+        fetched_heights=(),
+        old_ledger_folder=None,
+        lost_batches=(),
+        outline_heights=outline_heights,
     )
 
 

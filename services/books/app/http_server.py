@@ -16,7 +16,7 @@ from tallystick.common.background_tasks import start_background_task
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.network.wire.errors import OperationalError
-from tallystick.network.wire.genesis import chain_of, genesis_hash
+from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import (
     Instruction,
@@ -125,11 +125,7 @@ async def build_books_server(
         raise OperationalError(f"{config_path}: network: {error}") from None
     genesis = network.genesis
     vault = open_vault(config, config_path)
-    await write_when_reachable(database, initialize_books, genesis)
-    await database.write_durably(adopt_shard, genesis, config.banks)
-    await prepare_databases(Books(database, genesis, vault=vault))
-    await check_at_startup(Books(database, genesis, vault=vault))
-    await database.purge_deleted_data()
+    await _prepare_storage(config, database, genesis, vault)
 
     registry = CollectorRegistry()
     ProcessMetrics(registry)
@@ -183,6 +179,17 @@ async def build_books_server(
     app[USAGE] = UsageReader(network, config.token).__call__
     server = ApiServer(app, tls_context, bounds.CONNECTIONS_MAX)
     return BooksServer(server, vault, config.api_host, config.api_port)
+
+
+async def _prepare_storage(
+    config: BooksConfig, database: Database, genesis: Genesis, vault: Vault
+) -> None:
+    """Create or migrate the books database and the key database, and check them."""
+    await write_when_reachable(database, initialize_books, genesis)
+    await database.write_durably(adopt_shard, genesis, config.banks)
+    await prepare_databases(Books(database, genesis, vault=vault))
+    await check_at_startup(Books(database, genesis, vault=vault))
+    await database.purge_deleted_data()
 
 
 async def _run_alert_filing(app: web.Application) -> AsyncIterator[None]:

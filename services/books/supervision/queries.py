@@ -86,15 +86,9 @@ def compute_review_statistics(
     latest_durations = case_durations.order_by(cases.closed_ms.desc()).limit(SAMPLE_MAX)
     case_medians_ms = _median_by_bank(snapshot.connection.execute(latest_durations))
 
-    bank_ids = {
-        *held_counts,
-        *decided_counts,
-        *expired_counts,
-        *open_counts,
-        *overdue_counts,
-        *closed_counts,
-        *restricted_counts,
-    }
+    banks_with_holds = {*held_counts, *decided_counts, *expired_counts}
+    banks_with_cases = {*open_counts, *overdue_counts, *closed_counts}
+    bank_ids = banks_with_holds | banks_with_cases | restricted_counts.keys()
     return tuple(
         BankReviews(
             participant=bank_id,

@@ -21,7 +21,7 @@ from tallystick.wallet.core.hold_builder import build_appoint
 from tallystick.wallet.core.outcomes import RuleFinding
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent
-from tallystick.wallet.verification.response_checks import outcome_from_receipt
+from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger, make_test_genesis
 from tests.books.waiting import people_decide
 from tests.unit.wallet.networks import small_network

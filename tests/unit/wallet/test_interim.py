@@ -16,7 +16,7 @@ from tallystick.wallet.core.outcomes import Interim, Settled, is_final
 from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.errors import OutcomeUnknown, Untrusted
 from tallystick.wallet.submission.retry import prove_expired
-from tallystick.wallet.verification.response_checks import outcome_from_receipt
+from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 from tests.unit.wallet.fake_node import queue_all, reject_with, settle_all
 from tests.unit.wallet.networks import small_network
 from tests.unit.wallet.test_client import SHORT_TIMEOUTS, FakeCluster

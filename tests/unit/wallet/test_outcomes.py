@@ -22,7 +22,8 @@ from tallystick.wallet.core.outcomes import (
 from tallystick.wallet.core.signed_transaction import Signed, encode_signed
 from tallystick.wallet.errors import BadProof, NotSent, NotTaken, WalletError
 from tallystick.wallet.verification import proof_files
-from tallystick.wallet.verification.response_checks import Checker, outcome_from_receipt
+from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
+from tallystick.wallet.verification.response_checks import Checker
 from tests.unit.wallet.fake_node import FakeLedger
 from tests.unit.wallet.networks import NOW_MS, small_network
 

@@ -19,7 +19,8 @@ from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.history import event_stream
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.transport.endpoints import PATIENCE
-from tallystick.wallet.verification.response_checks import Checker, outcome_from_receipt
+from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
+from tallystick.wallet.verification.response_checks import Checker
 from tests.books.liar import TamperingProxy
 from tests.unit.wallet.test_malicious_books_service import alice, day, folder, liar, stage
 

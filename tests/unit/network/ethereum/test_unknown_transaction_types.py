@@ -12,7 +12,7 @@ from tallystick.network.ethereum.errors import RpcError
 from tallystick.network.ethereum.json_objects import log_to_json
 from tallystick.network.ethereum.ledger_port import EthereumPayment
 from tallystick.wallet.errors import Untrusted
-from tallystick.wallet.verification.response_checks import outcome_from_receipt
+from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 from tallystick.wallet.web3.verified_reads import VerifiedReads
 from vectors.examples import ExampleNetwork
 from vectors.receipts import ReceiptBuilder
