@@ -27,7 +27,7 @@ from tallystick.wallet.errors import (
 )
 
 # Reachable as `tallystick.errors.NAME` in earlier releases, but not part of the documented API.
-from tallystick.wallet.errors import HINTS, P, from_problem, from_refused, raises_sdk_errors  # noqa: F401  # isort: skip
+from tallystick.wallet.errors import HINTS, P, from_problem, from_refused, own_errors  # noqa: F401  # isort: skip
 
 __all__ = [
     "Archived",

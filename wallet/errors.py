@@ -403,3 +403,7 @@ def raises_sdk_errors(function: Callable[P, T]) -> Callable[P, T]:
             raise from_refused(error) from None
 
     return wrapper
+
+
+own_errors = raises_sdk_errors
+"""The name under which earlier releases export it."""

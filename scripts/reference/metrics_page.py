@@ -145,10 +145,10 @@ def _visit_node(node: ast.AST, bindings: Bindings) -> Iterator[Metric]:
 
 
 def _parse_declaration(call: ast.Call, bindings: Bindings) -> Metric | None:
-    """Read a call of a Prometheus class, or of the node's `Telemetry.watch` or `_counter`."""
+    """Read a call of a Prometheus class, or of a function that registers a node's metric."""
     function = ast.unparse(call.func).rpartition(".")[2]
     arguments = {keyword.arg: keyword.value for keyword in call.keywords}
-    if function in ("watch", "_counter"):
+    if function in ("watch", "register", "_counter"):
         arguments |= zip(("name", "help", "read", "label", "kind"), call.args, strict=False)
         default = "counter" if function == "_counter" else "gauge"
         prefix = _PREFIX

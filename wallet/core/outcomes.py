@@ -524,3 +524,7 @@ def headroom_minor(outcome: Outcome) -> int | None:
     if isinstance(outcome, Received | Accepted | Pending):
         return None
     return min((finding.headroom_minor for finding in outcome.findings), default=None)
+
+
+before = mark_as_earlier
+"""The name under which earlier releases export it."""
