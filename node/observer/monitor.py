@@ -56,8 +56,8 @@ class Observer:
     ) -> None:
         """Create the monitor with a status source, a clock and the lag threshold for alerts.
 
-        `status` must come directly from the observer's state machine (`Follower`), so that `halted`
-        is set only by a divergence.
+        `status` must come directly from the observer's state machine, so that `halted` is set
+        only by a divergence.
         """
         self._status = status
         self._clock = clock

@@ -128,7 +128,7 @@ class LevelStore:
         Bloom filter.
 
         Implements `Store.find_missing_keys`. The keys must belong to the table that was passed to
-        the constructor as `mostly_absent`. Returns an empty set if no such table is configured.
+        the constructor as `filtered_table`. Returns an empty set if no such table is configured.
         """
         return (
             set()

@@ -55,7 +55,7 @@ class MessageIndexer:
 
 
 def renew_tokens(connection: Connection, vault: Vault, after: After | None) -> After | None:
-    """Recompute the tokens of one batch of messages. Implements `Kind.renew` for both tables."""
+    """Recompute the tokens of one batch of messages (`RecordKind.renew` for both tables)."""
     table_name, last_key = after or (MESSAGES.name, b"")
     table = MESSAGES if table_name == MESSAGES.name else PASSED
     keys = _index_batch(connection, vault, table, table.c.key > last_key, table.c.key)

@@ -11,7 +11,7 @@ from tallystick.node.core.sync.block_ranges import run_from
 
 
 class HasLedger(Protocol):
-    """An object with a ledger, such as a `Town` or a replica."""
+    """An object with a ledger, such as a replica."""
 
     @property
     def ledger(self) -> Ledger: ...

@@ -90,8 +90,8 @@ class Mempool:
     supported_types: AbstractSet[type] = allowed_transaction_types(LEVELS[1])
     """The transaction types that blocks may contain at the certified protocol level."""
     deferred: dict[BodyId, PendingTransaction] = field(default_factory=dict)
-    """Transactions that are kept out of the queues: protocol upgrades (see `raises`), and types
-    that the current level does not support yet.
+    """Transactions that are kept out of the queues: protocol upgrades (see `pending_upgrades`),
+    and types that the current level does not support yet.
     """
     proposed: set[BodyId] = field(default_factory=set)
     """The transactions in `deferred` that are in a proposal on the current chain."""

@@ -1,4 +1,4 @@
-"""Runs every query as every kind of viewer. Results, searches and totals obey `visibility.SEEN`,
+"""Runs every query as every kind of viewer. Results, searches and totals obey `VISIBLE_DETAILS`,
 and errors leak nothing.
 """
 

@@ -23,7 +23,7 @@ from tallystick.services.iso.tables import ANSWERS, MESSAGES
 from tallystick.services.personal_data.payee_directory import PAYEES
 
 KINDS = (NOTES, PASSED, PAYEES, MESSAGES, ANSWERS)
-"""Tables from each package that adds some. Importing their modules registers them in `KEPT`."""
+"""Tables from each package that adds some. Importing their modules registers them in `STORE`."""
 
 NOTE = {"account": bytes(20), "people": b"p", "sealed": b"asked twice", "written_ms": 1}
 

@@ -57,7 +57,7 @@ class FakePaymentProcessor:
 
 
 class UnusedIds:
-    """A fake for `DuplicateCheck` and `Refusals`, for a ledger on which no id has been used."""
+    """A fake for `DuplicateCheck` and `RefusalRecorder`, for a ledger with no used ids."""
 
     async def find_earlier_transactions(
         self, ids: Sequence[bytes]
