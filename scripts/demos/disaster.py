@@ -39,9 +39,7 @@ Summary = dict[str, Any]
 
 def run(console: DemoConsole, options: argparse.Namespace) -> int:
     """Run the disaster demo. Return 0 if all checks passed."""
-    setup = DemoSetup(
-        "recovering from the loss of two of four validators", books=True, latest_level=False
-    )
+    setup = DemoSetup("recovering from the loss of two of four validators", books=True)
     return run_demo(console, options, setup, run_chapters)
 
 
