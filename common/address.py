@@ -20,7 +20,7 @@ class HostPort:
     def parse(cls, text: str) -> Self:
         """Parse `HOST:PORT`. Raises `ValueError` if `text` is malformed."""
         match = _HOST_PORT.fullmatch(text)
-        if match is None or int(match[2]) > PORT_MAX or not _is_encodable(match[1]):
+        if match is None or int(match[2]) > PORT_MAX or not _is_encodable_host(match[1]):
             raise ValueError(f"{text!r} is not HOST:PORT, such as 127.0.0.1:8000")
         return cls(match[1].strip("[]"), int(match[2]))
 
@@ -42,7 +42,7 @@ def find_address_errors(setting: str, text: str) -> list[str]:
     return []
 
 
-def _is_encodable(host: str) -> bool:
+def _is_encodable_host(host: str) -> bool:
     """Return False for a host with an empty or overlong label, which the resolver cannot encode."""
     try:
         host.encode("idna")

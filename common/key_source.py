@@ -19,14 +19,14 @@ class ExternalKey(NamedTuple):
     """The folder against which relative paths in `uri` are resolved."""
 
     @property
-    def is_in_token(self) -> bool:
+    def is_pkcs11(self) -> bool:
         return self.uri.startswith(PKCS11)
 
     def __str__(self) -> str:
         """Name the key without what may be secret: the URI's query and PIN, or the command's
         arguments and the value of a variable that precedes it.
         """
-        secret_start = r"\?|[;&]?pin-value" if self.is_in_token else r"[\s=]"
+        secret_start = r"\?|[;&]?pin-value" if self.is_pkcs11 else r"[\s=]"
         return re.split(secret_start, self.uri, maxsplit=1, flags=re.IGNORECASE)[0]
 
     def __repr__(self) -> str:

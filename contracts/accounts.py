@@ -69,7 +69,7 @@ def replace_keys(working_set: WorkingSet, transaction: ReplaceKeys, sender: Acco
             working_set.delete(signing_limits_key(transaction.holder))
     if working_set.level.changes_banks and holder.serial == ROOT_SERIAL:
         recovery = read_recovery(working_set, holder.participant)
-        new_recovery = recovery.after_key_replacement(working_set.time_ms)
+        new_recovery = recovery.with_keys_replaced(working_set.time_ms)
         if new_recovery != recovery:
             write_recovery(working_set, holder.participant, new_recovery)
     install_keys(working_set, transaction, holder)

@@ -22,7 +22,7 @@ from tallystick.contracts.roles import (
 )
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import ATTESTER, SERVICES
-from tallystick.network.proofs.hold_records import ATTESTED_RECORD, AttestedRecord, attested_key
+from tallystick.network.proofs.hold_records import ATTESTED_RECORD, AttestedRecord, attestation_key
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions import Attest, ExtendDay, Seize, Subject, Transaction
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED, POSSIBLE_MATCH, Assessment
@@ -30,7 +30,7 @@ from tallystick.network.wire.transactions.controls import NOT_ASSESSED, POSSIBLE
 
 def attest(working_set: WorkingSet, transaction: Attest, sender: Account) -> Decision:
     """Store a service's attestation about a payment, or reject it with NOT_APPROVED."""
-    if not _is_approved(working_set, transaction, sender):
+    if not _may_attest(working_set, transaction, sender):
         return outcomes.NOT_APPROVED
     basis = transaction.basis
     if transaction.subject == Subject.ENDORSEMENT and working_set.level.independent_approvals:
@@ -38,12 +38,12 @@ def attest(working_set: WorkingSet, transaction: Attest, sender: Account) -> Dec
     record = AttestedRecord(
         1, transaction.subject, transaction.value, basis, transaction.valid_until_ms
     )
-    key = attested_key(transaction.account, transaction.id)
+    key = attestation_key(transaction.account, transaction.id)
     working_set.written_records[key] = ATTESTED_RECORD.encode(record)
     return outcomes.ATTESTED
 
 
-def _is_approved(working_set: WorkingSet, transaction: Attest, sender: Account) -> bool:
+def _may_attest(working_set: WorkingSet, transaction: Attest, sender: Account) -> bool:
     """Return whether the sender holds a role that may attest to the transaction's subject."""
     level = working_set.level
     bank = sender.participant
@@ -70,7 +70,7 @@ def _find_valid_attestation(
     """Return what `service` has attested about a digest, or None if it is missing or expired."""
     if service is None:
         return None
-    record = decode_record(ATTESTED_RECORD, working_set.record(attested_key(service, digest)))
+    record = decode_record(ATTESTED_RECORD, working_set.record(attestation_key(service, digest)))
     return record if record is not None and record.until_ms >= working_set.time_ms else None
 
 

@@ -82,7 +82,7 @@ def change_bank(working_set: WorkingSet, change: ChangeBank, sender: Account) ->
     elif change.action in (BankAction.CANCEL_LEAVING, BankAction.COMPLETE_LEAVING):
         working_set.delete(departure_key(change.bank))
     if change.action == BankAction.ADMIT or change.action in STATUS_ACTIONS:
-        _write_entry(working_set, change)
+        _write_bank_entry(working_set, change)
     recovery = read_recovery(working_set, change.bank)
     new_recovery = apply_recovery_change(recovery, change, working_set.time_ms)
     if new_recovery != recovery:
@@ -96,12 +96,12 @@ def _get_genesis(working_set: WorkingSet) -> Genesis:
     return require_present(working_set.genesis, "a bank was changed without the genesis document")
 
 
-def _read_entries(working_set: WorkingSet) -> dict[int, BankEntry]:
+def _read_bank_entries(working_set: WorkingSet) -> dict[int, BankEntry]:
     return {entry.id: entry for entry in decode_banks(working_set.record(BANKS_KEY))}
 
 
-def _write_entry(working_set: WorkingSet, change: ChangeBank) -> None:
-    entries = _read_entries(working_set)
+def _write_bank_entry(working_set: WorkingSet, change: ChangeBank) -> None:
+    entries = _read_bank_entries(working_set)
     name = working_set.get_participant(change.bank).name
     entry = apply_bank_change(entries.get(change.bank), name, change, working_set.height)
     entries[change.bank] = require_present(entry, "a change of status left no entry")
@@ -116,7 +116,7 @@ def _find_admission_error(working_set: WorkingSet, change: ChangeBank) -> Reject
         return RejectReason.NOT_PERMITTED
     if working_set.has_participant(change.bank):
         return RejectReason.BANK_EXISTS
-    banks = Banks.of(_get_genesis(working_set), _read_entries(working_set).values())
+    banks = Banks.of(_get_genesis(working_set), _read_bank_entries(working_set).values())
     working_set.meter.work += WORK_BANK_ENTRY * len(banks)
     if fold_name(change.name) in {fold_name(bank.name) for bank in banks}:
         return RejectReason.BANK_NAME_USED
@@ -147,7 +147,7 @@ def _find_transition_error(working_set: WorkingSet, change: ChangeBank) -> Rejec
     action = change.action
     if not is_governor(working_set, change.account):
         return RejectReason.NOT_PERMITTED
-    if change.replaces != bank_digest(_read_entries(working_set).get(bank)):
+    if change.replaces != bank_digest(_read_bank_entries(working_set).get(bank)):
         return RejectReason.STALE
     if action in (BankAction.SUSPEND, BankAction.START_LEAVING):
         if bank == get_governor_bank(working_set):
@@ -190,7 +190,7 @@ def _find_departure_error(working_set: WorkingSet, bank: int) -> RejectReason | 
     return RejectReason.BANK_HOLDS_FUNDS if has_funds else RejectReason.ACCOUNTS_UNCHECKED
 
 
-def check_leaving_accounts(working_set: WorkingSet) -> None:
+def scan_leaving_bank_accounts(working_set: WorkingSet) -> None:
     """Advance one leaving bank's cursor over its empty accounts. The banks take turns.
 
     Call this after all of the block's funds have moved. A credit that was admitted before the bank

@@ -67,7 +67,7 @@ class Clearance(Struct, gc=False):
     action: int = ALLOW
     """HOLD if the payment needs manual review, and REJECT if a confidential control stops it."""
     possible_match: PossibleMatch | None = None
-    """If set, the caller must pass its decision to `apply_possible_matches`."""
+    """If set, the caller must pass its decision to `pause_for_screening_hit`."""
 
     def get_reject_reason(self, may_hold: bool) -> RejectReason | None:
         """Return the reason to reject the payment, or None if it can proceed or be held."""
@@ -112,11 +112,11 @@ def check_debit(
     is_funded = remaining_minor >= 0
     clearance = Clearance(findings, (), refusal, is_funded, action)
     if profile is not None:
-        _apply_profile(working_set, clearance, profile, attempt, remaining_minor, may_hold)
+        _apply_payer_controls(working_set, clearance, profile, attempt, remaining_minor, may_hold)
     return clearance
 
 
-def _apply_profile(
+def _apply_payer_controls(
     working_set: WorkingSet,
     clearance: Clearance,
     profile: Profile,
@@ -142,7 +142,7 @@ def _apply_profile(
         free_minor = remaining_minor + attempt.amount_minor - profile.blocked_minor
         hits = None
         if may_hold and working_set.level.pauses:
-            hits = _find_possible_matches(working_set, profile, attempt, result.findings)
+            hits = _find_clearable_hit_findings(working_set, profile, attempt, result.findings)
         if hits:
             other_outcomes = [
                 finding[_OUTCOME] for finding in result.findings if finding not in hits
@@ -157,7 +157,7 @@ def _apply_profile(
     clearance.action = max(clearance.action, result.action)
 
 
-def _find_possible_matches(
+def _find_clearable_hit_findings(
     working_set: WorkingSet, profile: Profile, attempt: Attempt, findings: Sequence[RowFinding]
 ) -> list[RowFinding]:
     """Return the findings that reject a screening hit, or none if the bank cannot clear the hit."""
@@ -174,7 +174,7 @@ def _find_possible_matches(
     return [finding for _, finding in hits]
 
 
-def apply_possible_matches(
+def pause_for_screening_hit(
     working_set: WorkingSet, clearances: Sequence[Clearance], decision: Decision
 ) -> Decision:
     """Pause a payment that is held for a possible match, and return its decision.
@@ -215,7 +215,7 @@ def debit_immediately(
     debtor.set_window(asset, window.with_payment(working_set.hour, attempt.amount_minor))
     profile = working_set.controls.profiles[account_id, asset]
     if profile is not None:
-        profile.count_sent(attempt)
+        profile.record_sent_payment(attempt)
 
 
 def deliver_credit(working_set: WorkingSet, credit: Credit) -> None:

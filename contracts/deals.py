@@ -70,7 +70,7 @@ def open_deal(working_set: WorkingSet, instruction: Instruction) -> None:
 def settle_first_side(working_set: WorkingSet, first_pending: Pending) -> None:
     """Settle the side that was waiting, and keep the deal's name in use."""
     side = first_pending.instruction
-    pending.settle(working_set, first_pending, Cause.FUNDED, side.own_amounts)
+    pending.settle(working_set, first_pending, Cause.FUNDED, side.sender_leg_amounts)
     key = deal_key(side)
     until_ms = max(side.settle_by_ms, working_set.time_ms + working_set.id_reserved_ms)
     due = schedule_expiry(

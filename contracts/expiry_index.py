@@ -112,7 +112,7 @@ def unschedule_expiry(
 
 def sweep_overdue(working_set: WorkingSet, expire: Expire) -> None:
     """Pass the keys of overdue records to `expire`, each bank's oldest slot first."""
-    mark = _read_mark(working_set)
+    mark = _read_sweep_cursor(working_set)
     if mark is None:
         return
     cursors = {cursor.bank: cursor for cursor in mark.overdue_banks}
@@ -133,11 +133,11 @@ def sweep_overdue(working_set: WorkingSet, expire: Expire) -> None:
             break
         entry_number += 1
     overdue_banks = _sweep_banks(working_set, deque(cursors.values()), current_slot_ms, expire)
-    current_mark = _read_mark(working_set)
+    current_mark = _read_sweep_cursor(working_set)
     entry_count = 0 if current_mark is None else current_mark.entries
     new_mark = DueMark(1, slot_ms, entry_number, entry_count, overdue_banks)
     if new_mark != current_mark:
-        _write_mark(working_set, new_mark)
+        _write_sweep_cursor(working_set, new_mark)
 
 
 def _open_bank_slot(working_set: WorkingSet, slot_key: bytes, position: DuePosition) -> BankCursor:
@@ -179,10 +179,10 @@ def _add_shared_entry(working_set: WorkingSet, slot_ms: int, key: bytes) -> DueP
     working_set.written_records[due_entry_key(position)] = key
     updated_slot = DueSlot(1, slot.next_number + 1, slot.entries + 1)
     working_set.written_records[due_slot_key(slot_ms)] = DUE_SLOT.encode(updated_slot)
-    mark = _read_mark(working_set) or DueMark(
+    mark = _read_sweep_cursor(working_set) or DueMark(
         1, window_start(working_set.time_ms, working_set.window_ms), 0, 0
     )
-    _write_mark(working_set, replace(mark, entries=mark.entries + 1))
+    _write_sweep_cursor(working_set, replace(mark, entries=mark.entries + 1))
     return position
 
 
@@ -195,8 +195,10 @@ def _remove_shared_entry(working_set: WorkingSet, position: DuePosition) -> None
     else:
         updated_slot = DueSlot(1, slot.next_number, slot.entries - 1)
         working_set.written_records[due_slot_key(position[0])] = DUE_SLOT.encode(updated_slot)
-    mark = require_present(_read_mark(working_set), "the expiry index has an entry but no cursor")
-    _write_mark(working_set, replace(mark, entries=mark.entries - 1))
+    mark = require_present(
+        _read_sweep_cursor(working_set), "the expiry index has an entry but no cursor"
+    )
+    _write_sweep_cursor(working_set, replace(mark, entries=mark.entries - 1))
 
 
 def _read_shared_slot(working_set: WorkingSet, slot_ms: int) -> DueSlot | None:
@@ -207,12 +209,12 @@ def _read_bank_slot(working_set: WorkingSet, slot_key: bytes) -> BankSlot | None
     return decode_record(BANK_SLOT, working_set.record(slot_key))
 
 
-def _read_mark(working_set: WorkingSet) -> DueMark | None:
+def _read_sweep_cursor(working_set: WorkingSet) -> DueMark | None:
     stored = working_set.record(DUE_MARK_KEY)
     return None if stored is None else DUE_MARK.decode_trusted(stored)
 
 
-def _write_mark(working_set: WorkingSet, mark: DueMark) -> None:
+def _write_sweep_cursor(working_set: WorkingSet, mark: DueMark) -> None:
     if mark.entries or mark.overdue_banks:
         working_set.written_records[DUE_MARK_KEY] = mark.encode()
     else:

@@ -22,7 +22,7 @@ from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.contracts.attestations import is_endorsed
 from tallystick.contracts.key_history import confirm_authority_keys, read_recovery, write_recovery
 from tallystick.contracts.limit_author import (
-    controls_both_approvals,
+    has_taken_over_limit_author,
     update_notice_for_role_changes,
 )
 from tallystick.contracts.outcomes import Decision, rejected_decision
@@ -131,7 +131,7 @@ def find_authority_error(
         author = get_limit_author(working_set, None) if changes_limits else None
         is_approved = author is None or (
             is_endorsed(working_set, transaction, author)
-            and not controls_both_approvals(working_set, transaction.account)
+            and not has_taken_over_limit_author(working_set, transaction.account)
         )
         return None if is_approved else RejectReason.ENDORSEMENT_MISSING
     role_changes = [(role.role, role.holder) for role in transaction.roles]

@@ -47,9 +47,9 @@ from tallystick.network.proofs.hold_records import (
     FirstApproval,
     WaitingRecord,
     WaitingRecord2,
-    attested_key,
-    select_waiting_codec,
-    waiting_key,
+    attestation_key,
+    held_payment_key,
+    select_held_payment_codec,
 )
 from tallystick.network.proofs.pending_records import parse_bank_from_key
 from tallystick.network.proofs.receipts import Cause, Finding, Status
@@ -94,7 +94,7 @@ def hold_payment(working_set: WorkingSet, payment: Payment, debtor: Account) -> 
     working_set.add_balance(payer_id, asset_code, -amount_minor)
     debtor.began += 1
     digest = working_set.used_ids[payer_id + payment.id]
-    key = waiting_key(debtor.participant, digest)
+    key = held_payment_key(debtor.participant, digest)
     # Both payer and payee can read this reason, so it is generic. The rule that fired appears only
     # in the blinded findings, to avoid tipping off the customer.
     fields = _HELD, _REVIEW_REASON.number, amount_minor, encode(payment)
@@ -114,7 +114,7 @@ def hold_payment(working_set: WorkingSet, payment: Payment, debtor: Account) -> 
 def read_held_record(working_set: WorkingSet, key: bytes) -> WaitingRecord | None:
     """Return the record of a held `Payment`, or None if there is none under `key`."""
     value = working_set.record(key)
-    return None if value is None else decode_record(select_waiting_codec(value), value)
+    return None if value is None else decode_record(select_held_payment_codec(value), value)
 
 
 def decide_held_payment(working_set: WorkingSet, transaction: Decide, sender: Account) -> Decision:
@@ -131,7 +131,7 @@ def decide_held_payment(working_set: WorkingSet, transaction: Decide, sender: Ac
     is_reviewer = can_review(working_set, transaction.account, sender)
     if not (is_cancellation or is_reviewer):
         return outcomes.NOT_PERMITTED
-    key = waiting_key(sender.participant, transaction.payment)
+    key = held_payment_key(sender.participant, transaction.payment)
     record = read_held_record(working_set, key)
     if record is None or working_set.state.record(key) is None:
         return outcomes.NOT_WAITING
@@ -173,7 +173,7 @@ def recall_held_payment(working_set: WorkingSet, denial: Resolve, payer: Account
     The authority sends a `Resolve`, because a `Decide` names only payments of the sender's bank.
     Rejects with NOT_PENDING, also if the sender may not do this, or PAYMENT_DIFFERS.
     """
-    key = waiting_key(payer.participant, denial.payment)
+    key = held_payment_key(payer.participant, denial.payment)
     record = read_held_record(working_set, key) if working_set.level.binding_orders else None
     if record is None or working_set.state.record(key) is None:
         return rejected_decision(RejectReason.NOT_PENDING)
@@ -231,7 +231,7 @@ def _held_key_for_entry(working_set: WorkingSet, entry: bytes) -> bytes:
     payer = require_present(
         working_set.accounts[entry[:20]], "the payer's account of a held payment does not exist"
     )
-    return waiting_key(payer.participant, entry[52:84])
+    return held_payment_key(payer.participant, entry[52:84])
 
 
 def expire_entries(working_set: WorkingSet, entries: Iterable[bytes]) -> None:
@@ -250,7 +250,7 @@ def expire_entries(working_set: WorkingSet, entries: Iterable[bytes]) -> None:
                 resolve_held_payment(working_set, key, record, Cause.LAPSED)
         elif flag == ATTESTS:
             account_id, tx_id = entry[:20], entry[20:52]
-            key = attested_key(account_id, tx_id)
+            key = attestation_key(account_id, tx_id)
             attestation = decode_record(ATTESTED_RECORD, working_set.record(key))
             # After a long outage, the id can be reused before this window closes, so the record may
             # belong to a newer attestation.

@@ -24,7 +24,7 @@ from tallystick.network.wire.errors import invariant, require_present
 _BLIND: Final = Tag(b"tallystick/incoming-blind")
 
 
-def start_log(working_set: WorkingSet) -> None:
+def ensure_incoming_log(working_set: WorkingSet) -> None:
     """Create the log unless it exists. Call this when a limit row on receiving is set."""
     if working_set.record(INCOMING_HEAD_KEY) is None:
         working_set.written_records[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(
@@ -32,7 +32,7 @@ def start_log(working_set: WorkingSet) -> None:
         )
 
 
-def extend_log(working_set: WorkingSet) -> bytes:
+def update_incoming_log_head(working_set: WorkingSet) -> bytes:
     """Update the log's head at the end of a block that has outcomes.
 
     Returns the block's encoded `IncomingBatch`, or empty bytes if it has no findings.

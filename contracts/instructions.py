@@ -15,10 +15,10 @@ from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.clearance import (
     Clearance,
-    apply_possible_matches,
     check_debit,
     debit_immediately,
     deliver_credit,
+    pause_for_screening_hit,
 )
 from tallystick.contracts.deadlines import is_past_settle_by
 from tallystick.contracts.outcomes import Decision, interim_decision, rejected_decision
@@ -45,13 +45,13 @@ def execute_instruction(
     if error is None and timing_options:
         error = admission.find_timing_error(working_set, instruction)
     if error is None:
-        error = interbank.find_entry_stop_reason(working_set, instruction)
+        error = interbank.find_instruction_stop_reason(working_set, instruction)
     if error is None and instruction.counterparty is not None:
         error = deals.check_commit_and_end_stale_side(working_set, instruction)
     if error is not None:
         return rejected_decision(error)
 
-    attempts = build_attempts(working_set, instruction)
+    attempts = build_debits_by_asset(working_set, instruction)
     may_hold = bool(instruction.options & InstructionOption.MAY_HOLD)
     clearances = [
         check_debit(working_set, instruction, debtor, asset, attempt, may_hold)
@@ -77,7 +77,7 @@ def execute_instruction(
             working_set, instruction, debtor, attempts, clearance.action
         )
     decision = replace(decision, findings=clearance.findings, row_findings=clearance.row_findings)
-    return apply_possible_matches(working_set, clearances, decision)
+    return pause_for_screening_hit(working_set, clearances, decision)
 
 
 def _find_party_error(working_set: WorkingSet, instruction: Instruction) -> RejectReason | None:
@@ -93,7 +93,7 @@ def _find_party_error(working_set: WorkingSet, instruction: Instruction) -> Reje
     return None
 
 
-def build_attempts(working_set: WorkingSet, instruction: Instruction) -> dict[str, Attempt]:
+def build_debits_by_asset(working_set: WorkingSet, instruction: Instruction) -> dict[str, Attempt]:
     """Return what the sender pays in each asset, as its limit rows see it."""
     digest = working_set.used_ids[instruction.account + instruction.id]
     legs = instruction.own_legs
@@ -140,7 +140,7 @@ def _apply_cleared_instruction(
         if reason is RejectReason.BUSINESS_DAY_CLOSED:  # the other side's queue is confidential
             return rejected_decision(reason)
         is_other_side_stopped = reason is not None or pending.is_stopped(
-            working_set, first_side, first_side.instruction.own_amounts
+            working_set, first_side, first_side.instruction.sender_leg_amounts
         )
     digest = working_set.used_ids[instruction.account + instruction.id]
     all_credits = pending.legs_to_credits(instruction.legs)
@@ -175,9 +175,9 @@ def _reserve_funds(
     for asset, attempt in attempts.items():
         profile = working_set.controls.get_or_create_profile(instruction.account, asset)
         if state is PendingState.REVIEW:
-            profile.count_held_payment(attempt)
+            profile.record_held_payment(attempt)
         else:
-            profile.count_deferred(attempt)
+            profile.record_deferred_payment(attempt)
     pending.store_pending(working_set, instruction, debtor, state, _REASONS[state])
     if state is PendingState.COUNTERPARTY:
         deals.open_deal(working_set, instruction)

@@ -150,7 +150,9 @@ def _parse_reserved_funds(key: bytes, record: bytes) -> tuple[bytes, list[tuple[
     return payment[3], [(payment[8], fields[3])] if fields[0] > 1 else []
 
 
-def check_legs(state: StateReader, block: BlockInput, result: BlockResult) -> None:
+def check_legs_settled_atomically(
+    state: StateReader, block: BlockInput, result: BlockResult
+) -> None:
     """Check that all legs of each instruction settled or none, and both sides of each deal.
 
     The balance of every party to an instruction must have changed by exactly what the block's
@@ -231,7 +233,7 @@ def _describe_account(account: Account) -> dict[str, object]:
     return {"participant": account.participant, "serial": account.serial}
 
 
-def check_consumed_once(result: BlockResult, tx_count: int) -> None:
+def check_processed_exactly_once(result: BlockResult, tx_count: int) -> None:
     """Check that each transaction in the block has exactly one outcome and one replay protection
     entry.
 

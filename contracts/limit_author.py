@@ -77,7 +77,7 @@ def update_notice_for_new_keys(
             _start_notice_period(working_set, transaction, scope, outgoing_author)
 
 
-def controls_both_approvals(working_set: WorkingSet, sender_id: bytes) -> bool:
+def has_taken_over_limit_author(working_set: WorkingSet, sender_id: bytes) -> bool:
     """Return whether the sender's bank has taken over the network's limit author.
 
     Before level 7, a bank could replace the keys of an author that it hosts and wait out the notice

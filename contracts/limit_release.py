@@ -55,7 +55,7 @@ def release_usage(
             ring_bits = rings.account if rings.customer is None else rings.customer
             targets.append((customer, flow, ring_bits))
         for state, counted_flow, ring_bits in targets:
-            counter = state.get_flows(asset)[counted_flow]
+            counter = state.get_flow_counters(asset)[counted_flow]
             if counter is not None and ring_bits:
                 counter.subtract(amount_minor, usage.time_ms, ring_bits, working_set.time_ms)
                 working_set.meter.work += WORK_COUNTER
@@ -75,5 +75,5 @@ def _load_control_states(
 
 
 def _counted_ring_bits(state: ControlState, asset: str) -> int:
-    tally = state.get_flows(asset)[SENT]
+    tally = state.get_flow_counters(asset)[SENT]
     return 0 if tally is None else tally.ring_bits

@@ -62,16 +62,16 @@ def interim_decision(status: Status, reason: RejectReason) -> Decision:
     return Decision(int(status), reason.number)
 
 
-def _rejection_without_id(reason: RejectReason, flag: bytes) -> Decision:
+def _reject_leaving_id_unused(reason: RejectReason, flag: bytes) -> Decision:
     return Decision(_REJECTED, reason.number, (), b"", flag)
 
 
 SETTLED: Final = settled()
 EXPIRED: Final = Decision(int(Status.EXPIRED), RejectReason.SETTLE_BY_PASSED.number)
 ATTESTED: Final = settled(flag=ATTESTS)
-UNKNOWN_ACCOUNT: Final = _rejection_without_id(RejectReason.UNKNOWN_ACCOUNT, BYTES_ONLY)
-WRONG_KEYS: Final = _rejection_without_id(RejectReason.WRONG_KEYS, BYTES_ONLY)
-ID_TAKEN: Final = _rejection_without_id(RejectReason.ID_TAKEN, FLAG_ID_TAKEN)
+UNKNOWN_ACCOUNT: Final = _reject_leaving_id_unused(RejectReason.UNKNOWN_ACCOUNT, BYTES_ONLY)
+WRONG_KEYS: Final = _reject_leaving_id_unused(RejectReason.WRONG_KEYS, BYTES_ONLY)
+ID_TAKEN: Final = _reject_leaving_id_unused(RejectReason.ID_TAKEN, FLAG_ID_TAKEN)
 UNKNOWN_CREDITOR: Final = rejected_decision(RejectReason.UNKNOWN_CREDITOR)
 UNKNOWN_ASSET: Final = rejected_decision(RejectReason.UNKNOWN_ASSET)
 NOT_ISSUER: Final = rejected_decision(RejectReason.NOT_ISSUER)

@@ -18,7 +18,7 @@ from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.resolutions import complete_release
 from tallystick.contracts.roles import is_bank_attester
 from tallystick.contracts.state import Account, WorkingSet
-from tallystick.network.proofs.hold_records import waiting_key
+from tallystick.network.proofs.hold_records import held_payment_key
 from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.proofs.pending_records import PauseRecord, PendingState, pending_key
 from tallystick.network.proofs.queue_records import NEVER_MS
@@ -51,7 +51,7 @@ def attest_or_pause(working_set: WorkingSet, transaction: Attest, sender: Accoun
 
 def _apply_to_held_payment(working_set: WorkingSet, transaction: Attest, bank: int) -> Decision:
     """Pause, resume or end the held payment whose digest is `transaction.basis`."""
-    key = waiting_key(bank, transaction.basis)
+    key = held_payment_key(bank, transaction.basis)
     record = holds.read_held_record(working_set, key)
     if record is None or working_set.state.record(key) is None:
         return _NOT_PENDING

@@ -10,10 +10,10 @@ from tallystick.contracts.aml.measures import MEASURES, find_row_error
 from tallystick.contracts.attestations import is_endorsed
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.governance import apply_change, find_authority_error
-from tallystick.contracts.incoming_log import start_log
+from tallystick.contracts.incoming_log import ensure_incoming_log
 from tallystick.contracts.limit_author import update_notice_for_role_changes
 from tallystick.contracts.outcomes import Decision, rejected_decision
-from tallystick.contracts.reviewers import can_review, may_manage
+from tallystick.contracts.reviewers import can_review, may_manage_account
 from tallystick.contracts.roles import get_limit_author
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.control_records import (
@@ -76,7 +76,7 @@ def _apply_limit_sets(working_set: WorkingSet, transaction: ChangePolicy, bank: 
         _write_limit_set(working_set, bank, limit_set, stored_set)
     rows = (row for limit_set in transaction.limit_sets for row in limit_set.rows)
     if any(MEASURES[row.measure].incoming for row in rows):
-        start_log(working_set)
+        ensure_incoming_log(working_set)
     working_set.controls.invalidate()
     for limit_set in transaction.limit_sets:
         if limit_set.holder != NO_ACCOUNT:
@@ -96,7 +96,9 @@ def _find_bank_change_error(
         return RejectReason.NOT_PERMITTED
     for limit_set in transaction.limit_sets:
         holder_id = limit_set.holder
-        if holder_id != NO_ACCOUNT and not may_manage(working_set, sender_id, sender, holder_id):
+        if holder_id != NO_ACCOUNT and not may_manage_account(
+            working_set, sender_id, sender, holder_id
+        ):
             return RejectReason.NOT_PERMITTED
     author = get_limit_author(working_set, bank)
     endorser = author if transaction.limit_sets else None
@@ -158,7 +160,9 @@ def link_customer(working_set: WorkingSet, transaction: LinkCustomer, sender: Ac
     for holder_id in transaction.holders:
         holder = working_set.accounts[holder_id]
         is_customer = holder is not None and holder.serial != ROOT_SERIAL
-        if not (is_customer and may_manage(working_set, transaction.account, sender, holder_id)):
+        if not (
+            is_customer and may_manage_account(working_set, transaction.account, sender, holder_id)
+        ):
             return outcomes.NOT_PERMITTED
     states = {holder_id: controls.get_account_state(holder_id) for holder_id in transaction.holders}
     if any(state.customer not in (b"", transaction.customer) for state in states.values()):
@@ -169,7 +173,7 @@ def link_customer(working_set: WorkingSet, transaction: LinkCustomer, sender: Ac
     ]
     if len(customer.members) + len(unlinked_ids) > bounds.CUSTOMER_ACCOUNTS_MAX:
         return rejected_decision(RejectReason.TOO_MANY_ACCOUNTS)
-    counter_count = sum(states[holder_id].count_counters() for holder_id in unlinked_ids)
+    counter_count = sum(states[holder_id].count_counters_to_merge() for holder_id in unlinked_ids)
     if working_set.level.cost > 1 and counter_count > bounds.LINKED_COUNTERS_MAX:
         return rejected_decision(RejectReason.TOO_MANY_COUNTERS)
     for holder_id in unlinked_ids:

@@ -160,7 +160,7 @@ class QueueBook:
         self.stopped_accounts_cache.pop((bank, asset), None)
         return self.get_queue(bank, asset)
 
-    def must_wait(self, bank: int, asset: str, debtor: bytes, priority: int) -> bool:
+    def is_blocked_by_queue(self, bank: int, asset: str, debtor: bytes, priority: int) -> bool:
         """Return `BankQueue.has_blocking_payment`, without opening a queue that has only normal
         payments.
         """
@@ -177,7 +177,7 @@ class QueueBook:
     def has_capacity(self, bank: int, asset: str, debtor: bytes) -> bool:
         """Return whether an account of the bank can queue one more payment."""
         edited_assets = [code for code, banks in self.changed_banks.items() if bank in banks]
-        total = self._parent_counts[bank] + sum(
+        total = self._queued_counts_before_block[bank] + sum(
             [self._open_queues[bank, code].growth for code in edited_assets]
         )
         return total < bounds.BANK_QUEUED_MAX and self.get_queue(bank, asset).has_capacity(debtor)
@@ -191,10 +191,10 @@ class QueueBook:
         """Return the number of an account's queued payments, including those that this block has
         ended, which `Account.ended` does not count yet either.
         """
-        return self._parent_counts[debtor] + self._added_counts[debtor]
+        return self._queued_counts_before_block[debtor] + self._added_counts[debtor]
 
     @cached_property
-    def _parent_counts(self) -> Counter[int | bytes]:
+    def _queued_counts_before_block(self) -> Counter[int | bytes]:
         """The number of queued payments in all assets before the block, by bank and by account."""
         assets_record = self._read_parent_record(QUEUED_ASSETS_KEY)
         counts: Counter[int | bytes] = Counter()

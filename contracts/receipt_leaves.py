@@ -110,7 +110,7 @@ def _encode_leaves_v2(
         if decision.status == _SETTLED and isinstance(transaction, _MONEY_MOVING_TYPES):
             moved_amounts = (transaction.amount_minor,)
         elif decision.status == _SETTLED and isinstance(transaction, Instruction):
-            moved_amounts = transaction.own_amounts
+            moved_amounts = transaction.sender_leg_amounts
         # A tuple in `Outcome2` field order encodes to the same bytes and is faster to build.
         fields = (
             2,  # version

@@ -202,7 +202,7 @@ def complete_release(working_set: WorkingSet, pending_payment: Pending) -> None:
     payer = require_present(
         working_set.accounts[instruction.account], "a held payment has no payer"
     )
-    amounts = instruction.own_amounts
+    amounts = instruction.sender_leg_amounts
     incoming_credits = pending.legs_to_credits(instruction.legs)
     if not is_authorized(working_set, instruction, payer):
         pending.reject(working_set, pending_payment, Cause.RELEASED, RejectReason.KEYS_REPLACED)

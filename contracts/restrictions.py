@@ -27,7 +27,7 @@ from tallystick.contracts.reviewers import (
     can_review,
     get_signer,
     is_same_person,
-    may_manage,
+    may_manage_account,
 )
 from tallystick.contracts.roles import (
     get_role_holder,
@@ -53,7 +53,7 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
     Rejects with the first that applies of NOT_PERMITTED, UNKNOWN_HOLDER, NO_CUSTOMER,
     UNKNOWN_ASSET, NO_RESTRICTION and TOO_MANY_RESTRICTIONS.
     """
-    holder = _authorize_target(working_set, transaction, sender)
+    holder = _get_target_if_authorized(working_set, transaction, sender)
     is_refused = isinstance(holder, Decision)
     is_attester = is_refused and _may_attester_restrict(working_set, transaction, sender)
     if is_attester:
@@ -105,7 +105,7 @@ def _may_attester_restrict(working_set: WorkingSet, transaction: Restrict, sende
     )
 
 
-def _authorize_target(
+def _get_target_if_authorized(
     working_set: WorkingSet, transaction: Restrict | Seize, sender: Account
 ) -> Account | Decision:
     """Return the account to restrict or debit, or the rejection if the sender may not do so."""
@@ -119,7 +119,7 @@ def _authorize_target(
     adds_flags = isinstance(transaction, Restrict) and transaction.add
     if holder is None or (holder.serial == ROOT_SERIAL and adds_flags):
         return outcomes.NOT_PERMITTED
-    is_permitted = may_manage(working_set, transaction.account, sender, transaction.holder)
+    is_permitted = may_manage_account(working_set, transaction.account, sender, transaction.holder)
     return holder if is_permitted else outcomes.NOT_PERMITTED
 
 
@@ -166,7 +166,7 @@ def may_recall(
     )
     for asset in assets:
         profile = working_set.controls.get_or_create_profile(payer_id, asset)
-        if _is_under_order(profile, payer.balance(asset)):
+        if _is_blocked_by_legal_order(profile, payer.balance(asset)):
             return True
     return False
 
@@ -180,7 +180,7 @@ def seize_funds(working_set: WorkingSet, seizure: Seize, sender: Account) -> Dec
     UNKNOWN_ASSET, UNKNOWN_CREDITOR, SAME_ACCOUNT, BANK_LEAVING or BANK_LEFT (the creditor's),
     NO_RESTRICTION, INSUFFICIENT_FUNDS, NOT_A_BLOCKED_ACCOUNT, UNDER_ORDER and SEIZURE_OVER_LIMIT.
     """
-    holder = _authorize_target(working_set, seizure, sender)
+    holder = _get_target_if_authorized(working_set, seizure, sender)
     if isinstance(holder, Decision):
         return holder
     trusts_keys = _has_trusted_keys(working_set, seizure, sender)
@@ -275,13 +275,13 @@ def _find_bank_seizure_error(
         return RejectReason.NOT_A_BLOCKED_ACCOUNT
     if working_set.level.binding_orders and target.customer is not None:
         return RejectReason.NOT_A_BLOCKED_ACCOUNT
-    if _is_under_order(profile, remaining_minor):
+    if _is_blocked_by_legal_order(profile, remaining_minor):
         return RejectReason.UNDER_ORDER
     refuses_credits = any(order.flags & STOPS_CREDITS for order in _list_authority_orders(target))
     return RejectReason.UNDER_ORDER if refuses_credits else None
 
 
-def _is_under_order(profile: Profile, available_minor: int) -> bool:
+def _is_blocked_by_legal_order(profile: Profile, available_minor: int) -> bool:
     """Return whether orders stop an account's debits, or block more than `available_minor`."""
     orders = _list_authority_orders(profile)
     ordered_minor = sum(order.amount_minor for order in orders if order.asset == profile.asset)

@@ -54,7 +54,9 @@ def can_review(working_set: WorkingSet, account_id: bytes, account: Account) -> 
     return appointment is not None and account_id in appointment.deciders
 
 
-def may_manage(working_set: WorkingSet, account_id: bytes, account: Account, holder: bytes) -> bool:
+def may_manage_account(
+    working_set: WorkingSet, account_id: bytes, account: Account, holder: bytes
+) -> bool:
     """Return whether the account `account_id` may set the limits, restrictions and customer of
     `holder`.
 

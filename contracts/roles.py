@@ -23,7 +23,7 @@ from tallystick.network.proofs.governance_records import (
     ROLE,
     SETTLEMENT_ACCOUNT,
     GovernorActivityRecord,
-    required_author,
+    required_limits_endorser,
     role_key,
 )
 from tallystick.network.wire.errors import require_present
@@ -71,13 +71,13 @@ def scoped_role_key(bank: int | None, role: str) -> bytes:
 
 def get_limit_author(working_set: WorkingSet, bank: int | None) -> bytes | None:
     """Return the account that must endorse changes of a bank's limits, or of the network's for
-    None. See `required_author`.
+    None. See `required_limits_endorser`.
     """
     role, outgoing = (
         decode_record(ROLE, working_set.record(scoped_role_key(bank, role_name)))
         for role_name in (LIMIT_AUTHOR, OUTGOING_AUTHOR)
     )
-    return required_author(role, outgoing, working_set.time_ms)
+    return required_limits_endorser(role, outgoing, working_set.time_ms)
 
 
 def is_bank_own_account(working_set: WorkingSet, holder_id: bytes) -> bool:

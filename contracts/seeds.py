@@ -41,7 +41,7 @@ def replace_seed(working_set: WorkingSet, transaction: ReplaceSeed, sender: Acco
     if holder is None or not may_replace_keys(sender, holder):
         return outcomes.NOT_PERMITTED
     new_seed = _NEXT_SEED.hash(holder.seed + transaction.seed)[: len(transaction.seed)]
-    working_set.controls.move_account(account_id, new_seed)
+    working_set.controls.move_controls_to_new_seed(account_id, new_seed)
     _move_approval_seeds(working_set, account_id, holder, new_seed)
     holder.seed = new_seed
     working_set.changed_accounts[account_id] = holder

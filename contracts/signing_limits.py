@@ -21,7 +21,7 @@ from tallystick.network.proofs.signing_limits import (
     LimitUsage,
     SigningLimitsRecord,
     debit_totals,
-    decode_usages,
+    decode_limit_usages,
     find_signing_limit_error,
     signing_limits_key,
 )
@@ -45,7 +45,7 @@ def set_signing_limits(
     if any(working_set.assets[limit.asset] is None for limit in transaction.limits):
         return outcomes.UNKNOWN_ASSET
     key = signing_limits_key(transaction.account)
-    old_usages = decode_usages(_read_limits(working_set, transaction.account))
+    old_usages = decode_limit_usages(_read_limits(working_set, transaction.account))
     totals = {asset: usage.hourly_totals for asset, usage in old_usages.items()}
     usages = tuple(LimitUsage(limit, totals.get(limit.asset, ())) for limit in transaction.limits)
     if usages:
@@ -75,7 +75,7 @@ def is_authorized(
     return find_signing_limit_error(limits_record, transaction, time_ms) is None
 
 
-def count_single_signer_debit(working_set: WorkingSet, transaction: Transaction) -> None:
+def record_single_signer_debit(working_set: WorkingSet, transaction: Transaction) -> None:
     """Add an accepted debit that one key signed to its sender's 24-hour totals."""
     raw_record = require_present(
         _read_limits(working_set, transaction.account), "one key signed without signing limits"

@@ -134,7 +134,7 @@ class Account(Struct, array_like=True, tag=1, gc=False):
 
     def set_balance(self, code: str, amount_minor: int) -> None:
         """Set a balance. Contracts use `WorkingSet.add_balance` instead."""
-        self.balances = _set_entry(self.balances, code, amount_minor)
+        self.balances = _with_asset_value(self.balances, code, amount_minor)
 
     def window(self, code: str) -> Window | None:
         """Return the account's hourly outgoing totals for an asset, or None if it never sent
@@ -146,7 +146,7 @@ class Account(Struct, array_like=True, tag=1, gc=False):
         return None
 
     def set_window(self, code: str, window: Window) -> None:
-        self.sent = _set_entry(self.sent, code, window)
+        self.sent = _with_asset_value(self.sent, code, window)
 
     def encode(self) -> bytes:
         """Return the canonical encoding of the account record.
@@ -211,7 +211,7 @@ _encode = ACCOUNT.encode
 _decode_own = Codec(Account, ACCOUNT.bytes_max).decode_trusted
 
 
-def _set_entry(
+def _with_asset_value(
     entries: tuple[tuple[str, T], ...], code: str, value: T
 ) -> tuple[tuple[str, T], ...]:
     """Return a copy of a list of (asset code, value) pairs with one asset's value added or
@@ -498,7 +498,7 @@ class MeteredState:
         self._read, self._meter = state.record, meter
 
     def record(self, key: bytes, /) -> bytes | None:
-        return self._meter.charge_record(self._read(key))
+        return self._meter.charge_record_read(self._read(key))
 
     def read_queue_record(self, key: bytes, /) -> bytes | None:
         """Read a record for `QueueBook`, which decodes each queue once and caches the rest."""
@@ -620,7 +620,7 @@ class WorkingSet:
         Do not use this for records that have a dedicated attribute, such as accounts and assets.
         """
         if key in self.written_records:
-            return self.meter.charge_record(self.written_records[key])
+            return self.meter.charge_record_read(self.written_records[key])
         return self.state.record(key)
 
     def delete(self, key: bytes) -> None:

@@ -21,7 +21,7 @@ from tallystick.contracts.accounts import open_account, replace_keys
 from tallystick.contracts.attestations import attest, get_assessment
 from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.bank_status import find_status_error
-from tallystick.contracts.banks import change_bank, check_leaving_accounts
+from tallystick.contracts.banks import change_bank, scan_leaving_bank_accounts
 from tallystick.contracts.block_end import expire_overdue_payments, settle_resolved_payments
 from tallystick.contracts.deadlines import (
     find_deadline_error,
@@ -39,12 +39,12 @@ from tallystick.contracts.execution_cost import (
 )
 from tallystick.contracts.governance import apply_change
 from tallystick.contracts.holds import decide_held_payment, expire_entries, is_still_held
-from tallystick.contracts.incoming_log import extend_log
+from tallystick.contracts.incoming_log import update_incoming_log_head
 from tallystick.contracts.instructions import execute_instruction
 from tallystick.contracts.invariants import (
-    check_consumed_once,
-    check_legs,
+    check_legs_settled_atomically,
     check_pending_outcomes,
+    check_processed_exactly_once,
     check_records,
     check_reserved_totals,
     check_supply,
@@ -71,8 +71,8 @@ from tallystick.contracts.restrictions import apply_restriction, seize_funds
 from tallystick.contracts.reviewers import appoint_reviewers
 from tallystick.contracts.seeds import replace_seed
 from tallystick.contracts.signing_limits import (
-    count_single_signer_debit,
     is_authorized,
+    record_single_signer_debit,
     set_signing_limits,
 )
 from tallystick.contracts.state import (
@@ -288,9 +288,10 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         expire_overdue_payments(working_set, entries_max, transaction_budget(block.parameters))
     ended_payments, passes = _settle_and_net(working_set, block, level)
     if level.changes_banks:
-        check_leaving_accounts(working_set)
+        scan_leaving_bank_accounts(working_set)
 
-    log_batch = extend_log(working_set) if level.controls and (decisions or ended_payments) else b""
+    has_outcomes = decisions or ended_payments
+    log_batch = update_incoming_log_head(working_set) if level.controls and has_outcomes else b""
     records = working_set.changed_records()
     working_set.controls.close()
     records.update(window_records)
@@ -349,11 +350,11 @@ def _check_result(
     account_changes = working_set.account_changes()
     reserved_changes = check_pending_outcomes(state, result, interim_digests)
     check_supply(account_changes, working_set.issued, reserved_changes)
-    check_consumed_once(result, len(block.transactions))
+    check_processed_exactly_once(result, len(block.transactions))
     if level.controls:
         check_reserved_totals(state, result)
     if level.instructions:
-        check_legs(state, block, result)
+        check_legs_settled_atomically(state, block, result)
     if level.queues:
         check_queues(state, result)
 
@@ -426,5 +427,5 @@ def _execute_under_signing_limit(
     decision = contracts[type(transaction)](working_set, transaction, payer)
     is_settled_or_pending = not decision.reason or decision.status >= _INTERIM
     if is_settled_or_pending:
-        count_single_signer_debit(working_set, transaction)
+        record_single_signer_debit(working_set, transaction)
     return decision

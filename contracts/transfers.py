@@ -18,16 +18,16 @@ from tallystick.contracts.aml.profile import RowFinding
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.clearance import (
-    apply_possible_matches,
     check_debit,
     debit_immediately,
     deliver_credit,
+    pause_for_screening_hit,
 )
 from tallystick.contracts.deadlines import is_past_settle_by
 from tallystick.contracts.fraud_score import apply_fraud_score
 from tallystick.contracts.holds import hold_for_review, hold_payment
 from tallystick.contracts.outcomes import Decision, rejected_decision
-from tallystick.contracts.queues.interbank import find_plain_stop_reason
+from tallystick.contracts.queues.interbank import find_payment_stop_reason
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.expiry_windows import TOOK_ID
 from tallystick.network.proofs.receipts import Status
@@ -69,7 +69,7 @@ def pay(working_set: WorkingSet, transaction: Transfer | Payment, debtor: Accoun
     if working_set.level.binding_business_day and debtor.participant != creditor.participant:
         stopped_payers = working_set.queues.stopped_accounts_cache.get((debtor.participant, asset))
         if stopped_payers is None or payer_id in stopped_payers:
-            stop_reason = find_plain_stop_reason(working_set, transaction)
+            stop_reason = find_payment_stop_reason(working_set, transaction)
             if stop_reason:
                 return rejected_decision(stop_reason)
 
@@ -136,7 +136,7 @@ def _pay_under_controls(
     elif clearance.action == HOLD and isinstance(transaction, Payment):
         decision = hold_payment(working_set, transaction, debtor)
         if decision.status == Status.HELD:
-            working_set.controls.get_or_create_profile(payer_id, asset).count_held_payment(attempt)
+            working_set.controls.get_or_create_profile(payer_id, asset).record_held_payment(attempt)
     elif working_set.controls.admit_credits((credit,), digest):
         debit_immediately(working_set, payer_id, debtor, asset, attempt)
         deliver_credit(working_set, credit)
@@ -151,4 +151,4 @@ def _pay_under_controls(
         decision.flag,
         clearance.row_findings,
     )
-    return apply_possible_matches(working_set, (clearance,), decision)
+    return pause_for_screening_hit(working_set, (clearance,), decision)

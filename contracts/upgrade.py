@@ -90,7 +90,7 @@ def build_upgrade_records(level: Level, membership: Membership) -> dict[bytes, b
     }
 
 
-def ready_count_required(members: MemberSet) -> int:
+def required_ready_validators(members: MemberSet) -> int:
     """Return how many validators must be ready for a protocol upgrade: one more than a quorum, but
     no more than the number of validators.
     """
@@ -104,7 +104,7 @@ def _are_enough_validators_ready(
     Every signed statement must be authentic and unexpired.
     """
     members = MemberSet.of(membership.to_epoch_members(), working_set.engine)
-    if len(upgrade.ready) < ready_count_required(members):
+    if len(upgrade.ready) < required_ready_validators(members):
         return False
     for statement in upgrade.ready:
         key = members.vote_keys.get(statement.member)

@@ -41,7 +41,7 @@ class WorkMeter:
     endings_charged: int = 0
     """The number of entries of `WorkingSet.ended_payments` that have been charged."""
 
-    def charge_record(self, value: bytes | None) -> bytes | None:
+    def charge_record_read(self, value: bytes | None) -> bytes | None:
         """Charge for reading a state record, and return it."""
         self.work += 1 if value is None else 1 + len(value) // RECORD_BYTES_PER_UNIT
         return value

@@ -116,7 +116,7 @@ def build_pruning_components(
         return ()
 
     def open_archive() -> Archive:
-        return Archive(folder, _current_key(store))
+        return Archive(folder, _current_storage_keys(store))
 
     retention_ms = config.storage.keep_days * 24 * 60 * 60 * 1_000
     idle_pause_s = ledger.genesis.parameters.max_validity_ms / 1_000 / IDLE_PAUSE_DIVISOR
@@ -136,9 +136,9 @@ def build_snapshot_components(
         return ()
     limits = storage.snapshot_interval_s * 1_000, storage.snapshots_mb_max * 1_000_000
     policy = SnapshotPolicy(storage.snapshots, *limits)
-    keeper = SnapshotService(ledger, store, policy, partial(_current_key, store))
+    keeper = SnapshotService(ledger, store, policy, partial(_current_storage_keys, store))
     return (Component("snapshots", keeper.start, keeper.stop),)
 
 
-def _current_key(store: NodeStore) -> tuple[KeyEncryptionKey, ...]:
+def _current_storage_keys(store: NodeStore) -> tuple[KeyEncryptionKey, ...]:
     return (store.keyring.key_encryption,) if isinstance(store, EncryptedStore) else ()

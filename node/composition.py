@@ -61,7 +61,7 @@ from tallystick.node.preflight import (
 )
 from tallystick.node.runtime.clock import Clock, WallClock
 from tallystick.node.runtime.config_reload import ConfigReloader
-from tallystick.node.runtime.crash_report import reserve_space
+from tallystick.node.runtime.crash_report import reserve_crash_report_space
 from tallystick.node.runtime.disk_health import DiskHealth
 from tallystick.node.runtime.disk_writer import DiskWriter
 from tallystick.node.runtime.event_loop import Driver
@@ -85,7 +85,7 @@ from tallystick.server.http.version import installed_version
 from tallystick.server.process.log_setup import configure_logging
 from tallystick.server.process.supervisor import EXIT_DIED, EXIT_HALTED, Component, Supervisor
 from tallystick.server.ratelimit.quotas import Quotas
-from tallystick.server.ratelimit.settings import build_limits
+from tallystick.server.ratelimit.settings import build_rate_limits
 
 CoreT = TypeVar("CoreT")
 
@@ -153,9 +153,8 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         cleanup.callback(guard.close)
         store = open_node_store(config)
         cleanup.callback(store.close)
-        replica = _construct_core(
-            lambda: Replica(genesis, store, signer, guard, clock.monotonic_ms())
-        )
+        now_ms = clock.monotonic_ms()
+        replica = _load_replica(lambda: Replica(genesis, store, signer, guard, now_ms))
         check_not_removed(config, replica.ledger)
         signer.adopt_staged_keys(replica.ledger.members)
         checkpoint_key = None if signer.checkpoint is None else signer.checkpoint.public_key
@@ -190,7 +189,8 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             waits=lambda account, payment_id: replica.pool.has_key(account + payment_id),
             **shared.common_dependencies,
         )
-        listener = shared.build_listener(dependencies, _build_validator_app(dependencies, replica))
+        app = _build_validator_app(dependencies, replica)
+        listener = shared.build_api_server(dependencies, app)
         extras = (
             *build_rekeying_components(config, store),
             *build_pruning_components(config, replica.ledger, store, driver),
@@ -219,7 +219,7 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
     with ExitStack() as cleanup:
         store = open_node_store(config)
         cleanup.callback(store.close)
-        replica = _construct_core(
+        replica = _load_replica(
             lambda: ObserverReplica(NodeId(config.id), genesis, store, clock.monotonic_ms())
         )
         shared.attach_ledger(replica.ledger)
@@ -234,7 +234,7 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
             audit=observer.findings,
             **shared.common_dependencies,
         )
-        listener = shared.build_listener(dependencies, make_observer_app(dependencies))
+        listener = shared.build_api_server(dependencies, make_observer_app(dependencies))
         observer_component = Component("observer", observer.start, observer.stop)
         extra_components = (
             *build_rekeying_components(config, store),
@@ -264,7 +264,7 @@ class _SharedComponents:
         self.clock = clock
         self.telemetry = Telemetry()
         self.verifiers = _build_verifiers(config, genesis)
-        self.telemetry.register_check_metrics(self.verifiers.counters)
+        self.telemetry.register_signature_metrics(self.verifiers.counters)
         self.connections = _build_peer_connections(config, identity, self.network, clock)
         self._tls_key_hash = read_certificate_key_hash(config.tls_certificate)
         register_peer_metrics(self.telemetry.watch, self.connections)
@@ -322,7 +322,7 @@ class _SharedComponents:
         """Build the API components that depend only on the configuration."""
         config = self.config
         registry = self.telemetry.registry
-        limits = build_limits(
+        limits = build_rate_limits(
             config,
             config.source.parent,
             self.network.chain,
@@ -390,7 +390,7 @@ class _SharedComponents:
 
         return apply_reload
 
-    def build_listener(self, dependencies: ApiDependencies, app: web.Application) -> _Listener:
+    def build_api_server(self, dependencies: ApiDependencies, app: web.Application) -> _Listener:
         """Create the HTTPS server for `app` and register the node's gauges."""
         config = self.config
         register_state_metrics(dependencies, app)
@@ -437,7 +437,7 @@ class _SharedComponents:
     async def _prepare_storage(self) -> None:
         await asyncio.to_thread(adopt_storage_key, self.config, self._key_files)
         try:
-            await asyncio.to_thread(reserve_space, self.config.data / "diagnosis")
+            await asyncio.to_thread(reserve_crash_report_space, self.config.data / "diagnosis")
         except OSError as error:
             _log.warning("no room for a diagnosis", why=str(error))
 
@@ -487,7 +487,7 @@ def _build_verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
             return OffloadingVerifiers(BodyChecker(genesis), workers)
 
 
-def _construct_core(factory: Callable[[], CoreT]) -> CoreT:
+def _load_replica(factory: Callable[[], CoreT]) -> CoreT:
     """Load the node's consensus and ledger state from the database. Raises `OperationalError` if a
     stored record cannot be decoded.
     """

@@ -291,7 +291,7 @@ class NodeConfig:
         for name in ("vote_key", "guard"):
             if getattr(self, name) is None:
                 yield f"{name} is missing; it is required for a validator (role member)"
-        if isinstance(self.vote_key, ExternalKey) and not self.vote_key.is_in_token:
+        if isinstance(self.vote_key, ExternalKey) and not self.vote_key.is_pkcs11:
             yield "vote_key must be a file or a pkcs11: URI; a command is too slow for votes"
         if not 1 <= self.vote_key_timeout_ms <= 10_000:
             yield f"vote_key_timeout_ms is {self.vote_key_timeout_ms}; it must be 1 to 10000"

@@ -101,7 +101,7 @@ def read_certificate_key_hash(certificate: Path) -> bytes:
         raise OperationalError(f"{certificate} does not contain a valid certificate") from None
 
 
-def check_address(host: str, port: int) -> None:
+def check_listen_address(host: str, port: int) -> None:
     """Check that this machine has the address `host` and that `port` is free."""
     if port == 0:
         return

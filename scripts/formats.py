@@ -55,10 +55,10 @@ from tallystick.network.wire.blocks import (
     genesis_link,
 )
 from tallystick.network.wire.errors import require_present
-from tallystick.network.wire.frames import Channel, pack, pack_many
+from tallystick.network.wire.frames import Channel, pack, pack_frames
 from tallystick.network.wire.genesis import GENESIS, genesis_to_json
 from tallystick.network.wire.ids import Height, Link
-from tallystick.network.wire.json_codec import to_readable
+from tallystick.network.wire.json_codec import to_json_compatible
 from tallystick.network.wire.membership import EPOCH_MEMBERS, members_digest
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import body_id, encode, kind_number
@@ -106,10 +106,12 @@ def build_transaction_vector(network: ExampleNetwork, transaction: Transaction) 
     types = eip712.get_eip712_types(kind)
     raw = encode(transaction)
     type_string = eip712.encode_type(kind.__name__, types)
-    struct_hash = eip712.compile_struct(kind.__name__, types, eip712.make_field_getter)(transaction)
+    struct_hash = eip712.build_struct_hasher(kind.__name__, types, eip712.make_field_getter)(
+        transaction
+    )
     return {
         "kind": kind_number(transaction),
-        "fields": to_readable(transaction),
+        "fields": to_json_compatible(transaction),
         "type_string": type_string,
         "type_hash": eip712.keccak(type_string.encode()),
         "struct_hash": struct_hash,
@@ -405,7 +407,7 @@ def vectors() -> dict[str, Any]:
         "statement": build_statement_vectors(network),
         "signed": build_signed_read_vectors(network),
         "checkpoint": checkpoint_vectors(network),
-        "frames": {"parts": frames, "message": pack_many(frames)},
+        "frames": {"parts": frames, "message": pack_frames(frames)},
         "segment": build_segment_vectors(),
         "second": build_receipt_v2_vectors(network),
         "request": build_request_vectors(network),

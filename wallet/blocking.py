@@ -348,15 +348,15 @@ class BlockingWallet:
         payments = self.wallet.incoming(
             account, after=after, asset=asset, receipts=receipts, include_unknown=include_unknown
         )
-        yield from self._iterate(payments)
+        yield from self._iterate_async_stream(payments)
 
     @_copy_docstring(Wallet.pending_events)
     def pending_events(
         self, account: AccountId | str | None = None, *, after: str | None = None
     ) -> Iterator[PendingEvent]:
-        yield from self._iterate(self.wallet.pending_events(account, after=after))
+        yield from self._iterate_async_stream(self.wallet.pending_events(account, after=after))
 
-    def _iterate(self, stream: "Incoming | AsyncGenerator[Any]") -> Iterator[Any]:
+    def _iterate_async_stream(self, stream: "Incoming | AsyncGenerator[Any]") -> Iterator[Any]:
         """Yield the items of an asynchronous stream, and close it afterwards."""
         try:
             while (item := self._run(_next_or_none(stream), is_unbounded=True)) is not None:

@@ -60,7 +60,7 @@ from tallystick.wallet.core.outcomes import (
     Outcome,
     Pending,
     Reference,
-    mark_as_earlier,
+    mark_as_earlier_attempt,
 )
 from tallystick.wallet.core.signed_transaction import Signed, build_reference, encode_signed
 from tallystick.wallet.core.tx_builder import Terms
@@ -321,8 +321,8 @@ class Wallet(
         """
         await self._ensure_asset_known(asset)
         if review_until is not None:
-            await self._require_instructions("A hold with `review_until`")
-            return await self._pay_shares(
+            await self._require_instruction_support("A hold with `review_until`")
+            return await self._send_split_payment(
                 {parse_account_id(creditor): amount},
                 asset,
                 id,
@@ -363,7 +363,7 @@ class Wallet(
             )
         if is_late:
             original_transfer = structs.replace(transaction, settle_by_ms=settle_by_ms)
-            return await self._earlier_outcome_after_deadline(
+            return await self._fetch_outcome_after_deadline(
                 original_transfer, "settle_by is in the past", timeout_s
             )
         return await self._sign_and_send(
@@ -636,7 +636,7 @@ class Wallet(
             is_final_without_proof = isinstance(outcome, Pending) and outcome.state == "final"
             if is_final_without_proof and isinstance(reference, Reference):
                 outcome = await self.fetch_duplicate_outcome(reference)
-            return mark_as_earlier(outcome)
+            return mark_as_earlier_attempt(outcome)
         with convert_refusals():
             if isinstance(transaction, Signed):
                 transaction = decode(transaction.raw)
@@ -651,7 +651,9 @@ class Wallet(
         poller = OutcomePoller(
             self.endpoints, self.checker, self.reader, transaction, reference, timeout_s
         )
-        return mark_as_earlier(await self.find_original_outcome(transaction, await poller.run()))
+        return mark_as_earlier_attempt(
+            await self.find_original_outcome(transaction, await poller.run())
+        )
 
     resolve = fetch_outcome
 

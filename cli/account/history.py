@@ -102,7 +102,7 @@ def history(
         if json:
             entries = await read_page(limit=limit)
         else:
-            entries = await _read_without_markers(
+            entries = await _read_payment_entries(
                 read_page, limit, keeps_rejections=payment_id is not None
             )
         _warn_if_lagging(wallet)
@@ -193,7 +193,7 @@ def statement(
             show_table(columns, [tuple(row.values()) for row in totals])
 
 
-async def _read_without_markers(
+async def _read_payment_entries(
     read_page: "Callable[..., Awaitable[list[Entry]]]", limit: int, keeps_rejections: bool
 ) -> "list[Entry]":
     """Return the newest `limit` entries that are not markers.
@@ -403,7 +403,7 @@ def watch(
             typer.echo(
                 f"waiting for payments of {wallet.account.hex()}; press Ctrl-C to stop", err=True
             )
-        async with aclosing(_stream_watch_lines(wallet, after, pending, json)) as lines:
+        async with aclosing(_stream_payment_lines(wallet, after, pending, json)) as lines:
             async for line in lines:
                 typer.echo(line)
                 sys.stdout.flush()
@@ -415,7 +415,7 @@ def watch(
         wallet_options.run(print_payments, key=not wallet_options.account)
 
 
-async def _stream_watch_lines(
+async def _stream_payment_lines(
     wallet: "Wallet", after: str | None, pending: bool, json: bool
 ) -> AsyncGenerator[str]:
     if pending:

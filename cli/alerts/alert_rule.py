@@ -26,7 +26,7 @@ class Severity(StrEnum):
 _RECENTLY_STARTED: Final = "on (network, node) time() - process_start_time_seconds < 600"
 
 
-def counter_increase(counter: str, by: str = "") -> str:
+def build_counter_increase_query(counter: str, by: str = "") -> str:
     """Return a PromQL expression for a counter's increase over ten minutes, where it is positive.
     `by` lists the labels to sum by.
 

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from tallystick.cli.alerts.alert_rule import AlertRule, Severity, counter_increase
+from tallystick.cli.alerts.alert_rule import AlertRule, Severity, build_counter_increase_query
 
 BOOKS_ALARMS: Final = (
     AlertRule(
@@ -69,7 +69,7 @@ BOOKS_ALARMS: Final = (
     AlertRule(
         "CacheSilent",
         Severity.TICKET,
-        counter_increase("tallystick_books_cache_errors_total"),
+        build_counter_increase_query("tallystick_books_cache_errors_total"),
         600,
         "{{ $labels.node }} cannot use its Redis cache",
         "{{ $value | humanize }} Redis requests failed in the last ten minutes. The books "
@@ -78,7 +78,7 @@ BOOKS_ALARMS: Final = (
     AlertRule(
         "CacheForged",
         Severity.PAGE,
-        counter_increase("tallystick_books_cache_refused_total"),
+        build_counter_increase_query("tallystick_books_cache_refused_total"),
         0,
         "Unauthorized writes to the Redis cache of {{ $labels.node }}",
         "{{ $value | humanize }} entries read in the last ten minutes were not written by "

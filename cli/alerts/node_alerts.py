@@ -6,7 +6,7 @@ separate alerts, which Alertmanager inhibits (`prometheus_config`).
 
 from typing import Final
 
-from tallystick.cli.alerts.alert_rule import AlertRule, Severity, counter_increase
+from tallystick.cli.alerts.alert_rule import AlertRule, Severity, build_counter_increase_query
 
 NODE_ALARMS: Final = (
     AlertRule(
@@ -166,7 +166,7 @@ NODE_ALARMS: Final = (
     AlertRule(
         "PeerTalksGarbage",
         Severity.TICKET,
-        counter_increase("tallystick_peer_garbage_total"),
+        build_counter_increase_query("tallystick_peer_garbage_total"),
         0,
         "{{ $labels.node }} is receiving malformed messages from validator {{ $labels.peer }}",
         "{{ $value | humanize }} frames could not be parsed in the last ten minutes.",
@@ -191,7 +191,9 @@ NODE_ALARMS: Final = (
     AlertRule(
         "AnswersFail",
         Severity.TICKET,
-        counter_increase('tallystick_http_requests_total{status="500"}', by="network, node, route"),
+        build_counter_increase_query(
+            'tallystick_http_requests_total{status="500"}', by="network, node, route"
+        ),
         0,
         "{{ $labels.node }} is returning server errors for {{ $labels.route }}",
         "{{ $value | humanize }} responses in the last ten minutes had status 500, which "
@@ -209,7 +211,7 @@ NODE_ALARMS: Final = (
     AlertRule(
         "LogLinesLost",
         Severity.TICKET,
-        counter_increase("tallystick_log_lines_dropped_total"),
+        build_counter_increase_query("tallystick_log_lines_dropped_total"),
         0,
         "The log of {{ $labels.node }} has gaps",
         "{{ $value | humanize }} lines were dropped in the last ten minutes. The node itself "

@@ -134,7 +134,7 @@ def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json =
         wait: Wait = "ordered" if isinstance(transaction, Instruction) else "final"
         if isinstance(transaction, RaiseLevel):
             await warn_of_outdated_clients(wallet, transaction.level)
-        if isinstance(transaction, Transfer | Payment | Instruction) and _has_commitment(
+        if isinstance(transaction, Transfer | Payment | Instruction) and _has_payload_commitment(
             transaction
         ):
             # A request can outlive the ledger's memory of the id that paid it.
@@ -194,7 +194,7 @@ def review(
             typer.echo("\n".join(map(escape_controls, lines)))
 
 
-def _has_commitment(payment: Transfer | Payment | Instruction) -> bool:
+def _has_payload_commitment(payment: Transfer | Payment | Instruction) -> bool:
     return any(payment.payload_root if isinstance(payment, Transfer) else payment.request)
 
 

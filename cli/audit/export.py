@@ -54,7 +54,7 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
         with _open_block_source(sources, as_json) as source:
             exporter = Exporter(folder, source.history.genesis, source, through, display)
             if not as_json:
-                exporter.on_day = _print_day
+                exporter.on_day = _print_exported_day
             try:
                 exporter.run()
             except (ReplayError, Mismatch) as error:
@@ -94,7 +94,7 @@ def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bo
     try:
         verifier = ExportVerifier(folder, read_genesis(genesis), through, display)
         if not as_json:
-            verifier.on_day = _print_day
+            verifier.on_day = _print_exported_day
         verifier.run()
     except Mismatch as error:
         problem = _describe_problem(error)
@@ -156,7 +156,7 @@ def _describe_problem(error: ReplayError | Mismatch) -> dict[str, object]:
     }
 
 
-def _print_day(manifest: Manifest) -> None:
+def _print_exported_day(manifest: Manifest) -> None:
     line = (
         f"{manifest.day}: blocks {manifest.first_height:,} to {manifest.last_height:,}, "
         f"{manifest.tables['transactions'].rows:,} transactions"

@@ -54,7 +54,7 @@ def open_history(
     unique_folders = {path.resolve(): path for path in (*folders, *optional_folders)}
     with ExitStack() as stack:
         for resolved_path, folder in unique_folders.items():
-            has_content = _add_folder(history, folder, keys, stack)
+            has_content = _add_sources_from_folder(history, folder, keys, stack)
             if not has_content and resolved_path in required_paths:
                 raise OperationalError(
                     f"{folder} does not contain a ledger, a backup, an archive or snapshots"
@@ -62,7 +62,7 @@ def open_history(
         yield history, keys
 
 
-def _add_folder(history: History, folder: Path, keys: Keys, stack: ExitStack) -> bool:
+def _add_sources_from_folder(history: History, folder: Path, keys: Keys, stack: ExitStack) -> bool:
     """Add everything that a folder contains, and return whether there was anything."""
     is_backup = (folder / MANIFEST).is_file()
     has_ledger = is_backup or (folder / "ledger").is_dir()

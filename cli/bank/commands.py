@@ -82,7 +82,7 @@ def admit(
     from tallystick.wallet.core.change_description import NameFormatter
 
     async def check_applicant(wallet: "Wallet") -> "PartyDescriptor":
-        applicant = _read_applicant(descriptor, wallet, fingerprint)
+        applicant = _read_applicant_descriptor(descriptor, wallet, fingerprint)
         draft = await wallet.plan_admission(applicant.entry, id=sender.id)
         description = describe_bank_change(draft, wallet.terms, NameFormatter(None))
         if dry_run and sender.json:
@@ -179,7 +179,9 @@ def change_asset(
     )
 
 
-def _read_applicant(path: Path, wallet: "Wallet", fingerprint: str | None) -> "PartyDescriptor":
+def _read_applicant_descriptor(
+    path: Path, wallet: "Wallet", fingerprint: str | None
+) -> "PartyDescriptor":
     """Return a verified descriptor. Raises `BadFile` if it has another fingerprint."""
     from tallystick.wallet.transport.descriptor_file import read_bank_descriptor
 

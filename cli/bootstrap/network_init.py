@@ -20,12 +20,12 @@ from tallystick.cli.bootstrap.tokens import (
     SUPERVISOR_ISSUERS,
     create_issuer,
     issue_token,
-    write_private,
+    write_private_file,
     write_supervisor_issuers,
 )
 from tallystick.cli.bootstrap.validator_keys import MemberKeys, create_member_keys
 from tallystick.network.handshake import OBSERVER_ID_MIN
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.genesis import (
@@ -195,7 +195,7 @@ def create_network(plan: NetworkPlan, now_ms: int) -> CreatedNetwork:
     (observer_dir / "keys").mkdir(parents=True, mode=0o700)
     (observer_dir / "data").mkdir(mode=0o700)
     create_key_file(observer_dir / "keys" / "storage.key")
-    observer_key_hash = create_identity(
+    observer_key_hash = create_tls_identity(
         REGULATOR, observer_dir / "keys" / "tls.key", observer_dir / "keys" / "tls.crt"
     )
     genesis = _build_genesis(plan, members, tuple(_create_wallets(plan)), now_ms)
@@ -269,8 +269,8 @@ def _create_wallets(plan: NetworkPlan) -> Iterator[ParticipantEntry]:
         password = secrets.token_urlsafe(18)
         # A random password of 144 bits needs no slow key derivation.
         document = keystore.encrypt(key.secret, password, fast=True)
-        write_private(folder / f"{name}.keystore.json", json.dumps(document).encode())
-        write_private(folder / f"{name}.password", password.encode())
+        write_private_file(folder / f"{name}.keystore.json", json.dumps(document).encode())
+        write_private_file(folder / f"{name}.password", password.encode())
         seed = secrets.token_bytes(16)
         public_key = key.public_key.format(compressed=True)
         threshold = 1
@@ -467,11 +467,11 @@ def _create_tokens(plan: NetworkPlan, network: CreatedNetwork, now_ms: int) -> N
     expires_s = now_ms // 1000 + TOKEN_DAYS * 86_400
     for entry in network.genesis.participants:
         token = issue_token(key, network.chain, entry.name, BANK_SCOPES, entry.id, expires_s)
-        write_private(folder / f"{entry.name}.jwt", token.encode())
+        write_private_file(folder / f"{entry.name}.jwt", token.encode())
         if plan.confidential and entry.name in plan.bank_names:
             name = f"{entry.name}-{BOOKS}"
             token = issue_token(key, network.chain, name, (Scope.READ_OWN,), entry.id, expires_s)
-            write_private(folder / f"{name}.jwt", token.encode())
+            write_private_file(folder / f"{name}.jwt", token.encode())
     service_scopes = {
         OPERATOR: [Scope.OPERATE],
         REGULATOR: [Scope.READ_ALL, Scope.COMPLIANCE],
@@ -480,4 +480,4 @@ def _create_tokens(plan: NetworkPlan, network: CreatedNetwork, now_ms: int) -> N
     }
     for name, scopes in service_scopes.items():
         token = issue_token(key, network.chain, name, scopes, None, expires_s)
-        write_private(folder / f"{name}.jwt", token.encode())
+        write_private_file(folder / f"{name}.jwt", token.encode())

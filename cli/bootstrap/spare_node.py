@@ -17,7 +17,7 @@ from typing import Final
 
 from tallystick.cli.bootstrap.validator_keys import MemberKeys, create_member_keys
 from tallystick.common.key_source import ExternalKey
-from tallystick.network.transport.peer_connections import find_pin_error
+from tallystick.network.transport.peer_connections import find_pinned_certificate_error
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_from_json
@@ -59,7 +59,7 @@ class PreparedSpare:
     """
 
 
-def _check_spare_approved(old_config: NodeConfig, spare_id: int) -> None:
+def _check_spare_id_owner(old_config: NodeConfig, spare_id: int) -> None:
     """Raise `OperationalError` if the genesis document reserves the replacement node's validator id
     for another bank.
 
@@ -110,18 +110,18 @@ def prepare_spare(
             "this validator's vote key is in a token; pass --vote-key with a pkcs11: URI that has "
             "a new label"
         )
-    _check_spare_approved(old_config, spare_id)
+    _check_spare_id_owner(old_config, spare_id)
     peer_port = peer_port or old_config.peer_port
     api_port = api_port or old_config.api_port
     overrides = {"id": spare_id, "peer_port": peer_port, "api_port": api_port}
     config_text = _update_toml_settings(
         old_config.source.read_text("utf-8-sig"), {**_NODE_LOCAL_PATHS, **overrides}
     )
-    key_sources = [_localize_key_source(source) for source in old_config.storage.sources]
+    key_sources = [_relocate_key_source(source) for source in old_config.storage.sources]
     for old_source, source in zip(old_config.storage.sources, key_sources, strict=True):
         config_text = config_text.replace(old_source, source)
     keys = create_member_keys(
-        folder, old_config.name, vote_key_uri, lambda _: _provide_storage_key(key_sources, folder)
+        folder, old_config.name, vote_key_uri, lambda _: _ensure_storage_key(key_sources, folder)
     )
     if keys.vote_key_uri:
         config_text = _update_toml_settings(config_text, {"vote_key": keys.vote_key_uri})
@@ -139,14 +139,14 @@ def prepare_spare(
     return PreparedSpare(folder, keys, peer_table, _find_missing_file_errors(folder / "node.toml"))
 
 
-def _localize_key_source(source: str) -> str:
+def _relocate_key_source(source: str) -> str:
     """Return the source of a storage key, with an absolute key file moved into `keys/`."""
     kind, _, path = source.partition(":")
     is_absolute_file = kind == "file" and Path(path).is_absolute()
     return f"file:{Path('keys', Path(path).name)}" if is_absolute_file else source
 
 
-def _provide_storage_key(sources: Sequence[str], folder: Path) -> KeyEncryptionKey | None:
+def _ensure_storage_key(sources: Sequence[str], folder: Path) -> KeyEncryptionKey | None:
     """Create the new node's storage key files, and return the key that will encrypt its data.
 
     Returns None if that key is kept elsewhere and is unavailable to this command.
@@ -219,6 +219,8 @@ def _find_missing_file_errors(path: Path) -> tuple[str, ...]:
     except ConfigError as error:
         return tuple(error.errors)
     pin_errors = [
-        reason for peer in load_peers(settings) if (reason := find_pin_error(peer)) is not None
+        reason
+        for peer in load_peers(settings)
+        if (reason := find_pinned_certificate_error(peer)) is not None
     ]
     return (*settings.validate(), *pin_errors)

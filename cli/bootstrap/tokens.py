@@ -27,7 +27,7 @@ def create_issuer(folder: Path) -> ECKey:
     `jwks.json`.
     """
     key = ECKey.generate_key("P-256", auto_kid=True)
-    write_private(folder / "issuer.key", key.as_pem(private=True))
+    write_private_file(folder / "issuer.key", key.as_pem(private=True))
     public_jwk = {**key.as_dict(private=False), "alg": "ES256", "use": "sig"}
     (folder / "jwks.json").write_text(json.dumps({"keys": [public_jwk]}, indent=2) + "\n")
     return key
@@ -125,7 +125,7 @@ def issue_token(
     return jwt.encode({"alg": "ES256", "kid": str(key.kid)}, claims, key)
 
 
-def write_private(path: Path, content: bytes) -> None:
+def write_private_file(path: Path, content: bytes) -> None:
     """Create a file with mode 0600, failing if it already exists."""
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     with os.fdopen(fd, "wb") as file:

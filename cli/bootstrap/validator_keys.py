@@ -12,7 +12,7 @@ from urllib.parse import quote
 from tallystick.common.key_source import ExternalKey, parse_key_source
 from tallystick.network.pkcs11_session import TokenUri
 from tallystick.network.pkcs11_signing import ED25519, generate_token_key
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.node_keys import FIRST_STORAGE_KEY
 from tallystick.node.runtime.checkpoint_key import write_checkpoint_key
@@ -61,7 +61,7 @@ def create_storage_key(keys_dir: Path) -> KeyEncryptionKey:
 def parse_vote_key_uri(uri: str, name: str) -> TokenUri:
     """Parse the value of `--vote-key`. Raises `OperationalError` unless it is a PKCS#11 URI."""
     source = parse_key_source(uri.replace("{name}", quote(name)))
-    if not isinstance(source, ExternalKey) or not source.is_in_token:
+    if not isinstance(source, ExternalKey) or not source.is_pkcs11:
         raise OperationalError("--vote-key must be a pkcs11: URI; omit it to create a key file")
     return TokenUri.parse(source)
 
@@ -100,5 +100,5 @@ def create_member_keys(
         portable_uri = token_key.uri.to_portable_uri()
     GuardFile.create(keys_dir / "guard")
     checkpoint_key, possession = write_checkpoint_key(keys_dir / "checkpoint.key", protect)
-    tls_key_hash = create_identity(name, keys_dir / "tls.key", keys_dir / "tls.crt")
+    tls_key_hash = create_tls_identity(name, keys_dir / "tls.key", keys_dir / "tls.crt")
     return MemberKeys(vote_key, tls_key_hash, checkpoint_key, possession, portable_uri)

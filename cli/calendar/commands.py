@@ -166,7 +166,9 @@ def set_(
         preview = _describe_renewal(asset, renewal, holiday_file, resolve_time_zone(hours.zone))
         if renewal.refusal and not dry_run:
             raise Refused(RejectReason.BAD_FIELD, f"{renewal.refusal}, or {_REPLACE_HINT}")
-        return await _show_and_sign(wallet, sender, asset, renewal.days, preview, dry_run, yes)
+        return await _preview_and_send_change(
+            wallet, sender, asset, renewal.days, preview, dry_run, yes
+        )
 
     sender.send(renew_calendar)
 
@@ -177,7 +179,9 @@ def clear(asset: Asset, dry_run: DryRun = False, yes: Yes = False, *, sender: Se
     """Remove the business days that have not opened, so that the asset settles around the clock."""
     lines = [f"{asset} will settle around the clock after the current business day."]
     preview = _Preview(lines, {"days": []})
-    sender.send(lambda wallet: _show_and_sign(wallet, sender, asset, (), preview, dry_run, yes))
+    sender.send(
+        lambda wallet: _preview_and_send_change(wallet, sender, asset, (), preview, dry_run, yes)
+    )
 
 
 @app.command()
@@ -227,7 +231,7 @@ def extend(
     sender.send(prepare_extension)
 
 
-async def _show_and_sign(
+async def _preview_and_send_change(
     wallet: "Wallet",
     sender: Sender,
     asset: str,
@@ -290,11 +294,11 @@ def _format_dates(dates: Sequence[date]) -> str:
 def _read_holidays(texts: Sequence[str], file: Path | None, order: DateOrder) -> HolidayFile:
     """Combine the holidays from the command line with those in `file`."""
     from tallystick.wallet.core.payment_table import read_tables
-    from tallystick.wallet.transport.network_file import read_bounded
+    from tallystick.wallet.transport.network_file import read_size_limited_file
 
     holidays = HolidayFile()
     if file is not None:
-        content = read_bounded(file, HOLIDAYS_BYTES_MAX + 1)
+        content = read_size_limited_file(file, HOLIDAYS_BYTES_MAX + 1)
         if len(content) > HOLIDAYS_BYTES_MAX:
             hint = "Pass a file with one holiday per row."
             raise BadFile(f"{file} is larger than 1 MB", hint=hint)

@@ -100,7 +100,7 @@ def access_log(
     from tallystick.services.books.database.store.access_log import (
         OPERATOR_AUTHOR,
         Access,
-        append_access,
+        append_access_log_entry,
     )
 
     async def show_entries(books: "Books", _: "BooksConfig") -> None:
@@ -108,7 +108,7 @@ def access_log(
         query = AccessQuery(user, before=before, limit=limit)
         page = await books.database.read(list_access_entries, books.keys, institution_id, query)
         view_record = Access(institution_id, unix_ms(), OPERATOR_AUTHOR, "view", "access log")
-        await books.database.write_durably(append_access, view_record)
+        await books.database.write_durably(append_access_log_entry, view_record)
         lines = []
         for entry in page.entries:
             digest = entry.digest if entry.action == "export" else ""
@@ -138,11 +138,15 @@ def verify_access_log(
     Only --head detects that the whole log was rewritten or restored from an older backup.
     """
     require_books()
-    from tallystick.services.books.compliance.cases.access_log_queries import verify_log
+    from tallystick.services.books.compliance.cases.access_log_queries import (
+        verify_access_log_chain,
+    )
 
     async def check_log(books: "Books", _: "BooksConfig") -> None:
         institution_id = _resolve_institution(await books.load_banks(), institution)
-        result = await books.database.read(verify_log, books.keys, institution_id, head)
+        result = await books.database.read(
+            verify_access_log_chain, books.keys, institution_id, head
+        )
         if result.error is not None:
             raise CommandError("NOT_VERIFIED", f"the access log is not intact: {result.error}")
         lines = f"{result.entries:,} entries verified", f"head: {result.head}"

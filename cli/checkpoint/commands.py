@@ -80,16 +80,16 @@ def verify(
                         "a JSON checkpoint document has no cosignatures; to check witnesses, "
                         "verify the note (the checkpoint's signed text form) instead",
                     )
-                document = checkpoints.document_from_bytes(content)
+                document = checkpoints.checkpoint_from_bytes(content)
                 result = checkpoints.verify_checkpoint(document, trusted_genesis)
                 checks = list(result.checks)
                 summary = _summarize_checkpoint(document)
             else:
                 note = parse_note(content)
                 epochs = (
-                    () if by is None else checkpoints.document_from_bytes(read_proof(by)).epochs
+                    () if by is None else checkpoints.checkpoint_from_bytes(read_proof(by)).epochs
                 )
-                checks = _verify_note(note, trusted_genesis, witness_keys, epochs)
+                checks = _verify_checkpoint_signatures(note, trusted_genesis, witness_keys, epochs)
                 summary = {
                     "height": note.head.size - 1,
                     "link": None,
@@ -129,11 +129,14 @@ def audit(
     from tallystick.cli.checkpoint.tile_source import make_tile_fetcher
     from tallystick.cli.wallet_support.proof_files import read_proof
     from tallystick.network.proofs.checkpoints import (
-        document_from_bytes,
-        log_origin,
+        checkpoint_from_bytes,
+        transparency_log_origin,
         verify_checkpoint,
     )
-    from tallystick.network.proofs.log_tiles import fetch_verified_block_hash, verify_log_growth
+    from tallystick.network.proofs.log_tiles import (
+        fetch_verified_block_hash,
+        verify_log_consistency,
+    )
     from tallystick.network.proofs.signed_notes import parse_note
     from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Check
     from tallystick.network.wire.errors import Refused
@@ -143,7 +146,7 @@ def audit(
         trusted_genesis = load_genesis_file(genesis)
         fetch = make_tile_fetcher(tiles)
         try:
-            document = document_from_bytes(fetch("checkpoint.json"))
+            document = checkpoint_from_bytes(fetch("checkpoint.json"))
             result = verify_checkpoint(document, trusted_genesis)
             checks = list(result.checks)
             if result.ok:
@@ -157,7 +160,7 @@ def audit(
                 checks.append(Check("tiles", True, message))
                 if since is not None:
                     old_head = parse_note(read_proof(since)).head
-                    verify_log_growth(fetch, old_head, head)
+                    verify_log_consistency(fetch, old_head, head)
                     message = (
                         f"the earlier history of {old_head.size} blocks is a prefix of this one"
                     )
@@ -165,7 +168,7 @@ def audit(
         except Refused as refusal:
             hint = "Do not trust these files. Try another source for the same network."
             error = Untrusted(
-                f"{tiles} of {log_origin(trusted_genesis)} does not verify: {refusal.detail}",
+                f"{tiles} of {transparency_log_origin(trusted_genesis)} does not verify: {refusal.detail}",
                 hint=hint,
             )
             exit_with_error(error, json, EXIT_NOT_VERIFIED)
@@ -185,7 +188,7 @@ def _summarize_checkpoint(document: "CheckpointDocument") -> dict[str, int | byt
     }
 
 
-def _verify_note(
+def _verify_checkpoint_signatures(
     note: "SignedNote",
     genesis: "Genesis",
     witnesses: "list[NoteKey]",

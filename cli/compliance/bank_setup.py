@@ -25,7 +25,7 @@ from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
 from tallystick.common.key_source import ExternalKey
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.compliance.screening.hits import set_dual_clearing
+from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
 from tallystick.services.books.compliance.screening.lists import list_versions
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud import model_builder
@@ -42,7 +42,7 @@ from tallystick.services.fraud.model_approval import (
     record_decision,
 )
 from tallystick.services.fraud.monitoring.workspace import Workspace
-from tallystick.services.fraud.screening.administration import check_tables
+from tallystick.services.fraud.screening.administration import require_migrated_tables
 from tallystick.services.fraud.screening.embargoes import parse_countries, replace_embargoes
 from tallystick.services.fraud.screening.entries import SanctionsList
 from tallystick.services.fraud.screening.list_import import READERS, check_list_name, import_list
@@ -63,7 +63,9 @@ class BankSetup:
 
     def __init__(self, options: SetupOptions, report: Callable[[str], None]) -> None:
         self._options, self._report = options, report
-        self._lists = {name.lower(): _read_list(name, path) for name, path in options.lists.items()}
+        self._lists = {
+            name.lower(): _read_sanctions_list(name, path) for name, path in options.lists.items()
+        }
         self._embargoes = parse_countries(options.embargoes) if options.embargoes else []
         self._wallet = options.wallet.create_wallet(key=True)
         self._signer = cast(SigningKey, self._wallet.signer)  # a keystore or an external key
@@ -106,7 +108,7 @@ class BankSetup:
                 await self._import_lists(books)
                 if is_new and len(options.officers) > 1:
                     await books.database.write_durably(
-                        set_dual_clearing, self._bank, True, unix_ms()
+                        set_dual_approval_to_clear, self._bank, True, unix_ms()
                     )
                     self._report("Clearing a hit now requires two officers.")
                 if is_new:
@@ -152,10 +154,10 @@ class BankSetup:
     async def _check_books(self, books: Books, config: FraudConfig) -> None:
         if books.genesis != self._wallet.network.genesis:
             raise OperationalError(f"{config.books} belongs to another network")
-        await books.database.read(check_tables)
+        await books.database.read(require_migrated_tables)
         load_feature_settings(config, books)
         in_force = await books.database.read(list_versions, self._bank)
-        if not self._lists and not any(version.has_names for version in in_force):
+        if not self._lists and not any(version.is_name_list for version in in_force):
             raise OperationalError(
                 f"{self._bank_name} has no sanctions list, so no payment could be screened; pass "
                 "one with --list, such as --list ofac-sdn=downloads/"
@@ -257,7 +259,7 @@ class BankSetup:
         return model
 
 
-def _read_list(name: str, path: str) -> SanctionsList:
+def _read_sanctions_list(name: str, path: str) -> SanctionsList:
     check_list_name(name.lower())
     return READERS.get(name.lower(), READERS["opensanctions"])(Path(path).expanduser())
 

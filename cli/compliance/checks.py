@@ -20,10 +20,10 @@ from tallystick.cli.doctor.findings import (
 )
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.compliance.screening.hits import requires_dual_clearing
+from tallystick.services.books.compliance.screening.hits import requires_dual_approval_to_clear
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.queries.active_limits import get_protocol_level
-from tallystick.services.books.queries.name_lookup import lookup_participant
+from tallystick.services.books.queries.name_lookup import lookup_account_bank
 from tallystick.services.fraud.config import FraudConfig, load_config, open_books_database
 from tallystick.services.fraud.features import VERSION
 from tallystick.services.fraud.model_approval import read_approval_state
@@ -31,8 +31,8 @@ from tallystick.services.fraud.models.model_store import load_model
 from tallystick.services.fraud.monitoring.rule_store import RuleStore, genesis_decimals
 from tallystick.services.fraud.screening.administration import (
     BankStatus,
-    check_tables,
     read_bank_status,
+    require_migrated_tables,
     resolve_bank,
 )
 from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
@@ -60,16 +60,18 @@ async def check_bank(path: Path, bank_text: str) -> list[Finding]:
     config = load_config(path)
     books = open_books_database(config)
     try:
-        await books.database.read(check_tables)
+        await books.database.read(require_migrated_tables)
         bank = await books.run_query(_find_bank, config, bank_text)
         name = (await books.load_banks()).name_of(bank)
         checks = _BankChecks(config, format_config_option(path), bank, name, books)
         return [
             *await books.run_query(lambda snapshot: list(checks.check_ledger(snapshot))),
             await checks.check_connection(),
-            *checks.check_lists(await books.database.read(read_bank_status, bank)),
-            checks.check_names(await count_unnamed_customers(books, config, path, bank)),
-            checks.check_dual_clearing(await books.database.read(requires_dual_clearing, bank)),
+            *checks.check_sanctions_lists(await books.database.read(read_bank_status, bank)),
+            checks.check_customer_names(await count_unnamed_customers(books, config, path, bank)),
+            checks.check_hit_dual_approval(
+                await books.database.read(requires_dual_approval_to_clear, bank)
+            ),
             checks.check_monitoring(),
             checks.check_model(),
         ]
@@ -87,7 +89,7 @@ async def count_unnamed_customers(books: Books, config: FraudConfig, path: Path,
 def _find_bank(snapshot: ReadSnapshot, config: FraudConfig, bank_text: str) -> int:
     if bank_text:
         return resolve_bank(snapshot.banks, bank_text)
-    if (bank := lookup_participant(snapshot, bytes.fromhex(config.account))) is None:
+    if (bank := lookup_account_bank(snapshot, bytes.fromhex(config.account))) is None:
         raise OperationalError(
             "the books service does not know the `account` in fraud.toml; check that the service "
             "is running, or name your bank with --bank"
@@ -157,11 +159,11 @@ class _BankChecks:
         build_finding = warning_finding if validators.connected else error_finding
         return build_finding("service", message, "See the fraud service's log for the reason.")
 
-    def check_lists(self, status: BankStatus) -> Iterator[Finding]:
+    def check_sanctions_lists(self, status: BankStatus) -> Iterator[Finding]:
         """Check the sanctions lists, the embargoes and the undecided hits."""
         now_ms = unix_ms()
         bank_options = f"--bank {self._name}{self._config_option}"
-        name_lists = [version for version in status.lists if version.has_names]
+        name_lists = [version for version in status.lists if version.is_name_list]
         if problem := status.describe_problem(now_ms):
             yield error_finding("lists", problem)
         else:
@@ -179,7 +181,7 @@ class _BankChecks:
             message = f"Hits that await a decision: {open_count:,}."
             yield warning_finding("hits", message, "tallystick hits list --token-file FILE")
 
-    def check_names(self, unnamed_count: int) -> Finding:
+    def check_customer_names(self, unnamed_count: int) -> Finding:
         remedy = f"tallystick payees import FILE --as {self._name}"
         if not self._config.require_payee_name:
             message = "A payee without a name can be paid without being screened."
@@ -195,7 +197,7 @@ class _BankChecks:
         message += " Their holders can pay without being screened."
         return error_finding("customers", message, f"{remedy}, and set require_payer_name = true")
 
-    def check_dual_clearing(self, is_required: bool) -> Finding:
+    def check_hit_dual_approval(self, is_required: bool) -> Finding:
         if is_required:
             return ok_finding("clearing", "Clearing a hit needs two officers.")
         bank_options = f"--bank {self._name}{self._config_option}"
@@ -212,13 +214,13 @@ class _BankChecks:
             if state.active and (rules := store.load(state.active).rules):
                 return ok_finding("monitoring", f"Active rules: {len(rules)}.")
             if state.shadow:
-                remedy = self._format_approval(f"rules activate {state.shadow[:12]}")
+                remedy = self._format_approval_command(f"rules activate {state.shadow[:12]}")
         return warning_finding("monitoring", "No monitoring rule is active.", remedy)
 
     def check_model(self) -> Finding:
         config = self._config
         state = read_approval_state(config.models, config.keys, config.trusted_until)
-        remedy = self._format_approval(
+        remedy = self._format_approval_command(
             f"approve {state.shadow[:12]}" if state.shadow else f"train --features {VERSION}"
         )
         if state.active is None:
@@ -229,5 +231,5 @@ class _BankChecks:
             return warning_finding("model", f"{message} Version {VERSION} detects more.", remedy)
         return ok_finding("model", message)
 
-    def _format_approval(self, arguments: str) -> str:
+    def _format_approval_command(self, arguments: str) -> str:
         return f"tallystick fraud {arguments} --as OFFICER --keystore FILE{self._config_option}"

@@ -69,14 +69,14 @@ def show(
 
 
 def _build_controls_document(controls: "AccountControls", terms: "Terms") -> dict[str, Any]:
-    from tallystick.contracts.aml.explanations import explain_control
+    from tallystick.contracts.aml.explanations import explain_control_finding
 
     own_controls = controls.own
     customer_accounts = controls.customer.members if controls.customer else ()
     findings = []
     for finding in own_controls.incoming:
         format_amount = partial(format_grouped_amount, asset=finding.asset, terms=terms)
-        explanation = explain_control(finding, format_amount)
+        explanation = explain_control_finding(finding, format_amount)
         findings.append(f"block {finding.height}, payment {finding.payment.hex()}: {explanation}")
     return {
         "account": controls.account.hex(),
@@ -294,7 +294,7 @@ def starter(
 def gaps(*, reader: Reader, json: Json = False) -> None:
     """List the older rules that a plain transfer avoids, as a change file that closes the gaps."""
     with report_errors(json):
-        text = reader.run(build_gap_closing_file, key=False)
+        text = reader.run(render_avoidable_rules_fix, key=False)
         if json:
             show_json({"change_file": text or None})
         elif text:
@@ -303,7 +303,7 @@ def gaps(*, reader: Reader, json: Json = False) -> None:
             typer.echo("every rule applies to every kind of payment", err=True)
 
 
-async def build_gap_closing_file(wallet: "Wallet") -> str:
+async def render_avoidable_rules_fix(wallet: "Wallet") -> str:
     """Return the change file that replaces all avoidable rules, or "" if there are none."""
     from tallystick.network.proofs.governance_records import decode_limits
     from tallystick.wallet.core.avoidable_rules import build_replacement_file, find_avoidable_rules

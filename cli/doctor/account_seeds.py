@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from tallystick.cli.doctor.findings import Finding, ok_finding, unchecked_finding, warning_finding
-from tallystick.cli.doctor.key_recovery import diagnose_standing
+from tallystick.cli.doctor.key_recovery import diagnose_bank_status
 from tallystick.network.wire.bank_directory import Bank
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND, SEEDS_LEVEL
@@ -23,7 +23,7 @@ def diagnose_seeds(network: Path, token_file: Path) -> list[Finding]:
         is_client = token_file.suffix == ".toml"
         token = AppToken.load(token_file) if is_client else read_secret_text(token_file).strip()
         async with Wallet.connect(network, token=token) as wallet:
-            return await _check_readable_banks(wallet)
+            return await _check_root_account_seeds(wallet)
 
     try:
         return asyncio.run(connect_and_check())
@@ -31,7 +31,7 @@ def diagnose_seeds(network: Path, token_file: Path) -> list[Finding]:
         return [unchecked_finding(_SUBJECT, error.message, error.hint)]
 
 
-async def _check_readable_banks(wallet: Wallet) -> list[Finding]:
+async def _check_root_account_seeds(wallet: Wallet) -> list[Finding]:
     level = (await wallet.level()).level
     findings, refusal = [], ""
     for bank in await wallet.learn_banks():
@@ -40,13 +40,13 @@ async def _check_readable_banks(wallet: Wallet) -> list[Finding]:
         except Denied as error:
             refusal = error.message
         else:
-            findings.append(_describe_seed(bank, is_public, level))
+            findings.append(_build_seed_finding(bank, is_public, level))
             if level >= SEEDS_LEVEL:
-                findings += diagnose_standing(await wallet.bank_standing(bank.id))
+                findings += diagnose_bank_status(await wallet.bank_standing(bank.id))
     return findings or [unchecked_finding(_SUBJECT, refusal, "use a bank's token with read:own")]
 
 
-def _describe_seed(bank: Bank, is_public: bool, level: int) -> Finding:
+def _build_seed_finding(bank: Bank, is_public: bool, level: int) -> Finding:
     subject = f"{_SUBJECT} of {bank.name}"
     if not is_public:
         return ok_finding(subject, "replaced")

@@ -77,7 +77,7 @@ def diagnose_bank_access(network_path: Path, token_file: Path) -> list[Finding]:
 
     async def connect_and_check(network: NetworkFile) -> list[Finding]:
         async with Wallet(network, token=load_token_file(token_file)) as wallet:
-            return await _check_servers(wallet)
+            return await _check_server_confidentiality(wallet)
 
     try:
         network = NetworkFile.load(network_path)
@@ -86,7 +86,7 @@ def diagnose_bank_access(network_path: Path, token_file: Path) -> list[Finding]:
         return [unchecked_finding(_SUBJECT, str(error))]
 
 
-async def _check_servers(wallet: Wallet) -> list[Finding]:
+async def _check_server_confidentiality(wallet: Wallet) -> list[Finding]:
     """Check that no node or full books service shows other banks' data to the wallet's token."""
     network = wallet.network
     bank = parse_token_bank(await wallet.endpoints.credentials.get_bearer_token())
@@ -102,8 +102,11 @@ async def _check_servers(wallet: Wallet) -> list[Finding]:
                 return [error_finding(_SUBJECT, message, "replace it with an operator's validator")]
             return [ok_finding(_SUBJECT, f"{message}; it must be a neutral operator")]
         results = await asyncio.gather(
-            *(_check_node(nodes, node, node.entry in network.observers) for node in nodes.all),
-            *(_check_full_books(books, server, root_account) for server in books.all),
+            *(
+                _check_node_confidentiality(nodes, node, node.entry in network.observers)
+                for node in nodes.all
+            ),
+            *(_check_books_confidentiality(books, server, root_account) for server in books.all),
         )
     finally:
         await nodes.close()
@@ -145,7 +148,9 @@ async def _has_validator(wallet: Wallet, bank: int) -> bool:
     return any(member.participant == bank for member in members)
 
 
-async def _check_node(nodes: Endpoints, node: Endpoint, is_observer: bool) -> Finding | None:
+async def _check_node_confidentiality(
+    nodes: Endpoints, node: Endpoint, is_observer: bool
+) -> Finding | None:
     """Return a finding unless the node withholds blocks and state paths from a bank's token."""
     subject = f"{_SUBJECT} of {node.name}"
     try:
@@ -167,7 +172,9 @@ async def _check_node(nodes: Endpoints, node: Endpoint, is_observer: bool) -> Fi
     return error_finding(subject, message, "its operator must set confidential = true in node.toml")
 
 
-async def _check_full_books(books: Endpoints, server: Endpoint, account: str) -> Finding | None:
+async def _check_books_confidentiality(
+    books: Endpoints, server: Endpoint, account: str
+) -> Finding | None:
     subject = f"{_SUBJECT} of {server.name}"
     try:
         response = await books.call(server, "GET", f"/v1/accounts/{account}/balances")

@@ -47,13 +47,15 @@ def diagnose_disk(
     folder: Path, measure: Callable[[Path], list[float]] | None = None
 ) -> Iterator[Finding]:
     """Yield the findings for the disk that holds `folder`, which may not exist yet."""
-    existing_folder = next(path for path in (folder, *folder.parents) if _is_visible(path))
+    existing_folder = next(
+        path for path in (folder, *folder.parents) if _is_accessible_directory(path)
+    )
     yield _check_file_system(existing_folder)
     yield _check_free_space(existing_folder)
     yield _check_sync_latency(existing_folder, measure or measure_synced_writes)
 
 
-def _is_visible(folder: Path) -> bool:
+def _is_accessible_directory(folder: Path) -> bool:
     """Return whether the directory exists and this user can see it.
 
     If not, the caller can check its parent, which is most likely on the same disk.

@@ -7,7 +7,7 @@ from tallystick.cli.wallet_support.output import format_timestamp
 from tallystick.wallet.core.bank_changes import BankStanding
 
 
-def diagnose_standing(bank: BankStanding) -> Iterator[Finding]:
+def diagnose_bank_status(bank: BankStanding) -> Iterator[Finding]:
     """Yield a finding on the bank's root key recovery, and one if it is not active."""
     show_command = f"tallystick bank show {bank.id}"
     if bank.status != "active":

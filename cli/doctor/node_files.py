@@ -97,7 +97,7 @@ def diagnose_node(settings: NodeConfig) -> Iterator[Finding]:
         return
     yield ownership_finding
     check_result = run_check_as_user(uid, gid, settings.source.resolve())
-    yield from _convert_check_result(settings, check_result)
+    yield from _node_check_to_findings(settings, check_result)
     yield _check_certificate_expiry(settings.tls_certificate)
     if settings.vote_key is not None:
         yield _ask_about_key_backup(settings)
@@ -186,7 +186,7 @@ def _get_user_name(uid: int) -> str:
         return f"user {uid}"
 
 
-def _convert_check_result(settings: NodeConfig, result: NodeCheckResult) -> Iterator[Finding]:
+def _node_check_to_findings(settings: NodeConfig, result: NodeCheckResult) -> Iterator[Finding]:
     """Convert the result of `node check` into findings, naming the process that occupies a port."""
     addresses = [(settings.peer_host, settings.peer_port), (settings.api_host, settings.api_port)]
     ports_by_prefix = {f"cannot listen on {host}:{port}:": port for host, port in addresses}

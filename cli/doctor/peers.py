@@ -24,7 +24,7 @@ from tallystick.cli.doctor.findings import (
 from tallystick.network.handshake import should_dial
 from tallystick.network.transport.dialer import DIAL_SECONDS_MAX, PATH
 from tallystick.network.transport.https_client import BadHttpResponse, HttpsClient
-from tallystick.network.transport.peer_connections import Peer, find_pin_error
+from tallystick.network.transport.peer_connections import Peer, find_pinned_certificate_error
 from tallystick.network.transport.tls import Identity, create_client_context
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
@@ -38,7 +38,9 @@ def diagnose_peers(
     """Yield a finding for each peer that has an address. `precision_ms` is the maximum allowed
     clock skew.
     """
-    dialable_peers = [peer for peer in peers if peer.host and find_pin_error(peer) is None]
+    dialable_peers = [
+        peer for peer in peers if peer.host and find_pinned_certificate_error(peer) is None
+    ]
     with ThreadPoolExecutor(CONCURRENT_CHECKS) as pool:
         yield from pool.map(partial(_check_peer, node_id, identity, precision_ms), dialable_peers)
 

@@ -18,7 +18,7 @@ from tallystick.cli.founding.charter import (
     Party,
     check_charter,
 )
-from tallystick.cli.founding.exchange import find_files, read_document
+from tallystick.cli.founding.exchange import find_files_by_format, read_document
 from tallystick.cli.onboarding.node_descriptors import Invitation, build_node_descriptor
 from tallystick.cli.onboarding.token_issuers import check_token_sources
 from tallystick.network.wire.blocks import Hash
@@ -134,7 +134,7 @@ class Founding(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
 
 def read_charter(path: Path, now_ms: int) -> Charter:
     """Read and check a charter file, or the only charter in an exchange folder."""
-    files = find_files(path, "charter") if path.is_dir() else [path]
+    files = find_files_by_format(path, "charter") if path.is_dir() else [path]
     charters = {read_document(file, Charter, "a charter") for file in files}
     if not charters:
         raise OperationalError(f"{path} has no charter; copy charter.json into it")
@@ -155,7 +155,7 @@ def assemble_founding(exchange: Path, now_ms: int) -> Founding:
     charter = read_charter(exchange, now_ms)
     files: dict[str, Path] = {}
     descriptors: dict[str, PartyDescriptor] = {}
-    for path in find_files(exchange, "descriptor"):
+    for path in find_files_by_format(exchange, "descriptor"):
         descriptor = read_descriptor(path)
         try:
             _check_descriptor(descriptor, charter)
@@ -237,7 +237,7 @@ def collect_countersignatures(founding: Founding, exchange: Path) -> Founding:
     digest = founding.digest
     verified_by_party: dict[str, Countersignature] = {}
     problems: dict[str, str] = {}
-    for path in find_files(exchange, "countersignature"):
+    for path in find_files_by_format(exchange, "countersignature"):
         document = read_document(path, Countersignature, "a countersignature")
         descriptor = founding.get_descriptor(document.party)
         signers = {entry.key for entry in document.signatures if entry.is_valid_for(digest)}

@@ -92,7 +92,7 @@ class Charter(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
             return next(party for party in self.key_holders if party.has_validator)
         return next(party for party in self.parties if party.participant == GOVERNOR)
 
-    def list_hosts(self, party: Party) -> list[Party]:
+    def list_hosting_parties(self, party: Party) -> list[Party]:
         """Return the other parties whose validators accept the tokens of `party`."""
         if self.confidential and party.participant and not party.has_validator:
             return [host for host in self.parties if host.has_validator]
@@ -256,7 +256,12 @@ def check_charter(charter: Charter, now_ms: int) -> None:
     """Raise `OperationalError` with the first reason why no network can be founded on a charter."""
     for party in charter.parties:
         check_party_name(party.name)
-    for find_errors in (_find_name_errors, _find_governor_errors, _find_role_errors, _find_leaks):
+    for find_errors in (
+        _find_name_errors,
+        _find_governor_errors,
+        _find_role_errors,
+        _find_confidentiality_leaks,
+    ):
         if message := next(find_errors(charter), None):
             raise OperationalError(message)
     try:
@@ -303,7 +308,7 @@ def _find_governor_errors(charter: Charter) -> Iterator[str]:
         yield "at least one party that holds a key of the governor must run a validator"
 
 
-def _find_leaks(charter: Charter) -> Iterator[str]:
+def _find_confidentiality_leaks(charter: Charter) -> Iterator[str]:
     """Yield the roles through which a bank on a confidential network would see other banks."""
     for party in charter.parties:
         if not charter.confidential or not party.participant or party.has_validator:

@@ -109,7 +109,7 @@ def write_charter(
 ) -> None:
     """Start founding a network: write its terms and parties to EXCHANGE/charter.json."""
     from tallystick.cli.founding.charter import CharterOptions, build_charter
-    from tallystick.cli.founding.exchange import find_files, write_document
+    from tallystick.cli.founding.exchange import find_files_by_format, write_document
     from tallystick.cli.founding.summary import describe_charter
 
     parameters = Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000)
@@ -131,7 +131,7 @@ def write_charter(
     with exit_on_error(as_json):
         charter = build_charter(options, unix_ms())
         exchange.mkdir(parents=True, exist_ok=True)
-        if file.exists() or find_files(exchange, "charter"):
+        if file.exists() or find_files_by_format(exchange, "charter"):
             raise OperationalError(f"{exchange} already has a charter; specify a new folder")
         write_document(file, charter)
     document = {
@@ -276,7 +276,7 @@ def launch(
     limit_logging_to_errors()
     with exit_on_error(as_json):
         party = PartyFolder.load(folder, password_file)
-        founding = _configure_once(party, exchange)
+        founding = _ensure_founder_config(party, exchange)
         if founding is not None and (start_only or from_snapshot):
             raise OperationalError("--start-only and --from-snapshot are not for founders")
         if configure_only:
@@ -300,7 +300,7 @@ def launch(
     _print_launch_result(party, level, as_json, start_only=start_only)
 
 
-def _configure_once(party: "PartyFolder", exchange: Path | None) -> "Founding | None":
+def _ensure_founder_config(party: "PartyFolder", exchange: Path | None) -> "Founding | None":
     """Write a founder's configuration if it is missing. Return None for a later party."""
     from tallystick.cli.founding import party_config
     from tallystick.cli.founding.assembly import collect_countersignatures

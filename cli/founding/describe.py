@@ -119,12 +119,12 @@ def describe(
     )
     party = PartyFolder(folder.resolve(), name, settings, password_file)
     with exit_on_error(as_json):
-        basis = _read_basis(source, name, bank_id, node_id, via)
+        basis = _read_charter_or_network(source, name, bank_id, node_id, via)
         exchange = source if source.is_dir() else source.parent
         out = out or exchange / f"{name}.descriptor.json"
         _check_options(party, basis, exchange)
         options = DescriptorOptions(basis.party, basis.digest, threshold, identity_provider)
-        descriptor = _create_and_publish(party, options, basis.network, out)
+        descriptor = _create_party_and_descriptor(party, options, basis.network, out)
     document = {"file": str(out), "folder": str(party.path), "fingerprint": descriptor.fingerprint}
     recipients = "every party" if basis.network is None else "the governor and every member"
     print_result(
@@ -136,13 +136,13 @@ def describe(
     )
 
 
-def _read_basis(
+def _read_charter_or_network(
     source: Path, name: str, bank_id: int, node_id: int | None, via: Path | None
 ) -> _DescriptorContext:
     """Read what a new descriptor refers to: a charter, or a network that is already running."""
     from tallystick.cli.founding.assembly import read_charter
     from tallystick.cli.founding.exchange import has_format
-    from tallystick.cli.founding.later_party import build_later_party, read_running_network
+    from tallystick.cli.founding.later_party import build_joining_party, read_running_network
     from tallystick.cli.founding.summary import describe_charter
 
     if source.is_dir():
@@ -163,7 +163,7 @@ def _read_basis(
         if network.invitation.peers
         else f"the network's genesis hash. It must be: {digest.hex()}"
     )
-    party = build_later_party(network, name, bank_id, node_id)
+    party = build_joining_party(network, name, bank_id, node_id)
     return _DescriptorContext(
         party, digest, network, [f"Ask a member to read out {value_to_confirm}"]
     )
@@ -188,19 +188,19 @@ def _check_options(folder: "PartyFolder", basis: _DescriptorContext, exchange: P
         raise OperationalError(f"{party.name} runs no validator; omit --vote-key")
     if settings.governor_keystore and not party.holds_governor_key:
         raise OperationalError(f"{party.name} holds no key of a joint governor; omit that option")
-    if basis.network is None and _is_shared(folder.path, exchange):
+    if basis.network is None and _is_inside_exchange_folder(folder.path, exchange):
         raise OperationalError(f"{folder.path} is in the exchange folder, which others can read")
     if basis.network is not None and party.node is not None:
         node = folder.build_node_settings(party.node, party.participant, settings.host)
         validate_new_node(basis.network.genesis, basis.network.invitation, node)
 
 
-def _is_shared(folder: Path, exchange: Path) -> bool:
+def _is_inside_exchange_folder(folder: Path, exchange: Path) -> bool:
     """A charter that was saved to the working directory does not make that directory shared."""
     return folder.is_relative_to(exchange.resolve()) and exchange.resolve() != Path.cwd()
 
 
-def _create_and_publish(
+def _create_party_and_descriptor(
     folder: "PartyFolder", options: "DescriptorOptions", network: "RunningNetwork | None", out: Path
 ) -> "PartyDescriptor":
     """Create the party's folder and keys, and write its descriptor to `out`."""
@@ -210,9 +210,9 @@ def _create_and_publish(
     from tallystick.cli.founding.party_config import configure_party
     from tallystick.cli.founding.party_folder import create_party
     from tallystick.cli.onboarding.node_descriptors import NO_JWKS
-    from tallystick.cli.onboarding.node_setup import fill_new_folders
+    from tallystick.cli.onboarding.node_setup import guard_new_folders
 
-    with fill_new_folders(folder.path):
+    with guard_new_folders(folder.path):
         if out.exists():
             raise OperationalError(f"{out} already exists; delete it to replace that descriptor")
         check_writable(out)

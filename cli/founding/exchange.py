@@ -15,7 +15,7 @@ from tallystick.common.atomic_files import write_output
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.wallet.tabular.text_encoding import to_utf8
-from tallystick.wallet.transport.network_file import read_bounded
+from tallystick.wallet.transport.network_file import read_size_limited_file
 
 FILE_BYTES_MAX: Final = 4 * 1024 * 1024
 """Maximum size of a ceremony's file. The largest is the record of a founding, at 5 kB per party."""
@@ -24,7 +24,7 @@ _HEAD_BYTES: Final = 512
 _T = TypeVar("_T", bound=Struct)
 
 
-def find_files(folder: Path, kind: str) -> list[Path]:
+def find_files_by_format(folder: Path, kind: str) -> list[Path]:
     """Return the files in `folder` whose format is `tallystick/KIND`."""
     return [
         path
@@ -42,7 +42,7 @@ def has_format(path: Path, kind: str) -> bool:
 
 def read_document(path: Path, struct_type: type[_T], description: str) -> _T:
     """Parse a ceremony's file. Raise `OperationalError` or `BadFile` if it is unusable."""
-    content = to_utf8(read_bounded(path, FILE_BYTES_MAX))
+    content = to_utf8(read_size_limited_file(path, FILE_BYTES_MAX))
     try:
         return json_codec.from_json(content, struct_type, FILE_BYTES_MAX)
     except Refused as error:

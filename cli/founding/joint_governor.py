@@ -17,7 +17,7 @@ from nacl.public import PrivateKey, PublicKey, SealedBox
 
 from tallystick.cli.founding.assembly import Founding
 from tallystick.cli.founding.charter import GOVERNOR
-from tallystick.cli.founding.exchange import find_files, read_document, write_document
+from tallystick.cli.founding.exchange import find_files_by_format, read_document, write_document
 from tallystick.cli.founding.party_folder import KeySigner, PartyFolder, sign_digest
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
@@ -86,7 +86,7 @@ class KeyHolder:
     def add_published_signatures(self, proposal: Sequence[Approval]) -> list[Approval]:
         """Return the proposal with every valid signature in the exchange folder."""
         signed = list(proposal)
-        for path in find_files(self.exchange, "governor-signatures"):
+        for path in find_files_by_format(self.exchange, "governor-signatures"):
             document = read_document(path, HolderSignatures, "a file of signatures")
             for index, entry in enumerate(document.signatures[: len(signed)]):
                 with suppress(NotSent):  # a signature for an earlier proposal
@@ -97,7 +97,7 @@ class KeyHolder:
 
     def _iter_proposals(self, wallet: Wallet) -> Iterator[list[Approval]]:
         box = SealedBox(PrivateKey(self.folder.encryption_key_file.read_bytes()))
-        for path in find_files(self.exchange, "governor-proposal"):
+        for path in find_files_by_format(self.exchange, "governor-proposal"):
             for ciphertext in read_document(path, Proposal, "a proposal").sealed:
                 try:
                     lines = box.decrypt(ciphertext).splitlines()[:TRANSACTIONS_MAX]

@@ -15,7 +15,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_to_json
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.wallet.tabular.text_encoding import to_utf8
-from tallystick.wallet.transport.network_file import NetworkFile, read_bounded
+from tallystick.wallet.transport.network_file import NetworkFile, read_size_limited_file
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class RunningNetwork:
 
 def read_running_network(source: Path, via: Path | None) -> RunningNetwork:
     """Read an invitation and the host's network file `via`, or only a network file."""
-    if source.is_dir() or b'"endpoints"' in to_utf8(read_bounded(source, FILE_BYTES_MAX)):
+    if source.is_dir() or b'"endpoints"' in to_utf8(read_size_limited_file(source, FILE_BYTES_MAX)):
         # The source is a network file or its folder.
         network = NetworkFile.load(source)
         genesis_json = msgspec.Raw(genesis_to_json(network.genesis))
@@ -54,7 +54,7 @@ def _list_endpoints(network: NetworkFile) -> tuple[Endpoint, ...]:
     )
 
 
-def build_later_party(
+def build_joining_party(
     network: RunningNetwork, name: str, bank_id: int, node_id: int | None
 ) -> Party:
     """Return the joining party's roles. Raise `OperationalError` if they are impossible."""

@@ -15,7 +15,7 @@ from typing import Final
 from tallystick.cli.bootstrap.network_init import OPERATOR
 from tallystick.cli.founding.assembly import Founding
 from tallystick.cli.founding.charter import GOVERNOR, JOINT_GOVERNOR_NAME
-from tallystick.cli.founding.exchange import find_files
+from tallystick.cli.founding.exchange import find_files_by_format
 from tallystick.cli.founding.joint_governor import KeyHolder
 from tallystick.cli.founding.node_process import NodeProcess
 from tallystick.cli.founding.party_folder import KeySigner, PartyFolder
@@ -98,7 +98,7 @@ class Launch:
                 except SignerUnavailable:
                     raise
                 except (Waiting, WalletError) as error:
-                    reason = self._describe_obstacle(error)
+                    reason = self._describe_wait_reason(error)
                 else:
                     for message in self._node_errors:
                         report(f"warning: finished without {message}")
@@ -112,7 +112,7 @@ class Launch:
                     last_reason = reason
                 await asyncio.sleep(POLL_INTERVAL_S)
 
-    def _describe_obstacle(self, error: Waiting | WalletError) -> str:
+    def _describe_wait_reason(self, error: Waiting | WalletError) -> str:
         if isinstance(error, Waiting):
             return str(error)
         is_hosted_later = self._founding is None and self._descriptor.validator is None
@@ -186,7 +186,7 @@ class Launch:
         write_readiness_file(file, levels, replace=True)
 
     def _read_published_readiness(self) -> Sequence[ReadyAnswer]:
-        return read_readiness_files(find_files(self._exchange, "ready"))
+        return read_readiness_files(find_files_by_format(self._exchange, "ready"))
 
     async def _send_governor_transactions(self, level: int) -> int:
         """Send the missing upgrades and replace a joint governor's seed. Return the new level."""
@@ -227,7 +227,7 @@ class Launch:
                 raise Waiting(f"a current readiness file in {self._exchange} from {missing}")
             account = terms.root_account(GOVERNOR)
             upgrades.append(
-                tx_builder.build_raise_level(
+                tx_builder.build_protocol_upgrade(
                     terms, account=account, ready=readiness, id=_generate_id(), now_ms=now_ms
                 )
             )

@@ -61,9 +61,9 @@ def configure_founder(folder: PartyFolder, founding: Founding, now_ms: int) -> N
     hosted_banks = [
         founding.get_descriptor(party.name)
         for party in charter.parties
-        if own_party in charter.list_hosts(party)
+        if own_party in charter.list_hosting_parties(party)
     ]
-    hosts = _list_endpoints(founding, charter.list_hosts(own_party))
+    hosts = _list_endpoints(founding, charter.list_hosting_parties(own_party))
     if charter.confidential and own_party.has_validator:
         operators = [party for party in charter.parties if party.has_validator]
         document = {"name": charter.name, "genesis": "genesis.json", "confidential": True}

@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 from nacl.public import PrivateKey
 
-from tallystick.cli.bootstrap.tokens import create_issuer, write_private
+from tallystick.cli.bootstrap.tokens import create_issuer, write_private_file
 from tallystick.cli.bootstrap.validator_keys import parse_vote_key_uri
 from tallystick.cli.founding.charter import JOINT_GOVERNOR_NAME, Party
 from tallystick.cli.founding.exchange import read_document, write_document
@@ -147,12 +147,12 @@ class PartyFolder:
         keystore, password_file = self._locate_wallet(wallet_name)
         if self.password_file is None:
             password = secrets.token_urlsafe(18)  # 144 bits need no slow key derivation
-            write_private(password_file, password.encode())
+            write_private_file(password_file, password.encode())
         elif not (password := read_secret(self.password_file)):
             raise OperationalError(f"{self.password_file} contains no password")
         signer = LocalSigner.generate()
         document = signer.to_keystore(password, self.password_file is None)
-        write_private(keystore, json.dumps(document).encode())
+        write_private_file(keystore, json.dumps(document).encode())
         return signer
 
 
@@ -171,7 +171,7 @@ def create_party(folder: PartyFolder, options: DescriptorOptions) -> PartyDescri
     root_keys = folder.open_root_keys() if has_own_keys else [folder.create_key(party.name)]
     governor_key, encryption_key = None, None
     if party.holds_governor_key:
-        governor_key, encryption_key = _provide_governor_keys(folder)
+        governor_key, encryption_key = _ensure_governor_keys(folder)
     signers = root_keys if governor_key is None else [*root_keys, governor_key]
     majority = len(root_keys) // 2 + 1
     threshold = options.threshold or majority
@@ -207,10 +207,10 @@ def create_party(folder: PartyFolder, options: DescriptorOptions) -> PartyDescri
     return descriptor
 
 
-def _provide_governor_keys(folder: PartyFolder) -> tuple[KeySigner, bytes]:
+def _ensure_governor_keys(folder: PartyFolder) -> tuple[KeySigner, bytes]:
     """Open or create the party's governor key, and create its encryption key."""
     encryption_key = PrivateKey.generate()
-    write_private(folder.encryption_key_file, bytes(encryption_key))
+    write_private_file(folder.encryption_key_file, bytes(encryption_key))
     if folder.settings.governor_keystore:
         return folder.open_governor_key(), bytes(encryption_key.public_key)
     return folder.create_key(JOINT_GOVERNOR_NAME), bytes(encryption_key.public_key)

@@ -80,10 +80,10 @@ def _require_libraries(context: typer.Context) -> None:
         typer.echo(fraud_install_hint(), err=True)
         raise typer.Exit(1)
     if context.invoked_subcommand not in ("install", "models", "rules", "screening", "status"):
-        _load_lightgbm()
+        _require_lightgbm()
 
 
-def _load_lightgbm() -> None:
+def _require_lightgbm() -> None:
     """Exit with a message if LightGBM's native library does not load."""
     try:
         import_module("lightgbm")
@@ -178,7 +178,7 @@ def train(
         # An earlier release had only version 1, and its commands must give the same scores.
         default_version = 2 if history or settings.thresholds or settings.customers else 1
         version = features or default_version
-        real_examples = _load_real_examples(settings, ledger, history, options, before)
+        real_examples = _load_training_examples(settings, ledger, history, options, before)
         examples, source = combine_training_data(
             None if no_synthetic else size, seed, version, *real_examples
         )
@@ -201,7 +201,7 @@ def train(
         typer.echo("note: this is a version 1 model; --features 2 detects more fraud", err=True)
 
 
-def _load_real_examples(
+def _load_training_examples(
     settings: "FraudConfig",
     ledger: bool,
     history: Path | None,

@@ -158,7 +158,7 @@ def status(
         books: "Books", bank_id: int, settings: "FraudConfig"
     ) -> "tuple[BankStatus, list[ListVersion], int, list[str]]":
         async with open_screener(settings, books) as screener:
-            unnamed_count = await books.run_query_any_format(
+            unnamed_count = await books.run_query_on_any_schema(
                 lambda snapshot: count_unnamed_accounts(snapshot, screener.vault, bank_id)
             )
         versions = await books.database.read(list_versions, bank_id, ended=history)
@@ -252,10 +252,12 @@ def set_(
     as_json: Json = False,
 ) -> None:
     """Change your bank's settings for the review of hits. The access log records the change."""
-    from tallystick.services.books.compliance.screening.hits import set_dual_clearing
+    from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
 
     async def store_setting(books: "Books", bank_id: int, _: "FraudConfig") -> None:
-        await books.database.write_durably(set_dual_clearing, bank_id, dual_clearing, unix_ms())
+        await books.database.write_durably(
+            set_dual_approval_to_clear, bank_id, dual_clearing, unix_ms()
+        )
 
     _run_for_bank(config, bank, as_json, store_setting)
     officers = "Two officers" if dual_clearing else "One officer"
@@ -340,7 +342,7 @@ def evaluate(
     from tallystick.services.fraud.screening import evaluation
 
     try:
-        report = evaluation.evaluate_matcher(evaluation.read_pairs(pairs), threshold)
+        report = evaluation.evaluate_matcher(evaluation.read_labelled_name_pairs(pairs), threshold)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
     results = (
@@ -372,11 +374,14 @@ def _run_for_bank(
     consequence: str = "",
 ) -> T:
     """Run `operation` with the books database and the bank's number, or exit with its error."""
-    from tallystick.services.fraud.screening.administration import check_tables, resolve_bank
+    from tallystick.services.fraud.screening.administration import (
+        require_migrated_tables,
+        resolve_bank,
+    )
 
     async def run_checked(books: "Books") -> T:
         bank_id = resolve_bank(await books.load_banks(), bank)
-        await books.database.read(check_tables)
+        await books.database.read(require_migrated_tables)
         return await operation(books, bank_id, settings)
 
     try:
@@ -387,7 +392,7 @@ def _run_for_bank(
 
 
 def _list_stale_warnings(versions: "list[ListVersion]") -> tuple[str, ...]:
-    named = (version for version in versions if version.has_names)
+    named = (version for version in versions if version.is_name_list)
     return tuple(filter(None, (version.describe_staleness(unix_ms()) for version in named)))
 
 

@@ -55,7 +55,7 @@ def report(
     except ModuleNotFoundError:
         fail(as_json, books_install_hint())
     from tallystick.network.iso20022.field_formats import FORMATS
-    from tallystick.network.iso20022.identifier_codes import find_bic_error, parse_typed_bic
+    from tallystick.network.iso20022.identifier_codes import find_bic_error, parse_free_form_bic
     from tallystick.services.iso.report_files import write_reports
 
     message_type = kind[: len("camt.053")]  # without any version suffix
@@ -67,7 +67,7 @@ def report(
         raise typer.BadParameter(
             f"{day} is not a date such as 2026-12-23", param_hint="--day"
         ) from None
-    bic = parse_typed_bic(bic) or bic
+    bic = parse_free_form_bic(bic) or bic
     bic_error = (FORMATS["bic"].find_schema_error(bic) or find_bic_error(bic)) if bic else None
     if bic_error is not None:
         raise typer.BadParameter(f"{bic} {bic_error}", param_hint="--bic")

@@ -79,7 +79,7 @@ def _create_token_key(source: "ExternalKey", pin_file: Path | None) -> "External
     from tallystick.network.wire.errors import OperationalError
     from tallystick.wallet.keys.external import ExternalSigner
 
-    if not source.is_in_token:
+    if not source.is_pkcs11:
         raise BadKeystore(
             "a key command cannot create keys",
             hint="Create a secp256k1 key in the key service. `tallystick keys export` then prints "

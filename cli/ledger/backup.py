@@ -18,7 +18,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.signing_history import find_own_vote
+from tallystick.node.core.signing_history import find_own_vote_height
 from tallystick.node.maintenance.backup.manifest import Manifest
 from tallystick.node.maintenance.backup.restore import RestoreResult, restore_backup
 from tallystick.node.maintenance.backup.writer import BackupWriter
@@ -143,7 +143,10 @@ def _may_have_signed(settings: NodeConfig) -> bool:
     if not settings.guard.exists() or read_guard_record(settings) is not None:
         return True
     with open_node_ledger(settings, read_only=True) as store:
-        return find_own_vote(Ledger(load_genesis(settings), store), NodeId(settings.id)) is not None
+        return (
+            find_own_vote_height(Ledger(load_genesis(settings), store), NodeId(settings.id))
+            is not None
+        )
 
 
 def _restore_result_to_json(result: RestoreResult, has_signed: bool) -> dict[str, object]:

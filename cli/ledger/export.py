@@ -14,7 +14,7 @@ from tallystick.cli.operator_support.node_client import NodeClient
 from tallystick.common.atomic_files import replace_file
 from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
-    document_from_bytes,
+    checkpoint_from_bytes,
     verify_checkpoint,
 )
 from tallystick.network.proofs.epoch_steps import EPOCH_PAGE, EpochPage, get_start_epoch
@@ -22,7 +22,7 @@ from tallystick.network.proofs.json_format import from_document, parse_proof_jso
 from tallystick.network.proofs.log_tiles import ENTRY_BYTES, LINK_BYTES, WIDTH, Tile, iter_tiles
 from tallystick.network.proofs.merkle import Log, leaf_hash
 from tallystick.network.proofs.signed_notes import SignedNote, parse_note
-from tallystick.network.proofs.trust import Trust, get_trust
+from tallystick.network.proofs.trust import Trust, get_shared_trust
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
@@ -125,8 +125,8 @@ def _verify_checkpoint_document(
     checkpoint_json: bytes, genesis: Genesis, client: NodeClient
 ) -> CheckpointDocument:
     try:
-        document = document_from_bytes(checkpoint_json)
-        _fetch_epoch_steps(client, get_trust(genesis), get_start_epoch(document.epochs))
+        document = checkpoint_from_bytes(checkpoint_json)
+        _fetch_epoch_steps(client, get_shared_trust(genesis), get_start_epoch(document.epochs))
     except Refused as error:
         raise OperationalError(f"the node's checkpoint cannot be read: {error.detail}") from None
     result = verify_checkpoint(document, genesis)

@@ -18,7 +18,7 @@ from tallystick.cli.level.outdated_clients import (
 from tallystick.cli.level.upgrade import (
     ValidatorsNotReady,
     collect_latest_readiness,
-    describe_missing,
+    describe_unready_validators,
     get_validator_names,
     read_readiness_files,
     send_upgrade,
@@ -249,7 +249,7 @@ def _print_saved_signatures(levels: "list[Readiness]", names: dict[int, str], fi
     for readiness in levels:
         _print_signers(readiness, names)
         if not readiness.ready:
-            _print_missing(readiness, names)
+            _print_unready_validators(readiness, names)
             return
     deadline = format_timestamp(min(readiness.until_ms for readiness in levels))
     typer.echo(f"send {file} to the governor, who must use it before {deadline}")
@@ -262,14 +262,14 @@ def _print_signers(readiness: "Readiness", names: dict[int, str]) -> None:
     typer.echo(f"ready for level {readiness.level}: {signers or 'none'}")
 
 
-def _print_missing(readiness: "Readiness", names: dict[int, str]) -> None:
-    for line in describe_missing(readiness, names):
+def _print_unready_validators(readiness: "Readiness", names: dict[int, str]) -> None:
+    for line in describe_unready_validators(readiness, names):
         typer.echo(escape_controls(f"missing: {line}"))
 
 
 def _print_readiness(readiness: "Readiness", names: dict[int, str]) -> None:
     _print_signers(readiness, names)
-    _print_missing(readiness, names)
+    _print_unready_validators(readiness, names)
     if readiness.enough:
         typer.echo(
             "enough validators are ready; their signatures are valid until "

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from tallystick.cli.controls.reports import build_gap_closing_file
+from tallystick.cli.controls.reports import render_avoidable_rules_fix
 from tallystick.cli.level.outdated_clients import (
     warn_of_outdated_clients,
 )
-from tallystick.cli.level.upgrade_approvals import encode_approvals, get_level
+from tallystick.cli.level.upgrade_approvals import encode_approvals, get_target_level
 from tallystick.cli.wallet_support.outcome_output import (
     build_outcome_document,
     exit_code_for_outcome,
@@ -94,7 +94,7 @@ async def report_next_steps(wallet: "Wallet", level: int) -> None:
 async def _report_avoidable_rules(wallet: "Wallet") -> None:
     """Print the change file that closes the gaps of older rules, if there are any."""
     try:
-        text = await build_gap_closing_file(wallet)
+        text = await render_avoidable_rules_fix(wallet)
     except WalletError:  # The upgrade has settled, so this must not fail the command.
         text = "Run `tallystick controls gaps` to list the rules that a plain transfer avoids.\n"
     typer.echo(text, nl=False, err=True)
@@ -142,7 +142,9 @@ async def upgrade_to_latest(
 
     if current_level == latest_level and not sender.json:
         typer.echo(f"the network is already at the latest protocol level ({latest_level})")
-    exit_code = await _send_in_order(wallet, current_level, latest_level, send_level, sender.json)
+    exit_code = await _send_upgrades_in_order(
+        wallet, current_level, latest_level, send_level, sender.json
+    )
     if current_level < latest_level and not sender.json:
         typer.echo(f"the network is now at the latest protocol level ({latest_level})")
     return exit_code
@@ -157,7 +159,9 @@ async def send_approved_upgrades(
     from tallystick.wallet.core.approvals import build_signed_transaction
     from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
 
-    transactions = {get_level(upgrade): build_signed_transaction(upgrade) for upgrade in upgrades}
+    transactions = {
+        get_target_level(upgrade): build_signed_transaction(upgrade) for upgrade in upgrades
+    }
     current_level, _ = await _fetch_level_range(wallet)
     target_level = max(transactions)
     if current_level + 1 < min(transactions):
@@ -175,13 +179,13 @@ async def send_approved_upgrades(
             await report_next_steps(wallet, level)
         return outcome
 
-    exit_code = await _send_in_order(wallet, current_level, target_level, send_level, json)
+    exit_code = await _send_upgrades_in_order(wallet, current_level, target_level, send_level, json)
     if not json:
         typer.echo(f"the network is at protocol level {max(current_level, target_level)}")
     return exit_code
 
 
-async def _send_in_order(
+async def _send_upgrades_in_order(
     wallet: "Wallet",
     current_level: int,
     target_level: int,
@@ -223,14 +227,14 @@ async def build_upgrade_approvals(
     """
     from tallystick.cli.wallet_support.approval_option import build_approval
     from tallystick.wallet.argument_checks import convert_refusals, parse_or_generate_id
-    from tallystick.wallet.core.tx_builder import build_raise_level
+    from tallystick.wallet.core.tx_builder import build_protocol_upgrade
 
     upgrades = []
     for readiness in levels:
         if not readiness.enough:
             raise _not_ready_error(readiness, get_validator_names(wallet))
         with convert_refusals():
-            transaction = build_raise_level(
+            transaction = build_protocol_upgrade(
                 wallet.terms,
                 account=wallet.account,
                 ready=readiness,
@@ -291,7 +295,7 @@ class PendingUpgradeFile:
         from tallystick.wallet.core import approvals
 
         file = Path(f"raise-{self._level}-{signed.reference.body_id.hex()[:8]}.json")
-        approval = approvals.from_signed_transaction(decode(signed.raw), self._digester)
+        approval = approvals.approval_from_signed(decode(signed.raw), self._digester)
         content = approvals.to_bytes(approval)
         try:
             write_output(file, content, private=True)
@@ -323,7 +327,7 @@ def read_readiness_files(paths: Sequence[Path] | None) -> "tuple[ReadyAnswer, ..
     """Return the unverified signatures in the given files, and in the folders' JSON files."""
     from tallystick.wallet.core.upgrade_readiness import FILE_BYTES_MAX, decode_readiness_file
     from tallystick.wallet.tabular.text_encoding import to_utf8
-    from tallystick.wallet.transport.network_file import read_bounded
+    from tallystick.wallet.transport.network_file import read_size_limited_file
 
     signatures: list[ReadyAnswer] = []
     for path in paths or ():
@@ -332,7 +336,9 @@ def read_readiness_files(paths: Sequence[Path] | None) -> "tuple[ReadyAnswer, ..
             raise BadFile(f"{path} contains no readiness file (*.json)")
         for file in files:
             try:
-                signatures += decode_readiness_file(to_utf8(read_bounded(file, FILE_BYTES_MAX)))
+                signatures += decode_readiness_file(
+                    to_utf8(read_size_limited_file(file, FILE_BYTES_MAX))
+                )
             except NotSent as error:
                 raise NotSent(error.reason, f"{file}: {error.detail}") from None
     return tuple(signatures)
@@ -351,7 +357,7 @@ def _not_ready_error(readiness: "Readiness", names: dict[int, str]) -> Validator
     message = (
         f"only {len(readiness.ready)} of the required {readiness.wanted} validators are ready for "
         f"level {readiness.level}, so this upgrade was not sent. Missing: "
-        f"{'; '.join(describe_missing(readiness, names))}"
+        f"{'; '.join(describe_unready_validators(readiness, names))}"
     )
     hint = (
         "Run `tallystick network level show` to see each node's release. For another bank's node, "
@@ -361,7 +367,7 @@ def _not_ready_error(readiness: "Readiness", names: dict[int, str]) -> Validator
     return ValidatorsNotReady(message, hint=hint)
 
 
-def describe_missing(readiness: "Readiness", names: dict[int, str]) -> list[str]:
+def describe_unready_validators(readiness: "Readiness", names: dict[int, str]) -> list[str]:
     return [
         f"{names.get(member, f'member {member}')}: {reason}"
         for member, reason in readiness.missing.items()

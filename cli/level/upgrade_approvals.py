@@ -34,9 +34,9 @@ def read_approvals(file: Path, digester: "Digester") -> "list[Approval]":
     """Read a file that `encode_approvals` wrote, and verify its signatures."""
     from tallystick.wallet.core import approvals
     from tallystick.wallet.tabular.text_encoding import to_utf8
-    from tallystick.wallet.transport.network_file import read_bounded
+    from tallystick.wallet.transport.network_file import read_size_limited_file
 
-    content = read_bounded(file, UPGRADES_MAX * approvals.FILE_BYTES_MAX)
+    content = read_size_limited_file(file, UPGRADES_MAX * approvals.FILE_BYTES_MAX)
     try:
         entries = msgspec.json.decode(to_utf8(content), type=list[msgspec.Raw])
     except (msgspec.DecodeError, ValueError, RecursionError):
@@ -45,15 +45,15 @@ def read_approvals(file: Path, digester: "Digester") -> "list[Approval]":
         return [approvals.from_bytes(content, digester)]
     series = [approvals.from_bytes(bytes(entry), digester) for entry in entries]
     first_approval = series[0]
-    for level, approval in enumerate(series, get_level(first_approval)):
-        if get_level(approval) != level:
+    for level, approval in enumerate(series, get_target_level(first_approval)):
+        if get_target_level(approval) != level:
             raise BadFile(f"{file}: the upgrades are not for consecutive levels")
         if _get_signing_state(approval) != _get_signing_state(first_approval):
             raise BadFile(f"{file}: the upgrades differ in their account, approvers or signers")
     return series
 
 
-def get_level(approval: "Approval") -> int:
+def get_target_level(approval: "Approval") -> int:
     """Return the level that an upgrade leads to. Raises `BadFile` for any other transaction."""
     if not isinstance(approval.transaction, RaiseLevel):
         raise BadFile("an approval file with several transactions may hold only protocol upgrades")
@@ -63,7 +63,7 @@ def get_level(approval: "Approval") -> int:
 def show_upgrades(series: "Sequence[Approval]", json: bool) -> None:
     """Print the levels in an approval file, its deadline and its signers."""
     first_approval = series[0]
-    levels = [get_level(approval) for approval in series]
+    levels = [get_target_level(approval) for approval in series]
     until_ms = min(approval.transaction.valid_until_ms for approval in series)
     signers = [key.hex() for key, _ in first_approval.signatures]
     if json:

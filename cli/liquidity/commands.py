@@ -78,7 +78,7 @@ def simulate_file(
     from tallystick.cli.liquidity.chart import render_chart
     from tallystick.cli.liquidity.simulation import simulate
 
-    percents = _parse_levels(levels)
+    percents = _parse_liquidity_levels(levels)
     if chart is not None and chart.suffix.lower() != ".svg":
         raise typer.BadParameter("--chart writes SVG; give a file name that ends in .svg")
     try:
@@ -125,7 +125,7 @@ def _read_payment_file(
     return payment_day
 
 
-def _parse_levels(text: str) -> list[int]:
+def _parse_liquidity_levels(text: str) -> list[int]:
     parts = text.replace("%", " ").replace(",", " ").split()
     valid = {str(percent) for percent in range(101)}
     if not 1 <= len(parts) <= LEVELS_MAX or not valid.issuperset(parts):

@@ -95,7 +95,7 @@ class SimulatedLedger:
             for bank, amount_minor in enumerate(opening_minor)
             if amount_minor
         ]
-        reasons = collect_reasons(self.execute(issues, elapsed_ms=0))
+        reasons = collect_reason_codes(self.execute(issues, elapsed_ms=0))
         invariant(not any(reasons), "an opening balance was not issued")
 
     def build_transfer(self, number: int, payment: DayPayment) -> Transfer:
@@ -173,7 +173,7 @@ class SimulatedLedger:
         return self._chain, 0, account, PaymentId(number.to_bytes(32, "big")), _DEADLINE_MS, ZERO
 
 
-def collect_reasons(results: Sequence[BlockResult]) -> list[int]:
+def collect_reason_codes(results: Sequence[BlockResult]) -> list[int]:
     """Return the reason number of each transaction in the blocks, or 0 if it settled."""
     return [reason for result in results for reason in result.reasons]
 

@@ -70,7 +70,7 @@ def build_timeline(times: Sequence[RowTime], opens: timedelta | None) -> tuple[l
     warning = ""
     if opens is None and len({time.value_date for time in times}) == 1:
         clocks = [time.clock or timedelta() for time in times if time.calendar_date is None]
-        opens, warning = _infer_opening(clocks)
+        opens, warning = _infer_opening_time(clocks)
     instants = []
     for time in times:
         day = time.calendar_date or time.value_date
@@ -84,7 +84,7 @@ def build_timeline(times: Sequence[RowTime], opens: timedelta | None) -> tuple[l
     return instants, warning
 
 
-def _infer_opening(clocks: Sequence[timedelta]) -> tuple[timedelta | None, str]:
+def _infer_opening_time(clocks: Sequence[timedelta]) -> tuple[timedelta | None, str]:
     """Return the opening on the evening before that the order of the rows shows, and a warning."""
     if not clocks or not min(clocks) < EVENING_START <= max(clocks):
         return None, ""

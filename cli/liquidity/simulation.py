@@ -18,7 +18,7 @@ from typing import Final
 from tallystick.cli.liquidity.ledger import (
     BLOCK_PAYMENTS_MAX,
     SimulatedLedger,
-    collect_reasons,
+    collect_reason_codes,
     payment_number,
 )
 from tallystick.cli.liquidity.payment_day import PaymentDay
@@ -88,7 +88,7 @@ def simulate(
 
     The levels are independent, so up to `workers` processes play them at the same time.
     """
-    run_level = partial(_simulate_level, day, step_s, bank)
+    run_level = partial(_simulate_liquidity_level, day, step_s, bank)
     pool_size = min(workers, len(levels))
     if pool_size == 1 or len(day.payments) < _PARALLEL_PAYMENTS_MIN:
         yield from map(run_level, levels)
@@ -98,7 +98,9 @@ def simulate(
         yield from pool.imap(run_level, levels)
 
 
-def _simulate_level(day: PaymentDay, step_s: int, bank: int | None, percent: int) -> LevelResult:
+def _simulate_liquidity_level(
+    day: PaymentDay, step_s: int, bank: int | None, percent: int
+) -> LevelResult:
     ranges = zip(*compute_liquidity_bounds(day), strict=True)
     opening = [lower + (upper - lower) * percent // 100 for lower, upper in ranges]
     gross = _GrossRun(day, opening, step_s)
@@ -215,7 +217,7 @@ class _GrossRun(_SimulationRun):
         for start in range(0, len(sent_indexes), BLOCK_PAYMENTS_MAX):
             batch = sent_indexes[start : start + BLOCK_PAYMENTS_MAX]
             transfers = [self.ledger.build_transfer(index, self.payments[index]) for index in batch]
-            reasons = collect_reasons(self.ledger.execute(transfers, step * self.step_ms))
+            reasons = collect_reason_codes(self.ledger.execute(transfers, step * self.step_ms))
             invariant(not any(reasons), "the ledger rejected a funded payment")
         self.settlement_steps |= dict.fromkeys(sent_indexes, step)
         return False
@@ -267,7 +269,7 @@ class _NettingRun(_SimulationRun):
             ]
             results = self.ledger.execute(instructions, step * self.step_ms)
             has_netted |= any(result.passes for result in results)
-            for index, reason in zip(batch, collect_reasons(results), strict=True):
+            for index, reason in zip(batch, collect_reason_codes(results), strict=True):
                 invariant(
                     not reason or reason in _QUEUED_REASONS, "a payment was rejected", reason=reason
                 )

@@ -133,7 +133,7 @@ def change(
     ]
 
     def build_transaction(wallet: "Wallet") -> "Transaction":
-        return tx_builder.build_change_members(
+        return tx_builder.build_validator_set_change(
             wallet.terms,
             account=wallet.account,
             leaving=leaving or [],

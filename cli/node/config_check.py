@@ -14,7 +14,7 @@ from functools import partial
 
 from prometheus_client import CollectorRegistry
 
-from tallystick.network.transport.peer_connections import find_pin_error
+from tallystick.network.transport.peer_connections import find_pinned_certificate_error
 from tallystick.network.transport.tls import create_client_context
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
@@ -24,8 +24,8 @@ from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
 from tallystick.node.node_keys import KeyFiles, open_vote_signer
 from tallystick.node.preflight import (
-    check_address,
     check_free_space,
+    check_listen_address,
     check_node_id,
     check_writable,
     load_checkpoint_signer,
@@ -66,7 +66,7 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
     independent, so that one failure does not hide another.
     """
     problems = StartupProblems()
-    pin_errors = [find_pin_error(peer) for peer in load_peers(settings)]
+    pin_errors = [find_pinned_certificate_error(peer) for peer in load_peers(settings)]
     problems.peer_errors = [message for message in pin_errors if message is not None]
     problems.peer_errors += _find_key_mismatches(settings)
     now_s = time.time()
@@ -86,11 +86,11 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
         with open_temporary_copy(settings.data) as data_copy:
             for host, port in addresses:
                 try:
-                    check_address(host, port)
+                    check_listen_address(host, port)
                 except OperationalError as error:
                     problems.startup_errors.append(str(error))
             if not problems.startup_errors:
-                _check_composition(replace(settings, data=data_copy))
+                _check_node_can_start(replace(settings, data=data_copy))
     except FolderInUse:
         problems.is_running = True
     except OperationalError as error:
@@ -193,7 +193,7 @@ def _check_keyring(settings: NodeConfig) -> None:
             )
 
 
-def _check_composition(settings: NodeConfig) -> None:
+def _check_node_can_start(settings: NodeConfig) -> None:
     """Assemble the node as at startup, then shut it down."""
     node = compose_node(settings) if settings.role == "member" else compose_observer(settings)
 

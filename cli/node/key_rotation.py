@@ -60,13 +60,13 @@ class _Rotation:
         """Complete the rotation and exit, or return the outcome of a transaction that failed."""
         from tallystick.wallet.core.outcomes import Settled
 
-        entry, _, _ = await self._fetch_entry()
+        entry, _, _ = await self._fetch_validator_entry()
         staged_vote_key, _ = self._files.read_staged_keys() or (None, None)
         if staged_vote_key != entry.vote_key:
             outcome = await self._send_rotation(entry)
             if not isinstance(outcome, Settled):
                 # A transaction from an interrupted run may have installed the same keys first.
-                current_entry, _, _ = await self._fetch_entry()
+                current_entry, _, _ = await self._fetch_validator_entry()
                 if current_entry == entry:
                     return outcome
         entry, epoch = await self._wait_for_new_key()
@@ -81,7 +81,7 @@ class _Rotation:
             )
         raise typer.Exit
 
-    async def _fetch_entry(self) -> "tuple[MemberEntry, int, bool]":
+    async def _fetch_validator_entry(self) -> "tuple[MemberEntry, int, bool]":
         """Return the validator's proven entry, its epoch, and whether that epoch has a block."""
         from tallystick.contracts.state import MEMBERSHIP
 
@@ -152,8 +152,8 @@ class _Rotation:
         vote_key, _ = require_present(self._files.read_staged_keys(), "no keys are staged")
         deadline_s = time.monotonic() + (self._sender.timeout_s or math.inf)
         while True:
-            entry, epoch, has_block = await self._fetch_entry()
-            if entry.vote_key == vote_key and has_block and self._files.has_voted_in(epoch):
+            entry, epoch, has_block = await self._fetch_validator_entry()
+            if entry.vote_key == vote_key and has_block and self._files.has_reached_epoch(epoch):
                 return entry, epoch
             if time.monotonic() > deadline_s:
                 raise NotFound(

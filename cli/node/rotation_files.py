@@ -92,7 +92,7 @@ class RotationFiles:
         with self._guard_path.open("rb") as guard:
             return not _try_lock(guard.fileno(), fcntl.LOCK_SH)
 
-    def has_voted_in(self, epoch: int) -> bool:
+    def has_reached_epoch(self, epoch: int) -> bool:
         """Return whether the double-sign guard durably forbids signing in any earlier epoch."""
         _, record = find_latest_record(self._guard_path.read_bytes()) or (0, None)
         if record is None or GUARD_RECORD.decode(record).epoch < epoch:

@@ -31,7 +31,7 @@ from tallystick.node.config import PEERS_MAX
 from tallystick.server.config import decode_text
 from tallystick.wallet.tabular.text_encoding import to_utf8
 from tallystick.wallet.transport.descriptor_file import read_descriptor
-from tallystick.wallet.transport.network_file import load_genesis, read_bounded
+from tallystick.wallet.transport.network_file import load_genesis, read_size_limited_file
 
 CARD_BYTES_MAX: Final = 64 * 1024
 """Maximum size of a node descriptor. A generated certificate takes about 600 bytes."""
@@ -154,7 +154,9 @@ def read_node_descriptor(path: Path) -> Card:
 
 def read_peer(path: Path, genesis_file: Path) -> tuple[Card, str]:
     """Return the node in a party's descriptor or a node descriptor, and that file's fingerprint."""
-    if b'"tallystick/descriptor"' not in to_utf8(read_bounded(path, INVITATION_BYTES_MAX)):
+    if b'"tallystick/descriptor"' not in to_utf8(
+        read_size_limited_file(path, INVITATION_BYTES_MAX)
+    ):
         card = read_node_descriptor(path)
         return card, compute_node_fingerprint(card)
     descriptor = read_descriptor(path)

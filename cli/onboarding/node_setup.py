@@ -26,7 +26,7 @@ from tallystick.cli.onboarding.node_descriptors import (
 )
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.text_checks import is_valid_name
@@ -123,7 +123,7 @@ def prepare_node(invitation: Invitation, settings: NewNodeSettings) -> PreparedN
     """
     genesis = invitation.parse_genesis()
     validate_new_node(genesis, invitation, settings)
-    with fill_new_folders(settings.configuration, settings.data):
+    with guard_new_folders(settings.configuration, settings.data):
         settings.configuration.mkdir(parents=True, exist_ok=True, mode=0o755)
         settings.data.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
         keys = create_node_keys(settings)
@@ -140,7 +140,7 @@ def prepare_node(invitation: Invitation, settings: NewNodeSettings) -> PreparedN
 
 
 @contextmanager
-def fill_new_folders(*folders: Path) -> Iterator[None]:
+def guard_new_folders(*folders: Path) -> Iterator[None]:
     """Require empty or absent directories, and restore that state if the `with` block fails."""
     for folder in folders:
         if not is_folder_unused(folder):
@@ -251,7 +251,7 @@ def create_node_keys(settings: NewNodeSettings) -> MemberKeys | None:
     keys_dir = settings.data / "keys"
     keys_dir.mkdir(parents=True, mode=0o700)
     (settings.data / "data").mkdir(mode=0o700)
-    create_identity(settings.name, keys_dir / "tls.key", keys_dir / "tls.crt")
+    create_tls_identity(settings.name, keys_dir / "tls.key", keys_dir / "tls.crt")
     create_key_file(keys_dir / "storage.key")
     return None
 

@@ -111,7 +111,7 @@ def pay(
       130 interrupted before anything was sent
     """
     review_time = None if review_days is None else timedelta(days=review_days)
-    if again and (job is not None or not _is_request(creditor, asset)):
+    if again and (job is not None or not _is_payment_request(creditor, asset)):
         raise typer.BadParameter("--again applies only to a payment request; use a new --id")
     if job is not None:
         if creditor or amount or asset or id_ or payer.approvals or review_time:
@@ -126,7 +126,7 @@ def pay(
         job = replace(job, valid_for_s=valid_for, timeout_s=timeout, allow_hold=allow_hold)
         _pay_file(payer, job, json)
         return
-    if _is_request(creditor, asset):
+    if _is_payment_request(creditor, asset):
         if asset or keep or valid_for or wait != "final":
             raise typer.BadParameter(
                 "a payment request cannot be combined with ASSET, --keep, --valid-for or --wait"
@@ -177,7 +177,7 @@ async def _save_reference(wallet: "Wallet", reference: "Reference", id_: str) ->
     await upload_references(wallet, [(reference.account, reference.id, id_)] if id_ else [])
 
 
-def _is_request(creditor: str, asset: str) -> bool:
+def _is_payment_request(creditor: str, asset: str) -> bool:
     """Return whether the first argument is a payment request's text or link, or a file that may
     contain one.
     """

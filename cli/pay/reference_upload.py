@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from tallystick.network.card_numbers import find_texts_with_card_numbers
-from tallystick.network.proofs.payment_details import is_reference
+from tallystick.network.proofs.payment_details import is_free_text_reference
 from tallystick.wallet.errors import WalletError
 
 if TYPE_CHECKING:
@@ -27,7 +27,9 @@ async def upload_references(
 
     Do nothing if the network has no books service. Errors are ignored.
     """
-    references = [(account, id_, text) for account, id_, text in payments if is_reference(text)]
+    references = [
+        (account, id_, text) for account, id_, text in payments if is_free_text_reference(text)
+    ]
     # An older release allowed card numbers, and one would make the books service reject the batch.
     card_number_indexes = find_texts_with_card_numbers([text for _, _, text in references])
     for index in reversed(card_number_indexes):

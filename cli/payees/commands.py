@@ -23,7 +23,7 @@ from tallystick.cli.wallet_support.output import (
 )
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.wallet.errors import BadFile, NotFound
-from tallystick.wallet.transport.network_file import read_bounded
+from tallystick.wallet.transport.network_file import read_size_limited_file
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -56,7 +56,7 @@ Additional = Annotated[
 ]
 
 
-def _call_directory(options: WalletOptions, call: "Callable[[Payees], Awaitable[T]]") -> T:
+def _call_payee_directory(options: WalletOptions, call: "Callable[[Payees], Awaitable[T]]") -> T:
     async def with_payees(wallet: "Wallet") -> T:
         return await call(wallet.books.payees)
 
@@ -86,7 +86,7 @@ def list_(
         return await payees.listed(ended=ended)
 
     with report_errors(json):
-        entries = _call_directory(reader, fetch_payees)
+        entries = _call_payee_directory(reader, fetch_payees)
         if json:
             show_json({"payees": entries})
             return
@@ -150,7 +150,7 @@ def add(
         return await payees.add([fields], replace=replace, additional=additional)
 
     with report_errors(json):
-        result = _call_directory(reader, add_payee)
+        result = _call_payee_directory(reader, add_payee)
         if result.wrong:
             message = "; ".join(
                 f"{conflict.field}: {conflict.sentence}" for conflict in result.wrong
@@ -160,7 +160,7 @@ def add(
                 hint="Nothing was changed. Use --replace to replace a conflicting entry, or "
                 "--additional for a payee's further account.",
             )
-        _show_added(result, json)
+        _show_added_payees(result, json)
 
 
 @app.command()
@@ -183,7 +183,7 @@ def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
         return matches[0]
 
     with report_errors(json):
-        removed = _call_directory(reader, remove_payee)
+        removed = _call_payee_directory(reader, remove_payee)
         if json:
             show_json({"removed": removed})
         else:
@@ -225,7 +225,7 @@ def import_(
     from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
 
     with report_errors(json):
-        payees = parse_payees(read_bounded(file, FILE_BYTES_MAX), encoding)
+        payees = parse_payees(read_size_limited_file(file, FILE_BYTES_MAX), encoding)
         _exit_on_errors(file, payees.errors, json)
         for warning in payees.warnings:
             typer.secho(escape_controls(f"{file}: {warning}"), fg="yellow", err=True)
@@ -244,9 +244,9 @@ def import_(
         async def add_payees(directory: "Payees") -> "AddedPayees":
             return await directory.add(rows, replace=replace, check=dry_run, additional=additional)
 
-        result = _call_directory(reader, add_payees)
+        result = _call_payee_directory(reader, add_payees)
         _exit_on_errors(file, _conflicts_to_line_errors(payees, result), json)
-        _show_added(result, json, dry_run)
+        _show_added_payees(result, json, dry_run)
 
 
 def _conflicts_to_line_errors(payees: "PayeeFile", result: "AddedPayees") -> "Sequence[LineError]":
@@ -288,7 +288,7 @@ def _exit_on_errors(file: Path, errors: "Sequence[LineError]", json: bool) -> No
     raise typer.Exit(EXIT_USAGE)
 
 
-def _show_added(result: "AddedPayees", json: bool, dry_run: bool = False) -> None:
+def _show_added_payees(result: "AddedPayees", json: bool, dry_run: bool = False) -> None:
     if json:
         show_json(
             {

@@ -288,8 +288,8 @@ async def _erase_person(
     data = await erasure.load_subject_data(books, KINDS, person)
     now = datetime.now(UTC)
     retention = settings.keep_years, now.date()
-    obstacles = data.find_erasure_obstacles(*retention) or await books.database.read(
-        erasure.find_confidential_obstacles, books.keys, KINDS, data.subject, *retention
+    obstacles = data.find_erasure_blockers(*retention) or await books.database.read(
+        erasure.find_confidential_blockers, books.keys, KINDS, data.subject, *retention
     )
     if obstacles:
         raise CommandError(
@@ -361,12 +361,12 @@ async def _log_access(books: "Books", action: str, person: "PersonId") -> None:
     from tallystick.services.books.database.store.access_log import (
         OPERATOR_AUTHOR,
         Access,
-        append_access,
+        append_access_log_entry,
     )
     from tallystick.services.books.database.store.case_tables import OPERATOR
 
     access = Access(OPERATOR, unix_ms(), OPERATOR_AUTHOR, action, f"person {person.hex()}")
-    await books.database.write_durably(append_access, access)
+    await books.database.write_durably(append_access_log_entry, access)
 
 
 def _check_request_reference(request: str, identifiers: Sequence[str]) -> None:
@@ -410,10 +410,10 @@ async def _find_person(books: "Books", text: str) -> "PersonId":
     """
     from tallystick.cli.operator_support.record_kinds import KINDS
     from tallystick.cli.personal_data.report import ambiguous_person_message
-    from tallystick.services.books.people.person_separation import apply_corrections
+    from tallystick.services.books.people.person_separation import separate_corrected_people
 
     for person_id in books.keys.search_persons(text):
-        await apply_corrections(books, KINDS, person_id)
+        await separate_corrected_people(books, KINDS, person_id)
     matches = books.keys.search_persons(text)
     if not matches:
         raise CommandError(

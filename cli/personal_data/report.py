@@ -54,8 +54,8 @@ def subject_data_to_json(data: SubjectData, keep_years: int, today: date) -> dic
         "kept_until": None
         if last_activity_ms is None
         else str(retention_end_date(last_activity_ms, keep_years)),
-        "may_be_erased": not data.find_erasure_obstacles(keep_years, today),
-        "why_not": data.find_erasure_obstacles(keep_years, today),
+        "may_be_erased": not data.find_erasure_blockers(keep_years, today),
+        "why_not": data.find_erasure_blockers(keep_years, today),
         "not_reached": list(NOT_ERASABLE),
     }
 
@@ -82,7 +82,7 @@ def format_subject_data(data: SubjectData, keep_years: int, today: date) -> list
             fields = ", ".join(f"{name} {text}" for name, text in record.says.items())
             record_date = format_timestamp(record.when_ms)[:10]
             lines.append(f"  {record_date}  {fields}")
-    obstacles = data.find_erasure_obstacles(keep_years, today)
+    obstacles = data.find_erasure_blockers(keep_years, today)
     lines += [f"may not be erased: {obstacle}" for obstacle in obstacles] or ["may be erased"]
     return lines
 

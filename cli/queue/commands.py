@@ -97,7 +97,7 @@ def pay(
             timeout_s=sender.timeout_s,
         )
         if wait and isinstance(outcome, Interim):
-            return await _wait_or_resolve(wallet, outcome.reference, sender.timeout_s)
+            return await _wait_for_outcome_or_state(wallet, outcome.reference, sender.timeout_s)
         return outcome
 
     sender.send(queue_payment)
@@ -164,7 +164,7 @@ def wait_(
 
     async def wait_for_payment(wallet: "Wallet") -> "tuple[Outcome, Terms]":
         current_outcome = await wallet.fetch_outcome(_build_reference(wallet, payment, payer))
-        outcome = await _wait_or_resolve(wallet, current_outcome.reference, timeout)
+        outcome = await _wait_for_outcome_or_state(wallet, current_outcome.reference, timeout)
         return outcome, wallet.terms
 
     with report_errors(json):
@@ -246,7 +246,7 @@ def _build_reference(wallet: "Wallet", payment: str, payer: str) -> Reference:
     return Reference(account, parse_or_generate_id(payment), TxDigest(b""), BodyId(b""))
 
 
-async def _wait_or_resolve(
+async def _wait_for_outcome_or_state(
     wallet: "Wallet", payment: Reference, timeout_s: float | None
 ) -> "Outcome":
     """Return a payment's final outcome, or its current state after the timeout."""

@@ -26,7 +26,7 @@ from tallystick.cli.wallet_support.output import (
     report_errors,
     show_json,
 )
-from tallystick.cli.wallet_support.submission import explain_outcome
+from tallystick.cli.wallet_support.submission import fetch_outcome_context
 from tallystick.cli.wallet_support.verification_output import show_verification_result
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
 from tallystick.common.atomic_files import check_writable, write_output
@@ -74,7 +74,7 @@ def show(
 
     async def fetch_outcome(wallet: "Wallet") -> "ExplainedOutcome":
         outcome = await wallet.fetch_outcome(account, id_, digest_bytes)
-        return await explain_outcome(wallet, outcome)
+        return await fetch_outcome_context(wallet, outcome)
 
     with report_errors(json):
         if out is not None:
@@ -233,7 +233,7 @@ def verify(
                 raise typer.Exit(verify_saved_message(content, verifier, expected, json))
             if is_absence(content):
                 absence = absence_from_bytes(content)
-                result = verifier.verify_expected(
+                result = verifier.verify_expected_payment(
                     verify_absence(absence, trusted_genesis), expected
                 )
                 show_verification_result(result, absence, Terms.of(trusted_genesis), json)
@@ -246,7 +246,7 @@ def verify(
             )
             error = Untrusted(f"{file} cannot be read as a receipt: {refusal.detail}", hint=hint)
             exit_with_error(error, json, EXIT_NOT_VERIFIED)
-        result = verifier.verify_expected(verifier.receipt(receipt), expected)
+        result = verifier.verify_expected_payment(verifier.receipt(receipt), expected)
         if request is not None:
             result = add_request_check(result, receipt, read_text_or_file(request))
         show_verification_result(result, receipt, Terms.of(trusted_genesis), json)
@@ -270,11 +270,11 @@ def find_transaction_in_file(
     from tallystick.network.wire.errors import Refused
     from tallystick.network.wire.transactions.codec import decode
     from tallystick.wallet.core.tx_builder import parse_account, parse_id
-    from tallystick.wallet.transport.network_file import read_bounded
+    from tallystick.wallet.transport.network_file import read_size_limited_file
 
     key = (parse_account(account), parse_id(id_))
     by_digest: dict[bytes, Transaction] = {}
-    for match in _HEX.finditer(read_bounded(path, FILE_BYTES_MAX)):
+    for match in _HEX.finditer(read_size_limited_file(path, FILE_BYTES_MAX)):
         try:
             transaction = decode(bytes.fromhex(match[0].decode()))
         except Refused:

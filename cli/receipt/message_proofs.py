@@ -18,7 +18,7 @@ def verify_saved_message(
     proof is malformed.
     """
     proof = proof_from_bytes(content)
-    verification = verifier.verify_expected(verify_message(verifier, proof), expected)
+    verification = verifier.verify_expected_payment(verify_message(verifier, proof), expected)
     document = proof.document.decode()
     payment = verification.payment
     if json:

@@ -108,14 +108,14 @@ def apply(
     without a ledger first downloads one from the survivors, which must be running.
     """
     from tallystick.cli.recover.files import plan_to_json, read_plan
-    from tallystick.cli.recover.local_node import apply_to_node
+    from tallystick.cli.recover.local_node import apply_recovery_plan
     from tallystick.node.maintenance.disaster.plan import build_plan, describe_plan
     from tallystick.node.preflight import load_genesis
 
     settings = load_node_settings(config, as_json)
     try:
         recovery_plan = build_plan(load_genesis(settings), read_plan(plan_file))
-        result = apply_to_node(settings, recovery_plan, as_json)
+        result = apply_recovery_plan(settings, recovery_plan, as_json)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
     if result.was_running:

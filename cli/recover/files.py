@@ -52,7 +52,7 @@ def plan_to_json(plan: Plan) -> dict[str, object]:
         "generation": plan.generation,
         "epoch": plan.epoch,
         "height": plan.tip_height,
-        "link": plan.tip_link.hex(),
+        "link": plan.tip_block_hash.hex(),
         "final_height": plan.final_height,
         "reporters": list(plan.reporters),
     }

@@ -53,12 +53,12 @@ def freeze_node(
                 select_keys=signer.select_keys,
             )
         except Refused as error:
-            raise _build_damage_error(error) from None
+            raise _build_corrupt_record_error(error) from None
     write_report(out, signed_report)
     return signed_report.report
 
 
-def apply_to_node(settings: NodeConfig, plan: Plan, as_json: bool) -> ApplyResult:
+def apply_recovery_plan(settings: NodeConfig, plan: Plan, as_json: bool) -> ApplyResult:
     """Apply a plan to a validator, after downloading a ledger if it has none. Raises
     `OperationalError` or `OSError`.
     """
@@ -72,7 +72,7 @@ def apply_to_node(settings: NodeConfig, plan: Plan, as_json: bool) -> ApplyResul
             try:
                 return apply_plan(plan, store, guard, NodeId(settings.id))
             except Refused as error:
-                raise _build_damage_error(error) from None
+                raise _build_corrupt_record_error(error) from None
 
 
 class _GuardCreatedOnWrite:
@@ -136,7 +136,7 @@ def _check_node_is_stopped(settings: NodeConfig) -> None:
         ) from None
 
 
-def _build_damage_error(error: Refused) -> OperationalError:
+def _build_corrupt_record_error(error: Refused) -> OperationalError:
     return OperationalError(
         f"a stored record cannot be read ({error}). Run `tallystick ledger verify` to locate it"
     )

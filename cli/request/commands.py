@@ -299,11 +299,13 @@ def read_text_or_file(text_or_path: str) -> str:
     file at that path.
     """
     from tallystick.wallet.tabular.text_encoding import to_utf8
-    from tallystick.wallet.transport.network_file import read_bounded
+    from tallystick.wallet.transport.network_file import read_size_limited_file
 
     if not os.path.isfile(text_or_path) and (":" in text_or_path or "%3A" in text_or_path.upper()):  # noqa: PTH113  # never raises
         return text_or_path
-    return to_utf8(read_bounded(Path(text_or_path), TEXT_FILE_BYTES_MAX)).decode("utf-8", "replace")
+    return to_utf8(read_size_limited_file(Path(text_or_path), TEXT_FILE_BYTES_MAX)).decode(
+        "utf-8", "replace"
+    )
 
 
 def _save_request(text: str, out: Path | None, force: bool) -> None:

@@ -17,7 +17,7 @@ from tallystick.services.books.index.block_store.block_ranges import (
     load_blocks_from,
 )
 from tallystick.services.books.index.certified_block import Block
-from tallystick.services.books.queries.active_limits import get_limits_any_format
+from tallystick.services.books.queries.active_limits import get_limits_on_any_schema
 
 
 class BooksHistory(ReplayHistory):
@@ -35,7 +35,7 @@ class BooksHistory(ReplayHistory):
         self.height = snapshot.as_of.height
 
     def limits(self) -> tuple[Limit, ...]:
-        return get_limits_any_format(self._snapshot)
+        return get_limits_on_any_schema(self._snapshot)
 
     def blocks(self, height: int) -> Iterator[Block]:
         while height <= self.height and (

@@ -127,9 +127,9 @@ def _replay_changes(
     if limits:
         document, lines, replay_result = _replay_limits(limits, history, first_height)
     if rules and snapshot is not None:
-        from tallystick.cli.rules.row_replay import replay_rows
+        from tallystick.cli.rules.row_replay import replay_limit_rows
 
-        document["rules"], rule_lines, timeline = replay_rows(
+        document["rules"], rule_lines, timeline = replay_limit_rows(
             snapshot, history, rules, bank, first_height
         )
         if lines:
@@ -155,7 +155,7 @@ def _replay_limits(
     current_limits = history.limits()
     terms = Terms.of(history.genesis).with_assets([limit.asset for limit in current_limits])
     planner = ChangePlanner(list_known_banks(history.genesis), terms, entries)
-    limits = planner.build_parts(GovernanceState(history.height, current_limits)).limits
+    limits = planner.build_change_items(GovernanceState(history.height, current_limits)).limits
     replay_result = replay_limits(history, limits, first_height)
     references = history.references(
         [(difference.account, difference.id) for difference in replay_result.differences]
@@ -185,7 +185,7 @@ def _run_on_books(config: Path, callback: Callable[[Any, Any], T], *, any_format
         try:
             genesis = NetworkFile.load(settings.network).genesis
             books = Books(database, genesis, vault=open_vault(settings, config))
-            read = books.run_query_any_format if any_format else books.run_query
+            read = books.run_query_on_any_schema if any_format else books.run_query
             return await read(lambda snapshot: callback(BooksHistory(snapshot), snapshot))
         finally:
             await database.close()

@@ -117,7 +117,7 @@ def replay_limits(
             )
             if is_reported:
                 payment = height, time_ms, payer, payment_id, creditor, asset, amount_minor
-                _record_verdict(result, tier, verdict, reason, payment)
+                _record_replayed_payment(result, tier, verdict, reason, payment)
         result.ended_ms = time_ms
     return result
 
@@ -154,7 +154,7 @@ def _merge_limits(
     return {**current, **overrides}
 
 
-def _record_verdict(
+def _record_replayed_payment(
     result: LimitsReplayResult,
     tier: int,
     verdict: Verdict,

@@ -25,7 +25,7 @@ from tallystick.services.books.compliance.controls.limit_replay import (
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.name_lookup import lookup_participant
+from tallystick.services.books.queries.name_lookup import lookup_account_bank
 from tallystick.wallet.core.change_description import (
     GovernanceState,
     NameFormatter,
@@ -51,7 +51,7 @@ class RowReplay(NamedTuple):
     timeline: LimitsReplayResult
 
 
-def replay_rows(
+def replay_limit_rows(
     snapshot: ReadSnapshot,
     history: ReplayHistory,
     entries: Sequence[Entry],
@@ -70,7 +70,7 @@ def replay_rows(
     bank = _resolve_bank(snapshot.banks, bank_name, planner.for_bank)
     changed_keys = planner.changed_set_keys()
     for _, _, holder in changed_keys:
-        if holder != NO_ACCOUNT and lookup_participant(snapshot, holder) != bank:
+        if holder != NO_ACCOUNT and lookup_account_bank(snapshot, holder) != bank:
             raise OperationalError(f"account {holder.hex()} is not an account of {bank_name}")
     assets = sorted({asset for asset, _, _ in changed_keys})
     stored_sets: dict[SetKey, StoredLimitSet] = {}

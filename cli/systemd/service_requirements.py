@@ -28,7 +28,7 @@ from tallystick.services.personal_data.key_location import key_database_url
 from tallystick.services.relay.config import RelayConfig
 
 
-def resolve_safely(path: Path) -> Path:
+def resolve_symlinks_safely(path: Path) -> Path:
     """Return `path` with all symlinks resolved, for commands that change file ownership as root.
 
     When run as root, raise `OperationalError` for a symlink that root does not own. Its owner could
@@ -117,8 +117,10 @@ def build_node_service(settings: NodeConfig, name: str, join: bool | None) -> Se
         command=(*_build_run_command(kind, config), *join_args),
         config=config,
         code=installation_paths(),
-        writable=tuple(resolve_safely(path) for path in writable_paths if path is not None),
-        private=tuple(resolve_safely(path) for path in key_files if path is not None),
+        writable=tuple(
+            resolve_symlinks_safely(path) for path in writable_paths if path is not None
+        ),
+        private=tuple(resolve_symlinks_safely(path) for path in key_files if path is not None),
         ports=(settings.peer_port, settings.api_port),
         memory_mb=NODE_MEMORY_MB + VERIFIER_MEMORY_MB * verifier_processes,
         uses_pkcs11=isinstance(settings.vote_key, ExternalKey) or has_pkcs11_storage_key,
@@ -127,7 +129,14 @@ def build_node_service(settings: NodeConfig, name: str, join: bool | None) -> Se
 
 def build_backup_task(settings: NodeConfig, node: Service, token: Path, folder: Path) -> Service:
     """Return a nightly task that backs up the running node and keeps the latest backups."""
-    command = ("ledger", "backup", "--keep", str(BACKUPS_KEPT), "--to", str(resolve_safely(folder)))
+    command = (
+        "ledger",
+        "backup",
+        "--keep",
+        str(BACKUPS_KEPT),
+        "--to",
+        str(resolve_symlinks_safely(folder)),
+    )
     return _build_scheduled_task(settings, node, token, folder, "backup", command, "daily")
 
 
@@ -135,7 +144,7 @@ def build_tiles_task(settings: NodeConfig, node: Service, token: Path, folder: P
     """Return a scheduled task that exports the ledger's block hashes every ten minutes, as static
     transparency log files for a web server.
     """
-    command = ("ledger", "export", "--tiles", str(resolve_safely(folder)))
+    command = ("ledger", "export", "--tiles", str(resolve_symlinks_safely(folder)))
     return _build_scheduled_task(settings, node, token, folder, "tiles", command, "*:0/10")
 
 
@@ -149,13 +158,13 @@ def _build_scheduled_task(
     schedule: str,
 ) -> Service:
     """Return a scheduled task that queries the running node with a token."""
-    token = resolve_safely(token)
+    token = resolve_symlinks_safely(token)
     return replace(
         node,
         unit=f"{node.unit}-{name}",
         description=f"Tallystick {name} of {settings.name}",
         command=(find_executable(), *command, "--config", str(node.config), "--token", str(token)),
-        writable=(resolve_safely(folder),),
+        writable=(resolve_symlinks_safely(folder),),
         private=(token,),
         ports=(),
         schedule=schedule,
@@ -175,8 +184,8 @@ def build_books_service(settings: BooksConfig, config: Path, name: str) -> Servi
         code=installation_paths(),
         writable=_list_books_writable_dirs(settings, config),
         private=(
-            resolve_safely(settings.tls_key),
-            resolve_safely(settings.token),
+            resolve_symlinks_safely(settings.tls_key),
+            resolve_symlinks_safely(settings.token),
             *_list_client_secret_files(settings),
         ),
         ports=(settings.api_port,),
@@ -201,7 +210,7 @@ def build_web3_service(
         config=config,
         code=installation_paths(),
         writable=_list_books_writable_dirs(settings, config),
-        private=(resolve_safely(settings.tls_key), *_list_client_secret_files(settings)),
+        private=(resolve_symlinks_safely(settings.tls_key), *_list_client_secret_files(settings)),
         ports=(port,),
         memory_mb=BOOKS_MEMORY_MB,
     )
@@ -221,7 +230,7 @@ def build_relay_service(settings: RelayConfig, config: Path, name: str) -> Servi
         config=config,
         code=installation_paths(),
         writable=_get_sqlite_dirs(load_books(books_config).database, books_config),
-        private=tuple(resolve_safely(path) for path in secrets if path is not None),
+        private=tuple(resolve_symlinks_safely(path) for path in secrets if path is not None),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=BOOKS_MEMORY_MB,
         notifies_ready=False,
@@ -241,7 +250,7 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
     )
     descriptor_key_files = (settings.card_keys,) if settings.hand_over else ()
     writable_dirs = (
-        resolve_safely(settings.folder),
+        resolve_symlinks_safely(settings.folder),
         *_list_books_writable_dirs(books_settings, books_config),
     )
     return Service(
@@ -253,7 +262,7 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
         config=config,
         code=installation_paths(),
         writable=tuple(dict.fromkeys(writable_dirs)),
-        private=tuple(resolve_safely(path) for path in (*secrets, *descriptor_key_files)),
+        private=tuple(resolve_symlinks_safely(path) for path in (*secrets, *descriptor_key_files)),
         uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=BOOKS_MEMORY_MB,
@@ -275,11 +284,11 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
         *_get_sqlite_dirs(books_settings.database, books_config),
         *_get_sqlite_dirs(key_database_url(books_settings), books_config),
     )
-    writable_dirs = resolve_safely(settings.state).parent, *database_dirs
+    writable_dirs = resolve_symlinks_safely(settings.state).parent, *database_dirs
     approved_paths = (
         (settings.models, settings.rules) if settings.monitoring else (settings.models,)
     )
-    readable_paths = tuple(map(resolve_safely, approved_paths))
+    readable_paths = tuple(map(resolve_symlinks_safely, approved_paths))
     for protected_path in (config, *readable_paths):
         for folder in writable_dirs:
             if protected_path.is_relative_to(folder) or folder.is_relative_to(protected_path):
@@ -289,7 +298,7 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
                     "database in separate directories"
                 )
     if settings.customers is not None:
-        readable_paths += (resolve_safely(settings.customers),)
+        readable_paths += (resolve_symlinks_safely(settings.customers),)
     secrets = _list_key_files(settings.keystore, settings.password_file)
     return Service(
         unit=unit_name(name or config.parent.name),
@@ -300,7 +309,7 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
         config=config,
         code=installation_paths(),
         writable=tuple(dict.fromkeys(writable_dirs)),
-        private=tuple(map(resolve_safely, secrets)),
+        private=tuple(map(resolve_symlinks_safely, secrets)),
         readable=readable_paths,
         uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         ports=(_parse_listen_port(settings.listen),),
@@ -347,7 +356,7 @@ def _list_storage_key_files(settings: NodeConfig) -> list[Path]:
 def _list_key_files(key: KeySource | None, password: Path | None = None) -> list[Path]:
     """Return the secret files that unlock a signing key: its key file, password or PIN file."""
     if isinstance(key, ExternalKey):
-        key = TokenUri.parse(key, lambda: "").pin_file if key.is_in_token else None
+        key = TokenUri.parse(key, lambda: "").pin_file if key.is_pkcs11 else None
     return [path for path in (key, password) if path is not None]
 
 
@@ -382,14 +391,16 @@ def _list_client_secret_files(settings: BooksConfig) -> tuple[Path, ...]:
     except (OSError, ValueError) as error:
         raise OperationalError(str(error)) from None
     return tuple(
-        resolve_safely(issuer.people.secret) for issuer in issuers if issuer.people is not None
+        resolve_symlinks_safely(issuer.people.secret)
+        for issuer in issuers
+        if issuer.people is not None
     )
 
 
 def _get_sqlite_dirs(url: str, config: Path) -> tuple[Path, ...]:
     """Return the directory of a SQLite database, or an empty tuple for a database server."""
     file = url.removeprefix("sqlite:///")
-    return () if file == url else (resolve_safely(config.parent / file).parent,)
+    return () if file == url else (resolve_symlinks_safely(config.parent / file).parent,)
 
 
 def _parse_listen_port(listen: str) -> int:

@@ -34,12 +34,12 @@ def update_trust(
     The file is stored in the same folder as genesis.json. After the 64th change, offline
     verification needs both files.
     """
-    from tallystick.network.proofs.trust import get_trust
+    from tallystick.network.proofs.trust import get_shared_trust
     from tallystick.wallet.transport.trust_file import save_trust
     from tallystick.wallet.verification.epoch_download import download_epoch_steps
 
     async def fetch_changes(wallet: "Wallet") -> "tuple[Trust, int]":
-        trust = get_trust(wallet.network.genesis)
+        trust = get_shared_trust(wallet.network.genesis)
         stored_epoch = trust.epoch
         await download_epoch_steps(wallet.endpoints, trust, None)
         return trust, trust.epoch - stored_epoch
@@ -65,10 +65,10 @@ def _add_admission(trust: "Trust", file: Path) -> str:
     from tallystick.network.proofs.admissions import verify_admission
     from tallystick.network.wire.errors import Refused
     from tallystick.wallet.errors import BadFile
-    from tallystick.wallet.transport.network_file import FILE_BYTES_MAX, read_bounded
+    from tallystick.wallet.transport.network_file import FILE_BYTES_MAX, read_size_limited_file
     from tallystick.wallet.verification.proof_files import receipt_from_bytes
 
-    receipt = receipt_from_bytes(read_bounded(file, FILE_BYTES_MAX))
+    receipt = receipt_from_bytes(read_size_limited_file(file, FILE_BYTES_MAX))
     try:
         bank = verify_admission(receipt, trust.genesis)
     except Refused as error:

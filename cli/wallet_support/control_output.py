@@ -70,7 +70,7 @@ def describe_control_findings(
     findings = [finding for finding in all_findings if finding.rule >= FIRST_CONTROL_RULE]
     if not findings:
         return []
-    from tallystick.contracts.aml.explanations import explain_control
+    from tallystick.contracts.aml.explanations import explain_control_finding
 
     def format_minor(minor: int) -> str:
         return format_grouped_amount(minor, asset, terms) if asset else f"{minor:,} minor units"
@@ -80,7 +80,8 @@ def describe_control_findings(
             "rule": f"R{finding.rule}",
             "label": label,
             "decision": DECISIONS[finding.outcome],
-            "explanation": explain_control(finding, format_minor) or "A rule of a later release.",
+            "explanation": explain_control_finding(finding, format_minor)
+            or "A rule of a later release.",
         }
         for finding, label in zip(findings, label_findings(findings), strict=True)
     ]

@@ -327,7 +327,7 @@ def show_details(document: dict[str, Any]) -> None:
             "holders": ", ".join(map(str, document.get("holders", ()))),
             "held by": document.get("node"),
             "state": document.get("state"),
-            **_build_funds_pairs(document),
+            **_build_funds_status_lines(document),
             "signed by": ", ".join(document.get("signed_by", ())) or None,
         }
     )
@@ -347,7 +347,7 @@ def show_details(document: dict[str, Any]) -> None:
         typer.echo(format_score_line(document["fraud_score"]))
 
 
-def _build_funds_pairs(document: Mapping[str, Any]) -> dict[str, str]:
+def _build_funds_status_lines(document: Mapping[str, Any]) -> dict[str, str]:
     """Return the lines that say whether a transaction's amount was paid or is reserved.
 
     A release or a rejected action shows the amount of another payment, whose state it does not

@@ -13,7 +13,7 @@ from tallystick.network.proofs.json_format import parse_proof_json
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.tabular.text_encoding import to_utf8
-from tallystick.wallet.transport.network_file import read_bounded
+from tallystick.wallet.transport.network_file import read_size_limited_file
 
 DEPTH_MAX: Final = 32
 """Maximum JSON nesting depth that is reformatted. A receipt has 7 levels. The limit keeps a
@@ -25,7 +25,7 @@ def read_proof(path: Path, bytes_max: int = bounds.RECEIPT_BYTES_MAX) -> bytes:
     """Read a proof file and restore its canonical whitespace. Raises `BadFile` if the file is
     unreadable or too large.
     """
-    raw = read_bounded(path, 2 * bytes_max + 2)  # UTF-16 doubles the size
+    raw = read_size_limited_file(path, 2 * bytes_max + 2)  # UTF-16 doubles the size
     content = to_utf8(raw).replace(b"\r\n", b"\n")
     if not content.lstrip().startswith(b"{"):
         return content.rstrip() + b"\n"  # a signed note
@@ -35,15 +35,15 @@ def read_proof(path: Path, bytes_max: int = bounds.RECEIPT_BYTES_MAX) -> bytes:
         return content  # the verifier will report the error
     compact_json = msgspec.json.encode(document)
     differs_only_in_whitespace = msgspec.json.format(content, indent=-1) == compact_json
-    if not differs_only_in_whitespace or not _is_shallow(document, DEPTH_MAX):
+    if not differs_only_in_whitespace or not _is_within_max_depth(document, DEPTH_MAX):
         return content
     return msgspec.json.format(compact_json, indent=2) + b"\n"
 
 
-def _is_shallow(value: object, max_depth: int) -> bool:
+def _is_within_max_depth(value: object, max_depth: int) -> bool:
     """Return whether `value` is nested at most `max_depth` deep."""
     if isinstance(value, dict):
         value = list(value.values())
     if not isinstance(value, list):
         return True
-    return max_depth > 0 and all(_is_shallow(item, max_depth - 1) for item in value)
+    return max_depth > 0 and all(_is_within_max_depth(item, max_depth - 1) for item in value)

@@ -66,7 +66,7 @@ def send_and_report(
     async def send_and_explain(wallet: "Wallet") -> "ExplainedOutcome | None":
         wallet.prepares_approvals = needs_key and bool(wallet.network.books_instances)
         try:
-            return await explain_outcome(wallet, await send_transaction(wallet))
+            return await fetch_outcome_context(wallet, await send_transaction(wallet))
         except ApprovalPending as pending:
             report_pending_approval(pending, wallet, json)
         except ApprovalRequired as approval:
@@ -84,7 +84,7 @@ def send_and_report(
             show_outcome(outcome, terms, json, decline)
 
 
-async def explain_outcome(wallet: "Wallet", outcome: "Outcome") -> "ExplainedOutcome":
+async def fetch_outcome_context(wallet: "Wallet", outcome: "Outcome") -> "ExplainedOutcome":
     """Return an outcome with the wallet's terms and the bank whose status declined it, if any."""
     return outcome, wallet.terms, await wallet.explain_decline(outcome)
 

@@ -138,10 +138,10 @@ class WalletOptions:
         if wallet.own_account is None and self.approvals:
             wallet.own_account = self._find_root_account(wallet)
         if wallet.own_account is None and key:
-            asyncio.run(self._find_admitted_bank(wallet))
+            asyncio.run(self._select_admitted_bank_account(wallet))
         return wallet
 
-    async def _find_admitted_bank(self, wallet: "Wallet") -> None:
+    async def _select_admitted_bank_account(self, wallet: "Wallet") -> None:
         """Select the root account of a bank that the genesis document does not list."""
         async with wallet:
             await wallet._identify_admitted_bank()

@@ -173,7 +173,7 @@ class DoubleSignGuard:
         return view < slot.view or (view == slot.view and block_hash == slot.link)
 
     @property
-    def has_committed(self) -> bool:
+    def has_signed_commit(self) -> bool:
         """True if a COMMIT was signed in this epoch."""
         return any(kind == COMMIT for kind, _ in self._slots)
 

@@ -39,7 +39,7 @@ class EquivocationDetector:
     _checked_positions: dict[tuple[NodeId, Kind, View, Height], bool] = field(default_factory=dict)
     """Maps each checked position to True if equivocation was proven there."""
 
-    def check_pair(
+    def find_equivocation(
         self,
         signer: NodeId,
         key: bytes,

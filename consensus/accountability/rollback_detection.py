@@ -182,7 +182,7 @@ def resend_requests(state: RollbackCheckHost) -> None:
         send_request(state, peer)
 
 
-def on_statements_reply(
+def on_rollback_check_reply(
     state: RollbackCheckHost, sender: NodeId, reply: SignedStatementsReply
 ) -> bool:
     """Verify a peer's reply to the rollback check. Return True if it completes the check, so that

@@ -148,7 +148,7 @@ class Pbft:
             case WorkWaiting(ready_count, outstanding_count, arrived_total):
                 state.batcher.record_load(ready_count, arrived_total, now_ms)
                 state.outstanding_count = outstanding_count
-                state.view_timer.on_work_changed(outstanding_count > 0, now_ms)
+                state.view_timer.on_pending_work_changed(outstanding_count > 0, now_ms)
             case BlockValidated():
                 normal_case.on_validated(state, event)
             case BlockMade():
@@ -232,9 +232,9 @@ class Pbft:
             case ReadIndexReply():
                 read_index.on_read_index_reply(state, sender, message, now_ms)
             case SignedStatementsRequest():
-                signed_votes.on_statements_request(state, sender, message, now_ms)
+                signed_votes.on_rollback_check_request(state, sender, message, now_ms)
             case SignedStatementsReply():
-                if rollback_detection.on_statements_reply(state, sender, message):
+                if rollback_detection.on_rollback_check_reply(state, sender, message):
                     view_change.on_rollback_check_done(state, now_ms)
             case _:
                 assert_never(message)

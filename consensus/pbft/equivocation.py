@@ -54,7 +54,7 @@ def _report_equivocation(
     key = state.setup.vote_keys.get(signer)
     if key is None or signer == state.setup.node_id:
         return False
-    evidence = state.equivocation_detector.check_pair(signer, key, kind, view, height, pair)
+    evidence = state.equivocation_detector.find_equivocation(signer, key, kind, view, height, pair)
     if evidence is not None:
         state.effects.append(ReportEvidence(evidence))
         state.trace("convicted", sender=signer, kind=kind.name, view=view, height=height)

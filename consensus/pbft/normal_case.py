@@ -58,7 +58,7 @@ def maybe_propose(state: PbftState, now_ms: int) -> bool:
     if not state.is_leader or state.building_on is not None or state.halted:
         return False
     starts_view = state.head is None
-    if starts_view and not _repropose_tip(state, now_ms):
+    if starts_view and not _repropose_carried_block(state, now_ms):
         return False
     head_height, head_hash = require_present(
         state.head, "the leader has no head block to build on", view=state.view
@@ -89,7 +89,7 @@ def next_proposal_ms(state: PbftState) -> int | None:
     return state.batcher.next_proposal_ms(state.blocks_in_flight, state.batcher.last_proposal_ms)
 
 
-def _repropose_tip(state: PbftState, now_ms: int) -> bool:
+def _repropose_carried_block(state: PbftState, now_ms: int) -> bool:
     """Re-propose the block carried over from the view change, unless it is already final. Return
     False if we have not received that block yet.
     """
@@ -101,7 +101,9 @@ def _repropose_tip(state: PbftState, now_ms: int) -> bool:
         return True
     block = state.blocks.get(tip.link)
     if block is None:
-        return False  # `request_tip` has requested it, and retries on every retransmission
+        return (
+            False  # `request_carried_block` has requested it, and retries on every retransmission
+        )
     state.head = (block.height, block.link)
     _send_proposal(state, block, now_ms)
     return True
@@ -279,7 +281,7 @@ def on_validated(state: PbftState, event: BlockValidated) -> None:
     state.refused_blocks.add(block.link)
     state.trace("refused", height=block.height, link=block.link, verdict=event.verdict.value)
     if event.verdict is ValidationResult.DISAGREE:
-        _send_disagreement(state, block, event.own_link or Link(bytes(32)))
+        _broadcast_hash_mismatch(state, block, event.own_link or Link(bytes(32)))
 
 
 def _vote_prepare(state: PbftState, block: Block) -> None:
@@ -437,7 +439,7 @@ def on_finalized(state: PbftState, certificate: Certificate, now_ms: int) -> Non
 # -- Execution mismatches --------------------------------------------------------------------------
 
 
-def _send_disagreement(state: PbftState, block: Block, own_link: Link) -> None:
+def _broadcast_hash_mismatch(state: PbftState, block: Block, own_link: Link) -> None:
     """Tell the other validators that executing `block` gave us a different block hash."""
     setup = state.setup
     message = build_disagree_message(
@@ -487,7 +489,7 @@ def on_disagree(state: PbftState, sender: NodeId, disagreement: Disagree) -> Non
     return None
 
 
-def request_tip(state: PbftState) -> None:
+def request_carried_block(state: PbftState) -> None:
     """As the new leader, request the block carried over from the view change if we do not have it.
 
     That block has a quorum certificate, so f+1 honest validators have it.

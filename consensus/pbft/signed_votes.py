@@ -32,7 +32,7 @@ NO_HEIGHT = Height(0)
 # -- Replying --------------------------------------------------------------------------------------
 
 
-def on_statements_request(
+def on_rollback_check_request(
     state: PbftState, sender: NodeId, request: SignedStatementsRequest, now_ms: int
 ) -> None:
     """Reply to a validator's rollback check with the statements that we have seen from its key."""
@@ -87,14 +87,14 @@ def record_vote(state: PbftState, sender: NodeId, vote: Vote) -> None:
 
 def record_proposal(state: PbftState, sender: NodeId, proposal: Proposal, block: Block) -> None:
     """Record a proposal if it is the highest that we have seen from this leader."""
-    if _is_newer(state, sender, Kind.PROPOSAL, proposal.view, block.height):
+    if _is_newer_peer_statement(state, sender, Kind.PROPOSAL, proposal.view, block.height):
         signed = build_block_statement(block.link, block.parent_link, proposal.signature)
         _store_statement(state, sender, Kind.PROPOSAL, proposal.view, block.height, signed)
 
 
 def record_view_change(state: PbftState, change: ViewChange) -> None:
     """Record a view change if it is the highest that we have seen from its signer."""
-    if _is_newer(state, change.signer, Kind.VIEW_CHANGE, change.view, NO_HEIGHT):
+    if _is_newer_peer_statement(state, change.signer, Kind.VIEW_CHANGE, change.view, NO_HEIGHT):
         signed = _view_change_to_statement(change).said
         _store_statement(state, change.signer, Kind.VIEW_CHANGE, change.view, NO_HEIGHT, signed)
 
@@ -102,12 +102,14 @@ def record_view_change(state: PbftState, change: ViewChange) -> None:
 def record_new_view(state: PbftState, new_view: NewView) -> None:
     """Record a NEW-VIEW message if it is the highest that we have seen from its leader."""
     leader = state.get_leader(new_view.view)
-    if _is_newer(state, leader, Kind.NEW_VIEW, new_view.view, NO_HEIGHT):
+    if _is_newer_peer_statement(state, leader, Kind.NEW_VIEW, new_view.view, NO_HEIGHT):
         signed = build_new_view_statement(changes_digest(new_view.changes), new_view.signature)
         _store_statement(state, leader, Kind.NEW_VIEW, new_view.view, NO_HEIGHT, signed)
 
 
-def _is_newer(state: PbftState, signer: NodeId, kind: Kind, view: View, height: Height) -> bool:
+def _is_newer_peer_statement(
+    state: PbftState, signer: NodeId, kind: Kind, view: View, height: Height
+) -> bool:
     """Return True if a signed message is from another validator and has a later view or height than
     the last one of its kind that we recorded from that validator.
     """

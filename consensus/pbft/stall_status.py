@@ -40,7 +40,7 @@ def _build_wait_status(
     needed_count: int,
     description: str,
 ) -> WaitStatus:
-    since_ms = state.view_timer.due_from_ms
+    since_ms = state.view_timer.next_block_due_ms
     return WaitStatus(
         phase, missing_nodes, needed_count, since_ms, state.final_height + 1, description
     )

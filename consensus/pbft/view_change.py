@@ -27,7 +27,7 @@ from tallystick.consensus.pbft.messages import (
 from tallystick.consensus.pbft.normal_case import (
     on_commit_certificate,
     on_proposal,
-    request_tip,
+    request_carried_block,
     sign_proposal,
 )
 from tallystick.consensus.pbft.state import PbftState
@@ -223,7 +223,7 @@ def _maybe_start_new_view(state: PbftState, now_ms: int) -> None:
     recent_changes = [change for change in state.view_changes.values() if change.view >= state.view]
     if len(recent_changes) < state.quorum:
         return None
-    state.view_timer.on_quorum_left(now_ms)
+    state.view_timer.on_quorum_left_view(now_ms)
     changes = [change for change in recent_changes if change.view == state.view]
     if len(changes) < state.quorum or state.leader != state.setup.node_id:
         return None
@@ -310,7 +310,7 @@ def enter_view(state: PbftState, new_view: NewView, now_ms: int) -> None:
         on_commit_certificate(state, tip, now_ms)
         if tip.height > state.final_height:
             state.effects.append(Behind(tip))
-    request_tip(state)
+    request_carried_block(state)
     for proposal in state.buffered_proposals.pop(view, []):
         on_proposal(state, state.get_leader(view), proposal)
 
@@ -322,7 +322,7 @@ def on_rollback_check_done(state: PbftState, now_ms: int) -> None:
     state.view_timer.on_quorum_connected(now_ms)
     _maybe_join_view_change(state, now_ms)
     _maybe_start_new_view(state, now_ms)
-    request_tip(state)
+    request_carried_block(state)
 
 
 # -- Status exchange and retransmission ------------------------------------------------------------
@@ -338,7 +338,7 @@ def send_status(state: PbftState, to: NodeId | None = None) -> None:
     state.send(StatusReport(setup.epoch, state.view, state.active, state.final_height), to)
     if not state.active and state.own_view_change is not None:
         state.send_after_sync(state.own_view_change, to)
-    request_tip(state)
+    request_carried_block(state)
 
 
 def on_status(state: PbftState, sender: NodeId, report: StatusReport, now_ms: int) -> None:

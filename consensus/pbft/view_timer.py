@@ -53,7 +53,7 @@ class ViewTimer:
         return min(wait_ms, self.timing.view_timeout_ms_max)
 
     @property
-    def due_from_ms(self) -> int:
+    def next_block_due_ms(self) -> int:
         """The time at which the next final block is due. It is unaffected by view changes and may
         be in the future.
         """
@@ -79,7 +79,7 @@ class ViewTimer:
         self._due_from_ms = now_ms + idle_allowance_ms
         self._restart(now_ms, idle_allowance_ms)
 
-    def on_work_changed(self, has_work: bool, now_ms: int) -> None:
+    def on_pending_work_changed(self, has_work: bool, now_ms: int) -> None:
         """Adjust the view timer to whether transactions are pending. If they are, the leader must
         produce a block now; otherwise it may wait for the idle block interval.
         """
@@ -110,7 +110,7 @@ class ViewTimer:
         self._is_running = False
         self._restart(now_ms, 0)
 
-    def on_quorum_left(self, now_ms: int) -> None:
+    def on_quorum_left_view(self, now_ms: int) -> None:
         """Restart the timer once a quorum has left the view, because the next leader must now start
         the new one.
         """

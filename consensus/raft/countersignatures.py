@@ -180,7 +180,7 @@ def is_valid_certificate(state: RaftState, certificate: Certificate) -> bool:
 # -- Rollback check --------------------------------------------------------------------------------
 
 
-def on_statements_request(
+def on_rollback_check_request(
     state: RaftState, sender: NodeId, request: SignedStatementsRequest
 ) -> None:
     """Reply to a validator's rollback check with the highest countersignature that we have seen

@@ -192,7 +192,7 @@ class Raft:
             case ReadIndex(read_round):
                 read_index_and_transfer.start_read(state, read_round, now_ms)
             case HandOver(new_leader):
-                read_index_and_transfer.start_transfer(state, new_leader, now_ms)
+                read_index_and_transfer.start_leadership_transfer(state, new_leader, now_ms)
             case CensorshipDetected(term, _, cannot=True):
                 read_index_and_transfer.force_election(state, term, now_ms)
             case CensorshipDetected() | Tick():
@@ -237,7 +237,7 @@ class Raft:
             case AppendReject():
                 replication.on_append_reject(state, sender, message, now_ms)
             case Declined():
-                replication.on_declined(state, sender, message, now_ms)
+                replication.on_block_declined(state, sender, message, now_ms)
             case RequestVote():
                 elections.on_request_vote(state, sender, message, now_ms)
             case RequestVoteReply():
@@ -253,9 +253,9 @@ class Raft:
             case ReadIndexReply():
                 read_index_and_transfer.on_read_index_reply(state, message)
             case SignedStatementsRequest():
-                countersignatures.on_statements_request(state, sender, message)
+                countersignatures.on_rollback_check_request(state, sender, message)
             case SignedStatementsReply():
-                if rollback_detection.on_statements_reply(state, sender, message):
+                if rollback_detection.on_rollback_check_reply(state, sender, message):
                     self._dispatch_deferred(now_ms)
             case _:
                 assert_never(message)

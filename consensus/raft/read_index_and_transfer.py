@@ -81,7 +81,7 @@ def confirm_reads(state: RaftState) -> None:
 # -- Leadership transfer ---------------------------------------------------------------------------
 
 
-def start_transfer(state: RaftState, target: NodeId | None, now_ms: int) -> None:
+def start_leadership_transfer(state: RaftState, target: NodeId | None, now_ms: int) -> None:
     """Start a leadership transfer to a connected validator, or to the one with the longest log if
     `target` is None.
 

@@ -71,7 +71,7 @@ def on_block_made(state: RaftState, event: BlockMade, now_ms: int) -> None:
     block = event.block
     if not state.is_leader or state.log.last_hash != event.parent_link:
         return None
-    if not guard_allows_entry(state, block):
+    if not try_record_entry_in_guard(state, block):
         return step_down(state, "the guard refuses our block", now_ms)
     state.log.append(Entry(state.term, block))
     state.executed_blocks.add(block.link)
@@ -86,7 +86,7 @@ def on_block_made(state: RaftState, event: BlockMade, now_ms: int) -> None:
     return None
 
 
-def guard_allows_entry(state: RaftState, block: Block) -> bool:
+def try_record_entry_in_guard(state: RaftState, block: Block) -> bool:
     """Ask the double-sign guard whether we may append this block in the current term. If so, record
     it in the signing history and return True.
     """
@@ -299,7 +299,7 @@ def _accept_reply(
     return progress
 
 
-def on_declined(state: RaftState, sender: NodeId, reply: Declined, now_ms: int) -> None:
+def on_block_declined(state: RaftState, sender: NodeId, reply: Declined, now_ms: int) -> None:
     """Record that a follower declined our block, and step down if the block can no longer reach a
     majority.
     """

@@ -49,7 +49,7 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
     def set_limits(self, asset: str, stored: StoredLimitSet) -> None:
         self.limits = tuple(sorted({**dict(self.limits), asset: stored}.items()))
 
-    def get_flows(self, asset: str) -> Flows:
+    def get_flow_counters(self, asset: str) -> Flows:
         """Return the modifiable counters of an asset."""
         for code, flows in self.counters:
             if code == asset:
@@ -58,7 +58,7 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
         self.counters = tuple(sorted((*self.counters, (asset, flows)), key=itemgetter(0)))
         return flows
 
-    def unchecked_minor(self, asset: str, time_ms: int) -> int | None:
+    def fast_path_deferred_minor(self, asset: str, time_ms: int) -> int | None:
         """Return the account's value in `Controls.unchecked`, provided that its tier has no row."""
         if self.customer or self.restrictions or self.limits:
             return None
@@ -70,17 +70,19 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
                 return 0 if deferred is None else deferred.daily_total_minor(time_ms) or None
         return 0
 
-    def add_member(self, account_id: bytes, account: "ControlState", time_ms: int) -> None:
+    def add_customer_account(
+        self, account_id: bytes, account: "ControlState", time_ms: int
+    ) -> None:
         """Add the account `account_id`, with its counters, to this customer."""
         self.members += (account_id,)
         for asset, flows in account.counters:
             for flow in SENT, RECEIVED, HELD:
                 if (account_tally := flows[flow]) is not None:
-                    start_rings(self.get_flows(asset), flow, 0, time_ms).merge(
+                    ensure_counter_rings(self.get_flow_counters(asset), flow, 0, time_ms).merge(
                         account_tally, time_ms
                     )
 
-    def count_counters(self) -> int:
+    def count_counters_to_merge(self) -> int:
         """Return the number of counters that `adopt` adds to a customer for this account."""
         return sum(tally is not None for _, flows in self.counters for tally in flows[:DEFERRED])
 
@@ -114,7 +116,7 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
         """Increase or decrease the total funds of the customer's accounts."""
         self.holdings = _adjust_amount(self.holdings, asset, change_minor)
 
-    def record_incoming(self, finding: IncomingFinding) -> None:
+    def record_incoming_finding(self, finding: IncomingFinding) -> None:
         self.incoming = (*self.incoming, finding)[-bounds.INCOMING_FINDINGS_MAX :]
         self.incoming_total += 1
 
@@ -141,7 +143,7 @@ _encode: Final = CONTROLS_RECORD.encode
 _EMPTY: Final = _encode(ControlState())
 
 
-def start_rings(flows: Flows, flow: int, ring_bits: int, time_ms: int) -> RollingCounter:
+def ensure_counter_rings(flows: Flows, flow: int, ring_bits: int, time_ms: int) -> RollingCounter:
     """Start the rings in `ring_bits` unless they exist, and return the flow's counter.
 
     A ring keeps counting after its limit row is removed. Otherwise a short change of tier would

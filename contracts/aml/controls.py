@@ -106,7 +106,7 @@ class Controls:
         self.meter = meter or WorkMeter()
         self.profiles: dict[tuple[bytes, str], Profile | None] = _LazyDict(self._build_profile)
         """By account id and asset code. None for an account that has no controls in the asset."""
-        self.unchecked: dict[str, dict[bytes, int | None]] = _LazyDict(self._build_unchecked_cache)
+        self.unchecked: dict[str, dict[bytes, int | None]] = _LazyDict(self._build_fast_path_cache)
         """By asset code, then account id. For an account whose payments nothing checks or counts,
         the reserved and queued minor units that count towards rule R04. None for any other account.
 
@@ -147,7 +147,7 @@ class Controls:
         """Return the modifiable controls of an existing account."""
         return self._load_state(CONTROLS + account_id + self._get_account(account_id).seed)
 
-    def move_account(self, account_id: bytes, new_seed: bytes) -> None:
+    def move_controls_to_new_seed(self, account_id: bytes, new_seed: bytes) -> None:
         """Move an account's controls to the key of its next seed, which the caller then sets."""
         old_key = CONTROLS + account_id + self._get_account(account_id).seed
         new_key = CONTROLS + account_id + new_seed
@@ -190,8 +190,8 @@ class Controls:
         account_state = self.get_account_state(name)
         customer = self.get_customer_state(self._get_account(name).participant, pseudonym)
         account_state.customer = pseudonym
-        customer.add_member(name, account_state, self.time_ms)
-        self.meter.work += WORK_COUNTER * account_state.count_counters()
+        customer.add_customer_account(name, account_state, self.time_ms)
+        self.meter.work += WORK_COUNTER * account_state.count_counters_to_merge()
         for asset in {*assets, *self._pending_credits[name]}:
             customer.add_holdings(asset, self.account_holdings(name, asset))
         self.invalidate()
@@ -248,14 +248,14 @@ class Controls:
                 if not self.checks_every_payee_bank:
                     break
             else:
-                self._count_credit(credit, 1)
+                self._add_credit_to_counters(credit, 1)
                 counted_credits.append(credit)
         if refusing_banks or is_payer_stopped:
             for credit in counted_credits:
-                self._count_credit(credit, -1)
+                self._add_credit_to_counters(credit, -1)
             return False
         for report in reports:
-            self._record_incoming(*report)
+            self._record_incoming_finding(*report)
         return True
 
     def admit_seized_funds(self, credit: Credit, digest: bytes) -> bool:
@@ -268,9 +268,9 @@ class Controls:
         reports: list[tuple[Profile, Credit, IncomingFinding]] = []
         if not self._check_incoming_rules(profile, rules, credit, digest, reports):
             return False
-        profile.count_payment(RECEIVED, credit.amount_minor, 1)
+        profile.add_to_flow_counters(RECEIVED, credit.amount_minor, 1)
         for report in reports:
-            self._record_incoming(*report)
+            self._record_incoming_finding(*report)
         return True
 
     def count_if_clear(
@@ -293,16 +293,16 @@ class Controls:
         if payee is not None:
             if not payee.can_receive_freely(Attempt(amount_minor, 1, debtor, digest)):
                 return None
-            payee.count_payment(RECEIVED, amount_minor, 1)
+            payee.add_to_flow_counters(RECEIVED, amount_minor, 1)
             if payee.customer is not None:
                 payee.customer.add_holdings(asset, amount_minor)
         if payer is not None:
-            payer.count_payment(SENT, amount_minor, 1)
+            payer.add_to_flow_counters(SENT, amount_minor, 1)
             if payer.customer is not None:
                 payer.customer.add_holdings(asset, -amount_minor)
         return findings
 
-    def can_refuse(self, account_id: bytes, asset: str) -> bool:
+    def has_incoming_controls(self, account_id: bytes, asset: str) -> bool:
         """Return whether a restriction or a row applies to an account's incoming payments."""
         profile = self.profiles[account_id, asset]
         return profile is not None and bool(profile.flags & STOPS_CREDITS or profile.rules.incoming)
@@ -323,16 +323,16 @@ class Controls:
             if is_refused:
                 refused_indexes.append(index)
             else:
-                self._count_credit(credit, 1)
+                self._add_credit_to_counters(credit, 1)
                 accepted_credits.append(credit)
         # Each credit was counted only so that the later ones are checked against it.
         for credit in accepted_credits:
-            self._count_credit(credit, -1)
+            self._add_credit_to_counters(credit, -1)
         return refused_indexes
 
     def mark_delivered(self, credit: Credit) -> None:
         """Record that an admitted credit is now part of its account's balance."""
-        self._adjust_promised(credit, -credit.amount_minor)
+        self._adjust_pending_credits(credit, -credit.amount_minor)
 
     def changed_records(self) -> dict[bytes, bytes | None]:
         """Return the controls records that the block changed. None means deleted."""
@@ -380,23 +380,25 @@ class Controls:
                     *payment_fields, rule, outcome, window_s, observed, threshold
                 )
                 if outcome == REJECT:
-                    self._record_incoming(profile, credit, finding)
+                    self._record_incoming_finding(profile, credit, finding)
                     return False
                 reports.append((profile, credit, finding))
         return True
 
-    def _record_incoming(self, profile: Profile, credit: Credit, finding: IncomingFinding) -> None:
+    def _record_incoming_finding(
+        self, profile: Profile, credit: Credit, finding: IncomingFinding
+    ) -> None:
         self.meter.work += WORK_FINDING
-        profile.own.record_incoming(finding)
+        profile.own.record_incoming_finding(finding)
         self.incoming.append((credit, finding))
 
-    def _count_credit(self, credit: Credit, sign: int) -> None:
-        self._adjust_promised(credit, sign * credit.amount_minor)
+    def _add_credit_to_counters(self, credit: Credit, sign: int) -> None:
+        self._adjust_pending_credits(credit, sign * credit.amount_minor)
         profile = self.profiles[credit.creditor, credit.asset]
         if profile is not None:
-            profile.count_payment(RECEIVED, sign * credit.amount_minor, sign)
+            profile.add_to_flow_counters(RECEIVED, sign * credit.amount_minor, sign)
 
-    def _adjust_promised(self, credit: Credit, change_minor: int) -> None:
+    def _adjust_pending_credits(self, credit: Credit, change_minor: int) -> None:
         account_id, asset = credit.creditor, credit.asset
         promised = self._pending_credits[account_id]
         promised[asset] = promised.get(asset, 0) + change_minor
@@ -439,7 +441,7 @@ class Controls:
         network = record(policy_key(None, asset))
         return _LazyDict(lambda bank: build_policy(network, record(policy_key(bank, asset))))
 
-    def _build_unchecked_cache(self, asset: str) -> dict[bytes, int | None]:
+    def _build_fast_path_cache(self, asset: str) -> dict[bytes, int | None]:
         return _LazyDict(partial(self._compute_unchecked_minor, asset, self._policies[asset]))
 
     def _compute_unchecked_minor(
@@ -451,9 +453,13 @@ class Controls:
             return None
         key = CONTROLS + account_id + account.seed
         if key in self._states:
-            return self._states[key].unchecked_minor(asset, self.time_ms)
+            return self._states[key].fast_path_deferred_minor(asset, self.time_ms)
         stored = self._read(key)
-        return 0 if stored is None else self._decode(stored).unchecked_minor(asset, self.time_ms)
+        return (
+            0
+            if stored is None
+            else self._decode(stored).fast_path_deferred_minor(asset, self.time_ms)
+        )
 
     def _build_profile(self, cache_key: tuple[bytes, str]) -> Profile | None:
         """Combine an account's rules and counters for one asset. Return None if it has none."""

@@ -88,7 +88,7 @@ def format_quantity(measure: Measure, value: int, format_minor: AmountText) -> s
     return f"{value:,}"
 
 
-def format_subject(measure: Measure, period: int, per_customer: bool) -> str:
+def format_row_measure(measure: Measure, period: int, per_customer: bool) -> str:
     """Name what a row measures, such as "amount sent per customer in 31 days"."""
     scope = " per customer" if per_customer else ""
     if period:
@@ -101,7 +101,7 @@ def describe_row(row: LimitRow, format_minor: AmountText) -> str:
     measure = MEASURES.get(row.measure)
     if measure is None:
         return f"measure {row.measure}, which this release cannot read"
-    subject = format_subject(measure, row.period, row.per_customer)
+    subject = format_row_measure(measure, row.period, row.per_customer)
     threshold = format_quantity(measure, row.threshold, format_minor)
     if not measure.threshold_max:
         condition = f"on a {subject}"
@@ -120,7 +120,9 @@ def format_restrictions(flags: int) -> str:
     return ", ".join(text for flag, text in RESTRICTIONS.items() if flags & flag)
 
 
-def explain_control(finding: Finding2 | IncomingFinding, format_minor: AmountText) -> str | None:
+def explain_control_finding(
+    finding: Finding2 | IncomingFinding, format_minor: AmountText
+) -> str | None:
     """Describe the finding of a limit row or restriction in one sentence.
 
     Return None for any other finding.
@@ -133,7 +135,7 @@ def explain_control(finding: Finding2 | IncomingFinding, format_minor: AmountTex
         return None
     measure = rule.measure
     period = _PERIOD_OF_WINDOW.get(finding.window_s, Period.PAYMENT)
-    subject = format_subject(measure, period, rule.per_customer)
+    subject = format_row_measure(measure, period, rule.per_customer)
     if measure.attested and finding.observed == MISSING:
         observation = f"the check for a {subject} gave no result"
     elif not measure.threshold_max:

@@ -141,5 +141,5 @@ def get_deferred_by_hour(
     controls: Controls, account_id: bytes, asset: str, time_ms: int
 ) -> tuple[tuple[int, int], ...]:
     """Return `Controls.deferred_minor` by hour, as (hours since the Unix epoch, minor units)."""
-    tally = controls.get_account_state(account_id).get_flows(asset)[DEFERRED]
+    tally = controls.get_account_state(account_id).get_flow_counters(asset)[DEFERRED]
     return () if tally is None else tuple(tally.hourly_totals(time_ms))

@@ -15,7 +15,7 @@ from tallystick.contracts.aml.control_state import (
     SENT,
     ControlState,
     Flows,
-    start_rings,
+    ensure_counter_rings,
 )
 from tallystick.contracts.aml.counters import SLOT_MS, SPANS, RollingCounter
 from tallystick.contracts.aml.measures import Source
@@ -122,10 +122,10 @@ class Profile:
         restrictions = account_state.restrictions
         time_ms = context.time_ms
         self._slot = time_ms // SLOT_MS
-        self.scopes: tuple[Flows, ...] = (account_state.get_flows(asset),)
+        self.scopes: tuple[Flows, ...] = (account_state.get_flow_counters(asset),)
         """The account's counters, and then its customer's if it has one."""
         if customer is not None:
-            self.scopes += (customer.get_flows(asset),)
+            self.scopes += (customer.get_flow_counters(asset),)
             restrictions += customer.restrictions
         for restriction in restrictions:
             self.flags |= restriction.flags
@@ -137,12 +137,12 @@ class Profile:
             self.flags |= _RESTRICTIONS_BY_BANK_FLAGS[context.bank_flags[self.bank]]
         for flows in self.scopes:
             if flows[HELD] or flows[DEFERRED]:
-                _expire_pending(flows, time_ms)
+                _expire_pending_counters(flows, time_ms)
         # Start any counters that the rules need and that do not exist yet.
         for scope, flow, ring_bits in rings:
             counter = self.scopes[scope][flow]
             if counter is None or ring_bits & ~counter.ring_bits:
-                start_rings(self.scopes[scope], flow, ring_bits, time_ms)
+                ensure_counter_rings(self.scopes[scope], flow, ring_bits, time_ms)
                 context.meter.work += WORK_COUNTER
 
     # -- Evaluation --------------------------------------------------------------------------------
@@ -233,7 +233,7 @@ class Profile:
 
     # -- Counting ----------------------------------------------------------------------------------
 
-    def count_payment(self, flow: int, amount_minor: int, payments: int) -> None:
+    def add_to_flow_counters(self, flow: int, amount_minor: int, payments: int) -> None:
         """Add to a flow's counters. Negative values take back what was just added."""
         for flows in self.scopes:
             if (counter := flows[flow]) is not None:
@@ -242,32 +242,34 @@ class Profile:
                 counter.amount_minor += amount_minor
                 counter.payments += payments
 
-    def count_sent(self, attempt: Attempt) -> None:
+    def record_sent_payment(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits."""
-        self.count_payment(SENT, attempt.amount_minor, attempt.legs)
+        self.add_to_flow_counters(SENT, attempt.amount_minor, attempt.legs)
 
-    def count_deferred(self, attempt: Attempt) -> None:
+    def record_deferred_payment(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits, and is reserved or queued."""
-        self.count_sent(attempt)
-        _add_attempt(
-            start_rings(self.scopes[ACCOUNT], DEFERRED, _DAY_RING, self._context.time_ms), attempt
+        self.record_sent_payment(attempt)
+        _add_payment_to_counter(
+            ensure_counter_rings(self.scopes[ACCOUNT], DEFERRED, _DAY_RING, self._context.time_ms),
+            attempt,
         )
 
-    def count_held_payment(self, attempt: Attempt) -> None:
+    def record_held_payment(self, attempt: Attempt) -> None:
         """Count an outgoing payment that is held for review, in every period that is counted."""
         for flows in self.scopes:
             if (sent := flows[SENT]) is not None:
-                _add_attempt(
-                    start_rings(flows, HELD, sent.ring_bits, self._context.time_ms), attempt
+                _add_payment_to_counter(
+                    ensure_counter_rings(flows, HELD, sent.ring_bits, self._context.time_ms),
+                    attempt,
                 )
 
 
-def _add_attempt(counter: RollingCounter, attempt: Attempt) -> None:
+def _add_payment_to_counter(counter: RollingCounter, attempt: Attempt) -> None:
     counter.amount_minor += attempt.amount_minor
     counter.payments += attempt.legs
 
 
-def _expire_pending(flows: Flows, time_ms: int) -> None:
+def _expire_pending_counters(flows: Flows, time_ms: int) -> None:
     """Advance the counter of held payments, and drop it and that of deferred ones once they expire.
 
     Otherwise one authorization would leave a record permanently.

@@ -39,7 +39,7 @@ def plan_restriction_changes(
     A blocked amount replaces the one in the same asset. Lifting the flag frees every asset.
     """
     entries = state.find_restrictions(tx.by_authority, tx.reference)
-    main_entry = _find_main_entry(entries)
+    main_entry = _find_main_restriction(entries)
     blocking_entry = main_entry
     if per_asset and tx.asset:
         by_asset = {entry.asset: entry for entry in entries}
@@ -64,7 +64,7 @@ def plan_restriction_changes(
     return changes
 
 
-def _find_main_entry(entries: Sequence[Restriction]) -> Restriction | None:
+def _find_main_restriction(entries: Sequence[Restriction]) -> Restriction | None:
     """Return the restriction that has or receives a reference's flags other than BLOCK_AMOUNT."""
     return max(entries, key=lambda entry: entry.flags & ~_BLOCK, default=None)
 
@@ -108,7 +108,9 @@ def plan_screening_block(
         return None
     else:
         # No separate block can be added, so stop all debits instead.
-        old_entry = _find_main_entry(state.find_restrictions(by_authority=False, reference=ZERO))
+        old_entry = _find_main_restriction(
+            state.find_restrictions(by_authority=False, reference=ZERO)
+        )
         base_entry = old_entry or _UNRESTRICTED
         new_entry = replace(base_entry, flags=base_entry.flags | int(RestrictionFlag.NO_DEBITS))
     return RestrictionChange(old_entry, replace(new_entry, height=height))

@@ -72,7 +72,7 @@ class RuleSet(Struct, frozen=True):
         rules = (*self.rules, *[_build_rule(source, row, stored.height) for row in stored.rows])
         outgoing = tuple([rule for rule in rules if not rule.measure.incoming])
         incoming = tuple([rule for rule in rules if rule.measure.incoming])
-        return RuleSet(rules, outgoing, incoming, _collect_rings(rules))
+        return RuleSet(rules, outgoing, incoming, _collect_counter_periods(rules))
 
 
 NO_RULES: Final = RuleSet()
@@ -100,7 +100,7 @@ def build_policy(network: bytes | None, bank: bytes | None) -> Policy:
         for network_rows, bank_rows in zip(network_policy.tiers, bank_policy.tiers, strict=True)
     )
     customer_rules = tuple(rule for tier in tiers for rule in tier.rules if rule.scope == CUSTOMER)
-    return Policy(tiers, _collect_rings(customer_rules))
+    return Policy(tiers, _collect_counter_periods(customer_rules))
 
 
 def _build_rule(source: Source, row: LimitRow, height: int) -> Rule:
@@ -123,7 +123,7 @@ def _build_rule(source: Source, row: LimitRow, height: int) -> Rule:
     )
 
 
-def _collect_rings(rules: tuple[Rule, ...]) -> Rings:
+def _collect_counter_periods(rules: tuple[Rule, ...]) -> Rings:
     bits: dict[tuple[int, int], int] = {}
     for rule in rules:
         if rule.window_s:

@@ -192,25 +192,25 @@ class RowSimulation:
         if legs and legs[0].debtor in self.accounts:
             profile = self._controls.profiles[legs[0].debtor, legs[0].asset]
         if profile is None:
-            return self._apply_incoming(payment.received)
+            return self._apply_incoming_rules(payment.received)
         attempt = Attempt(sum(leg.amount_minor for leg in legs), len(legs), legs[0].creditor, b"")
         self._assessments = payment.assessments
         evaluation = profile.evaluate_rules(profile.rules.outgoing, attempt)
         payer_result = _select_most_severe(evaluation.findings, profile.name, payment.unanswered)
         if payer_result.action == HOLD and payment.may_wait:
-            profile.count_held_payment(attempt)
+            profile.record_held_payment(attempt)
         if payer_result.action >= HOLD:
             return payer_result
-        payee_result = self._apply_incoming(payment.received)
+        payee_result = self._apply_incoming_rules(payment.received)
         if payee_result.action != REJECT:
-            profile.count_sent(attempt)
+            profile.record_sent_payment(attempt)
         worst_result = max(payer_result, payee_result, key=lambda candidate: candidate.action)
         return worst_result._replace(skipped=payer_result.skipped)
 
     def _assess(self, _bank: int, _digest: bytes, for_network: bool) -> Assessment:
         return self._assessments[for_network]
 
-    def _apply_incoming(self, legs: Sequence[Credit]) -> RowResult:
+    def _apply_incoming_rules(self, legs: Sequence[Credit]) -> RowResult:
         """Apply the simulated payees' rows, and return the first flagged payee's last finding."""
         controls = self._controls
         simulated_legs = [leg for leg in legs if leg.creditor in self.accounts]

@@ -58,7 +58,7 @@ def find_queue_reason(
         return RejectReason.AWAITING_EARLIEST_TIME
     if not is_funded:
         return RejectReason.INSUFFICIENT_FUNDS
-    is_behind = working_set.queues.must_wait(
+    is_behind = working_set.queues.is_blocked_by_queue(
         debtor.participant, asset, instruction.account, instruction.priority
     )
     return RejectReason.BEHIND_IN_QUEUE if is_behind else None
@@ -76,7 +76,7 @@ def enqueue(
     if not working_set.queues.has_capacity(debtor.participant, leg.asset, instruction.account):
         return rejected_decision(RejectReason.QUEUE_FULL)
     profile = working_set.controls.get_or_create_profile(instruction.account, leg.asset)
-    profile.count_deferred(attempt)
+    profile.record_deferred_payment(attempt)
     pending.store_pending(working_set, instruction, debtor, PendingState.QUEUED, reason)
     entry = QueueEntry(
         debtor=instruction.account,

@@ -53,10 +53,10 @@ def extend_day(working_set: WorkingSet, transaction: ExtendDay, sender: Account)
     asset = working_set.assets[transaction.asset]
     if asset is None:
         return outcomes.UNKNOWN_ASSET
-    if not _is_operator(working_set, transaction.account, asset.issuer):
+    if not _may_manage_calendar(working_set, transaction.account, asset.issuer):
         return outcomes.NOT_PERMITTED
     can_appoint = is_issuer_root(sender, asset) or is_governor(working_set, transaction.account)
-    may_cosign = _is_operator(working_set, transaction.cosigner, asset.issuer)
+    may_cosign = _may_manage_calendar(working_set, transaction.cosigner, asset.issuer)
     is_approved = has_two_approvals(
         working_set, transaction, trusts_keys=can_appoint, may_cosign=may_cosign
     )
@@ -67,7 +67,7 @@ def extend_day(working_set: WorkingSet, transaction: ExtendDay, sender: Account)
     return _store_calendar(working_set, transaction, new_calendar)
 
 
-def _is_operator(working_set: WorkingSet, account_id: bytes, issuer: int) -> bool:
+def _may_manage_calendar(working_set: WorkingSet, account_id: bytes, issuer: int) -> bool:
     account = working_set.accounts[account_id]
     if account is None:
         return False

@@ -74,7 +74,7 @@ def allocate_candidates(
     )
     for served_count, index in enumerate(shortest_first):
         share_size = candidates_left // (debtor_count - served_count)
-        shares[index], rounds_needed = _take_share(
+        shares[index], rounds_needed = _select_debtor_candidates(
             queues[index], share_size, round_number, is_ordered
         )
         candidates_left -= len(shares[index])
@@ -82,7 +82,7 @@ def allocate_candidates(
     return [entry for share in shares for entry in share], rounds
 
 
-def _take_share(
+def _select_debtor_candidates(
     queue: Sequence[T], share: int, round_number: int, is_ordered: Callable[[T], bool]
 ) -> tuple[Sequence[T], int]:
     """Return `share` payments: the front, and up to half from a window that moves each round.

@@ -72,7 +72,7 @@ class CycleSearch:
         Call this at most once per debtor. No payment is yielded twice, settled or not.
         """
         for route in self._iter_routes(debtor):
-            yield from self._close_cycles(route)
+            yield from self._find_cycles_on_route(route)
         self.steps += len(self._queues[debtor]) // 4
         for position in self._queues[debtor]:
             _, creditor, amount_minor, _ = self._payments[position]
@@ -95,7 +95,7 @@ class CycleSearch:
                     self.steps += _ROUTE_STEPS - 1
                     yield [outgoing, middle, edges[third][first]]
 
-    def _close_cycles(self, route: list[_Edge]) -> Iterator[list[int]]:
+    def _find_cycles_on_route(self, route: list[_Edge]) -> Iterator[list[int]]:
         """Try each payment of the route's shortest edge, largest first."""
         lengths = [len(edge.amounts) for edge in route]
         funds = self._funds

@@ -117,7 +117,7 @@ class GroupPass(QueuePass):
         its whole budget.
         """
         read_queue = partial(self._working_set.queues.get_entries, asset=self._asset)
-        view = QueueView(self._debtors, read_queue, budget.reading_steps)
+        view = QueueView(self._debtors, read_queue, budget.queue_read_steps)
         view.select_banks([self._debtors[debtor] for debtor in waiting_debtors])
         self.steps += view.steps
         self.banks_read = view.banks
@@ -129,7 +129,7 @@ class GroupPass(QueuePass):
             for debtor in waiting_debtors
             if debtor == first_debtor or view.covers_cycles(self._debtors[debtor].bank)
         ]
-        turns_by_debtor = self._serve_groups(budget, eligible_debtors)
+        turns_by_debtor = self._run_netting_for_groups(budget, eligible_debtors)
         for position, payment in sorted(self._payments_to_settle.items()):
             moved_amounts = (self._entries[position].amount_minor,)
             pending.settle(self._working_set, payment, Cause.FUNDED, moved_amounts)
@@ -162,10 +162,13 @@ class GroupPass(QueuePass):
         controls = self._working_set.controls
         outside_payee = len(self._debtors)
         restricted_payees = [
-            account for account in debtor_indexes if controls.can_refuse(account, self._asset)
+            account
+            for account in debtor_indexes
+            if controls.has_incoming_controls(account, self._asset)
         ]
         self._payee_rules = {
-            debtor_indexes[account]: self._count_rules(account) for account in restricted_payees
+            debtor_indexes[account]: self._count_incoming_rules(account)
+            for account in restricted_payees
         }
         min_refused_amounts = self._find_refused_amounts(restricted_payees)
         self._payments = []
@@ -206,7 +209,7 @@ class GroupPass(QueuePass):
         self._funds[debtor] = self._spendable_minor(row.account)
         return due_entries
 
-    def _count_rules(self, payee: bytes) -> int:
+    def _count_incoming_rules(self, payee: bytes) -> int:
         """Return the payee's rows for incoming payments. A restriction alone counts as one."""
         profile = self._working_set.controls.profiles[payee, self._asset]
         return 0 if profile is None else max(1, len(profile.rules.incoming))
@@ -231,7 +234,9 @@ class GroupPass(QueuePass):
 
     # -- Turns -------------------------------------------------------------------------------------
 
-    def _serve_groups(self, budget: PassBudget, eligible_debtors: Sequence[int]) -> dict[int, int]:
+    def _run_netting_for_groups(
+        self, budget: PassBudget, eligible_debtors: Sequence[int]
+    ) -> dict[int, int]:
         """Serve the first debtor's group, and then the others that fit, smallest first.
 
         Returns the debtors that have had their turn, each with the turns that show it to be stuck.
@@ -253,11 +258,11 @@ class GroupPass(QueuePass):
                 continue
             allowance = self._compute_allowance(budget, group)
             allowance = allowance._replace(outcomes=min(allowance.outcomes, outcomes_max))
-            steps_remaining = self._steps_max - self.steps - budget.upkeep_steps
+            steps_remaining = self._steps_max - self.steps - budget.recheck_steps
             fits = allowance.steps <= steps_remaining and allowance.outcomes <= self._outcomes_left
             if fits and payee_work < budget.payee_work:
                 self._payee_work_remaining = budget.payee_work
-                turns_by_debtor |= self._serve_group(group, debtor_order, allowance)
+                turns_by_debtor |= self._run_netting_for_group(group, debtor_order, allowance)
                 payee_work += budget.payee_work - self._payee_work_remaining
             else:
                 self.is_final = False
@@ -273,7 +278,7 @@ class GroupPass(QueuePass):
             max([self._payee_rules.get(debtor, 0) for debtor in group]),
         )
 
-    def _serve_group(
+    def _run_netting_for_group(
         self, group: Queues, debtor_order: Sequence[int], allowance: Allowance
     ) -> Mapping[int, int]:
         """Net one group's payments, and return the turns that each served debtor needs."""
@@ -289,7 +294,7 @@ class GroupPass(QueuePass):
             turn,
             lambda position: self._payments[position].is_ordered,
         )
-        loaded_candidates = self._load_outside_payees(group, candidates)
+        loaded_candidates = self._load_payees_within_budget(group, candidates)
         selection, funding_payments, is_exact = self._choose_payments(
             group, loaded_candidates, allowance.choosing_steps
         )
@@ -305,7 +310,7 @@ class GroupPass(QueuePass):
             )
         return dict.fromkeys(served_debtors, min(rounds, _ROUNDS_MAX))
 
-    def _load_outside_payees(self, group: Queues, candidates: Sequence[int]) -> list[int]:
+    def _load_payees_within_budget(self, group: Queues, candidates: Sequence[int]) -> list[int]:
         """Return the candidates, less those whose payee the turn cannot afford to load."""
         loaded_candidates = []
         blocked_debtors = set()
@@ -325,7 +330,7 @@ class GroupPass(QueuePass):
             payee = self._entries[position].creditor
             self._payee_work_remaining -= self._preload_payee_controls(
                 payee
-            ) + RULE_WORK * self._count_rules(payee)
+            ) + RULE_WORK * self._count_incoming_rules(payee)
 
     def _preload_payee_controls(self, payee: bytes) -> int:
         """Load a payee's controls, and return the metered work."""
@@ -432,7 +437,7 @@ class GroupPass(QueuePass):
             payment = self._payments[position]
             pending_payment = self._load_pending(entry)
             bank = self._debtors[payment.debtor].bank
-            self.steps += self._count_ending_steps(bank)
+            self.steps += self._count_steps_to_end_payment(bank)
             self.banks_rewritten.add(bank)
             credit = self._build_credit(entry)
             if not self._working_set.controls.admit_credits(
@@ -468,7 +473,7 @@ class GroupPass(QueuePass):
         start = self._working_set.height % (len(banks) or 1)
         for bank in banks[start:] + banks[:start]:
             for entry in entries_by_bank[bank]:
-                if not self._try_charge_ending(bank, entry):
+                if not self._try_charge_for_ending_payment(bank, entry):
                     return
                 self._recheck_payment(entry)
                 self.has_rechecked = True
@@ -485,7 +490,7 @@ class GroupPass(QueuePass):
             for entry in queues.get_entries(bank, self._asset):
                 if entry.from_ms >= close_ms:
                     continue
-                if not self._try_charge_ending(bank, entry):
+                if not self._try_charge_for_ending_payment(bank, entry):
                     return
                 payment = self._load_pending(entry)
                 if payment.record.height <= spared_height:
@@ -495,7 +500,7 @@ class GroupPass(QueuePass):
                 else:
                     self._reject(payment, Cause.DAY_CLOSED, RejectReason.UNSETTLED_AT_CLOSE)
 
-    def _count_ending_steps(self, bank: int) -> int:
+    def _count_steps_to_end_payment(self, bank: int) -> int:
         rewriting_steps = (
             0 if bank in self.banks_rewritten else REWRITE_STEPS * self._queue_depths[bank]
         )
@@ -504,13 +509,13 @@ class GroupPass(QueuePass):
     def _can_end_payment(self, bank: int) -> bool:
         return (
             self._outcomes_left > 0
-            and self.steps + self._count_ending_steps(bank) <= self._steps_max
+            and self.steps + self._count_steps_to_end_payment(bank) <= self._steps_max
         )
 
-    def _try_charge_ending(self, bank: int, entry: QueueEntry) -> bool:
+    def _try_charge_for_ending_payment(self, bank: int, entry: QueueEntry) -> bool:
         if not self._can_end_payment(bank) or self._ending_work >= _ENDING_WORK_MAX:
             return False
         self._ending_work += self._preload_payee_controls(entry.creditor)
-        self.steps += self._count_ending_steps(bank)
+        self.steps += self._count_steps_to_end_payment(bank)
         self.banks_rewritten.add(bank)
         return True

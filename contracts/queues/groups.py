@@ -21,12 +21,12 @@ def drop_unfundable_payments(funds: Sequence[int], payments: Sequence[Obligation
     Accounts that owe each other could otherwise pay any amount without having money. A payment that
     leaves their circle must therefore also be covered by what the circle has and receives.
     """
-    queues = _drop_above_ceilings(funds, payments, ())
-    unfunded = _find_unfunded_exits(funds, payments, queues)
-    return _drop_above_ceilings(funds, payments, unfunded) if unfunded else queues
+    queues = _drop_unaffordable_payments(funds, payments, ())
+    unfunded = _find_unfunded_outflows(funds, payments, queues)
+    return _drop_unaffordable_payments(funds, payments, unfunded) if unfunded else queues
 
 
-def _find_unfunded_exits(
+def _find_unfunded_outflows(
     funds: Sequence[int], payments: Sequence[Obligation], queues: Queues
 ) -> set[int]:
     """Return the payments that leave a strongly connected component which cannot afford them."""
@@ -47,7 +47,7 @@ def _find_unfunded_exits(
     return unfunded_positions
 
 
-def _drop_above_ceilings(
+def _drop_unaffordable_payments(
     funds: Sequence[int], payments: Sequence[Obligation], unfunded: Container[int]
 ) -> Queues:
     """Drop the payments that exceed their debtor's ceiling: its funds plus all incoming payments.

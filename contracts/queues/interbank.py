@@ -30,7 +30,7 @@ _PENDING_STOP_REASONS: Final = {Phase.CLOSED: RejectReason.BUSINESS_DAY_CLOSED}
 """A pending payment has met its cut-off. Like a queued one, it can settle until the close."""
 
 
-def find_entry_stop_reason(
+def find_instruction_stop_reason(
     working_set: WorkingSet, instruction: Instruction
 ) -> RejectReason | None:
     """Return why a new instruction cannot enter now, or None if it can or may be queued."""
@@ -46,7 +46,7 @@ def find_pending_stop_reason(
     return _find_stop_reason(working_set, payment, _PENDING_STOP_REASONS)
 
 
-def find_plain_stop_reason(
+def find_payment_stop_reason(
     working_set: WorkingSet, payment: Transfer | Payment
 ) -> RejectReason | None:
     """Return why a plain payment cannot enter now, or None if it can.
@@ -81,7 +81,9 @@ def _find_stop_reason(
         if is_suspended(working_set, bank):  # its queue cannot move, and must not block a capture
             continue
         if not is_blocked:
-            is_blocked = working_set.queues.must_wait(bank, leg.asset, leg.debtor, priority)
+            is_blocked = working_set.queues.is_blocked_by_queue(
+                bank, leg.asset, leg.debtor, priority
+            )
     return RejectReason.BLOCKED_BY_QUEUE if is_blocked else None
 
 

@@ -331,8 +331,8 @@ class _Solver:
             moves = search.cover_shortfalls(width, power, moves_max)
             self.steps_left -= setup_steps + move_steps * (moves_max if moves is None else moves)
             if moves is not None:
-                self._refill_and_update_best(search.get_kept_payments(), search.net_positions)
-        self._refill_and_update_best(fifo_selection, fifo_positions)
+                self._restore_and_update_best(search.get_kept_payments(), search.net_positions)
+        self._restore_and_update_best(fifo_selection, fifo_positions)
         if payment_count > SEARCH_PAYMENTS_MAX:
             return False
         net_positions = _compute_net_positions(self._funds, self._payments, self._indexes)
@@ -348,11 +348,11 @@ class _Solver:
         if value_minor > self._best_minor:
             self.best, self._best_minor = set(selected), value_minor
 
-    def _refill_and_update_best(self, selected: set[int], net_positions: list[int]) -> None:
-        self._refill(selected, net_positions)
+    def _restore_and_update_best(self, selected: set[int], net_positions: list[int]) -> None:
+        self._restore_dropped_payments(selected, net_positions)
         self._update_best(selected)
 
-    def _refill(self, selection: set[int], net_positions: list[int]) -> None:
+    def _restore_dropped_payments(self, selection: set[int], net_positions: list[int]) -> None:
         """Add dropped payments again, in queue order, while they fit and steps are left."""
         dropped_by_debtor = _group_by_debtor(
             self._payments, [index for index in self._indexes if index not in selection]

@@ -88,7 +88,7 @@ class NettingPass(QueuePass):
         debtor_indexes = {account_id: index for index, account_id in enumerate(debtors)}
         outside_payee = len(debtor_indexes)  # one extra account receives all other credits
         funds = [*map(self._spendable_minor, debtor_indexes), 0]
-        certain_credits = self._find_certain_credits(entries, debtor_indexes)
+        certain_credits = self._find_guaranteed_credits(entries, debtor_indexes)
         payments = [
             Obligation(
                 debtor_indexes[payment.debtor],
@@ -130,7 +130,7 @@ class NettingPass(QueuePass):
         self.settled_count = len(payments)
         self._outcomes_left -= len(payments)
 
-    def _find_certain_credits(
+    def _find_guaranteed_credits(
         self, entries: Sequence[QueueEntry], debtors: Collection[bytes]
     ) -> set[int]:
         """Return the positions of the payments to debtors that are accepted whichever ones settle.
@@ -140,7 +140,9 @@ class NettingPass(QueuePass):
         """
         candidates = [index for index, entry in enumerate(entries) if entry.creditor in debtors]
         controls = self._working_set.controls
-        if not any(controls.can_refuse(account_id, self._asset) for account_id in debtors):
+        if not any(
+            controls.has_incoming_controls(account_id, self._asset) for account_id in debtors
+        ):
             return set(candidates)
         self.steps += _PAYEE_STEPS * len(candidates)
         refused_indexes = controls.find_refused_credits(
@@ -148,7 +150,7 @@ class NettingPass(QueuePass):
         )
         return set(candidates).difference([candidates[index] for index in refused_indexes])
 
-    def reject_leftovers(self, closed_ms: int) -> None:
+    def reject_unsettled_at_close(self, closed_ms: int) -> None:
         """Reject the payments that were due before the close at `closed_ms`."""
         for bank in self.bank_selection.banks:
             entries = self._working_set.queues.get_entries(bank, self._asset)

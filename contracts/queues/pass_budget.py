@@ -62,11 +62,11 @@ class PassBudget(NamedTuple):
         return cls(max(PASS_STEPS_MIN, 7 * transaction_budget(parameters) // 2))
 
     @property
-    def reading_steps(self) -> int:
+    def queue_read_steps(self) -> int:
         return self.steps // 6
 
     @property
-    def upkeep_steps(self) -> int:
+    def recheck_steps(self) -> int:
         """The steps that are set aside for overdue and re-keyed payments."""
         return REWRITE_STEPS * bounds.QUEUE_PAYMENTS_MAX + self.steps // 60
 
@@ -85,7 +85,7 @@ class PassBudget(NamedTuple):
         """
         searching_steps = max(searching_steps, min(_SCAN_STEPS, searching_steps * payments))
         rewriting_steps = REWRITE_STEPS * queued
-        group_steps = self.steps - self.reading_steps - self.upkeep_steps
+        group_steps = self.steps - self.queue_read_steps - self.recheck_steps
         spare_steps = group_steps - rewriting_steps - searching_steps
         # With payees' rules, the candidates may have to be chosen twice.
         selection_runs = 2 if payee_rules else 1

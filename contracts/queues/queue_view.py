@@ -57,7 +57,7 @@ class QueueView:
             ]
             self.banks = {bank for bank in banks if self._try_read_queue(bank)}
         else:
-            self._follow_payments(debtors)
+            self._add_reachable_banks(debtors)
         self.windows = 0 if self.covers_cycles(first_debtor.bank) else window_count
 
     def covers_cycles(self, bank: int) -> bool:
@@ -69,7 +69,7 @@ class QueueView:
     def _covers_payees(self, bank: int) -> bool:
         return bank in self.banks and self.banks.issuperset(self._payee_banks[bank])
 
-    def _follow_payments(self, debtors: Iterable[QueuedDebtor2]) -> None:
+    def _add_reachable_banks(self, debtors: Iterable[QueuedDebtor2]) -> None:
         """Add the banks that each debtor's payments reach, breadth first, while steps are left."""
         for debtor in debtors:
             reached_banks = {debtor.bank}

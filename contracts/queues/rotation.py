@@ -31,7 +31,7 @@ STEPS_PER_PAUSE_MS: Final = 100
 """Any other pause is about ten times the duration of the pass."""
 
 
-def run_rotation(
+def run_due_netting_passes(
     working_set: WorkingSet, block: BlockInput, assets: Collection[str], changes_controls: bool
 ) -> tuple[dict[str, NettingRecord2], list[PassReport]]:
     """Run the passes that are due. Return each asset's new schedule, and a report of each pass."""

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from tallystick.contracts.queue_book import decode_netting_record
 from tallystick.contracts.queues.candidates import ceil_div
 from tallystick.contracts.queues.netting_pass import NettingPass
-from tallystick.contracts.queues.rotation import run_rotation
+from tallystick.contracts.queues.rotation import run_due_netting_passes
 from tallystick.contracts.queues.triggers import has_debtor_changed, may_change_controls
 from tallystick.contracts.state import BlockInput, PassReport, WorkingSet
 from tallystick.network.proofs.business_calendar import Phase
@@ -62,7 +62,7 @@ def run_passes(working_set: WorkingSet, block: BlockInput) -> list[PassReport]:
     stored = () if assets_record is None else QUEUED_ASSETS.decode_trusted(assets_record).assets
     assets = sorted({*stored, *working_set.queues.changed_banks})
     changes_controls = may_change_controls(block)
-    run_version = _run_v1_passes if working_set.level.netting == 1 else run_rotation
+    run_version = _run_v1_passes if working_set.level.netting == 1 else run_due_netting_passes
     records, reports = run_version(working_set, block, assets, changes_controls)
     _write_queue_state(working_set, records, stored)
     return reports
@@ -151,7 +151,7 @@ def _run_pass(
     else:
         if record.closed_ms < close_ms:
             netting_pass.run_netting(close_ms - 1)
-        netting_pass.reject_leftovers(close_ms)
+        netting_pass.reject_unsettled_at_close(close_ms)
     ended_count = len(working_set.ended_payments) - ended_before
     settled_count = netting_pass.settled_count
 

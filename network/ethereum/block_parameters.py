@@ -80,12 +80,12 @@ def _parse_filter_selectors(
 
     None in place of a set matches any value.
     """
-    addresses = _parse_alternatives(param.get("address"), "address", 20)
+    addresses = _parse_hex_value_set(param.get("address"), "address", 20)
     topics = param.get("topics") or []
     if not isinstance(topics, list | tuple) or len(topics) > 4:
         raise invalid_params_error("topics must be a list of at most four entries.")
     padded_topics = list(topics) + [None] * (4 - len(topics))
-    alternatives = [_parse_alternatives(topic, "topic", 32) for topic in padded_topics]
+    alternatives = [_parse_hex_value_set(topic, "topic", 32) for topic in padded_topics]
     event_topics, payers, payees, extra_topics = alternatives
     asset_codes = None
     if addresses is not None:
@@ -96,7 +96,7 @@ def _parse_filter_selectors(
     return asset_codes, _topics_to_addresses(payers), _topics_to_addresses(payees)
 
 
-def _parse_alternatives(param: object, name: str, size: int) -> frozenset[bytes] | None:
+def _parse_hex_value_set(param: object, name: str, size: int) -> frozenset[bytes] | None:
     if param is None or param == []:
         return None
     values = param if isinstance(param, list | tuple) else [param]

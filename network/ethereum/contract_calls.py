@@ -74,7 +74,7 @@ def decode_transfer_order(assets: AssetRegistry, transaction: Mapping[str, Any])
     return Order(payer, call.addresses[0], asset_code, call.value)
 
 
-def check_order(reader: LedgerReader, order: Order) -> tuple[Holder | None, Holder]:
+def resolve_and_check_transfer(reader: LedgerReader, order: Order) -> tuple[Holder | None, Holder]:
     """Resolve a transfer's payer and payee. Raises `RpcError` if the ledger would reject it now."""
     if not order.amount_minor:
         raise revert_error("The amount must be at least one minor unit.")
@@ -118,7 +118,7 @@ def execute_call(
             return encode_metadata_result(assets, asset_code, call)
         case _:
             order = decode_transfer_order(assets, cast("Mapping[str, Any]", transaction))
-            check_order(reader, order)
+            resolve_and_check_transfer(reader, order)
             return erc20.encode_uint(True)
 
 

@@ -125,7 +125,7 @@ class MethodDispatcher:
         """
         result = self._constant_results.get(method, NEEDS_LEDGER)
         if result is NEEDS_LEDGER and method == "eth_call" and params:
-            return self._call_metadata(params[0])
+            return self._handle_metadata_call(params[0])
         return result
 
     def dispatch(self, reader: LedgerReader, method: str, params: Params) -> object:
@@ -138,7 +138,7 @@ class MethodDispatcher:
             return handler(reader, params)
         raise unsupported_method_error(method)
 
-    def _call_metadata(self, param: object) -> object:
+    def _handle_metadata_call(self, param: object) -> object:
         """Answer an `eth_call` for an asset's name, symbol or decimals without reading the ledger.
 
         Returns `NEEDS_LEDGER` for any other call.
@@ -160,7 +160,7 @@ class MethodDispatcher:
         transaction = _get_param(params, 0)
         if not isinstance(transaction, Mapping):
             raise invalid_params_error("The transaction must be an object with `to` and `data`.")
-        contract_calls.check_order(
+        contract_calls.resolve_and_check_transfer(
             reader, contract_calls.decode_transfer_order(self._assets, transaction)
         )
         return encode_quantity(GAS)

@@ -12,7 +12,7 @@ from tallystick.network.iso20022.header_writer import RespondingBank, build_resp
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BusinessDayRequest
 from tallystick.network.iso20022.xml_writer import (
-    build_file,
+    build_xml_file,
     date_element,
     datetime_element,
     document_element,
@@ -78,7 +78,7 @@ def build_business_day_file(
         ),
         parent_element("RptOrErr", *report_elements),
     )
-    return build_file(
+    return build_xml_file(
         build_response_header(writer, request_message.header, NAME, now, message_id),
         document_element(NAME, content),
     )

@@ -76,7 +76,9 @@ def find_address_errors(
             )
 
 
-def _check_required(element: Element, message: Element, *tags: str) -> Iterator[RuleViolation]:
+def _check_required_elements(
+    element: Element, message: Element, *tags: str
+) -> Iterator[RuleViolation]:
     """Yield an error for each required element that both the payment and the group header lack."""
     for tag in tags:
         if element.find(tag) is None and message.find_in_group_header(tag) is None:
@@ -93,7 +95,9 @@ def _make_payment_rule(amount_path: str, uetr_path: str) -> Rule:
                 None,
                 "is missing: it is required to identify the payment between banks",
             )
-        yield from _check_required(payment, message, "IntrBkSttlmDt", "InstgAgt", "InstdAgt")
+        yield from _check_required_elements(
+            payment, message, "IntrBkSttlmDt", "InstgAgt", "InstdAgt"
+        )
         yield from _check_positive_amount(payment, amount_path)
 
     return check_payment

@@ -15,7 +15,7 @@ from tallystick.network.iso20022.values import Account, Agent, Remittance
 from tallystick.network.iso20022.xml_writer import (
     account_element,
     agent_element,
-    build_file,
+    build_xml_file,
     code_element,
     date_element,
     datetime_element,
@@ -154,7 +154,7 @@ def build_report_file(servicer: Agent, report: Report, header: str = "") -> byte
             *(_build_entry(report.money, entry) for entry in report.entries),
         ),
     )
-    return build_file(header, document_element(report.name, content))
+    return build_xml_file(header, document_element(report.name, content))
 
 
 def _format_bool(value: bool) -> str:

@@ -72,11 +72,11 @@ def build_party(element: Element | None) -> values.Party | None:
         ),
         element.find_text("PstlAdr/TwnNm"),
         element.find_text("PstlAdr/Ctry"),
-        _build_birth(element.find("Id/PrvtId/DtAndPlcOfBirth")),
+        _build_birth_details(element.find("Id/PrvtId/DtAndPlcOfBirth")),
     )
 
 
-def _build_birth(element: Element | None) -> values.Birth | None:
+def _build_birth_details(element: Element | None) -> values.Birth | None:
     if element is None:
         return None
     birth_date = require(find_date(element, "BirthDt"))
@@ -165,7 +165,7 @@ def find_original_group(payment: Element, message: Element) -> Element | None:
     return groups[0] if len(groups) == 1 else None
 
 
-def build_original(element: Element, message: Element) -> values.Original:
+def build_original_reference(element: Element, message: Element) -> values.Original:
     id_tags = ("OrgnlInstrId", "OrgnlEndToEndId", "OrgnlTxId", "OrgnlUETR")
     group = element.find("OrgnlGrpInf") or find_original_group(element, message)
     return values.Original(

@@ -173,7 +173,9 @@ class DocumentReader:
         if part.place == parent.place:
             parent.times += 1
             if parent.times > part.max_occurs:
-                self._record_schema_error(f"occurs more than {_format_times(part.max_occurs)}")
+                self._record_schema_error(
+                    f"occurs more than {_format_occurrence_count(part.max_occurs)}"
+                )
             return
         previous_position, parent.times = parent.place, 1
         if group.choice:
@@ -328,5 +330,5 @@ def _describe_allowed_children(element: Element) -> str:
     return f"{element.tag} allows {', '.join(tags)}"
 
 
-def _format_times(count: int) -> str:
+def _format_occurrence_count(count: int) -> str:
     return "once" if count == 1 else f"{count} times"

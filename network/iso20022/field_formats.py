@@ -167,7 +167,7 @@ def _find_boolean_error(text: str) -> str | None:
     )
 
 
-def _find_binary_error(text: str) -> str | None:
+def _find_base64_error(text: str) -> str | None:
     try:
         size = len(b64decode("".join(text.split()), validate=True))
     except ValueError:
@@ -226,7 +226,7 @@ FORMATS: Final = {
         _make_pattern_rule(BIC_2009, "a BIC such as BANKDEFF or BANKDEFF500"),
         identifier_codes.find_bic_error,
     ),
-    "binary": FieldFormat(_find_binary_error),
+    "binary": FieldFormat(_find_base64_error),
     "lei": FieldFormat(
         _make_pattern_rule(
             "[A-Z0-9]{18}[0-9]{2}", "an LEI: expected 18 uppercase letters or digits, then 2 digits"

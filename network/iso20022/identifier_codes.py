@@ -24,7 +24,7 @@ __all__ = [
     "mask_card_numbers",
     "mod_97",
     "normalize_bic",
-    "parse_typed_bic",
+    "parse_free_form_bic",
 ]
 
 
@@ -159,7 +159,7 @@ def find_bic_error(text: str) -> str | None:
     return None
 
 
-def parse_typed_bic(text: str) -> str | None:
+def parse_free_form_bic(text: str) -> str | None:
     """Return the BIC in a text such as "deut de ff", "DEUT-DE-FF-500" or "BIC: DEUTDEFF", or None
     if the text is not a BIC.
     """
@@ -169,8 +169,8 @@ def parse_typed_bic(text: str) -> str | None:
 
 
 def normalize_bic(text: str) -> str | None:
-    """Like `parse_typed_bic`, but omit the head office's branch code, so that BICs compare."""
-    bic = parse_typed_bic(text)
+    """Like `parse_free_form_bic`, but omit the head office's branch code, so that BICs compare."""
+    bic = parse_free_form_bic(text)
     return bic[:8] if bic and bic[8:] == 3 * "X" else bic
 
 

@@ -25,7 +25,7 @@ from tallystick.network.iso20022.values import Agent, Header, PaymentIds
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.iso20022.xml_writer import (
     agent_element,
-    build_file,
+    build_xml_file,
     code_element,
     datetime_element,
     document_element,
@@ -128,7 +128,7 @@ def build_payment_status_report(
         ),
     )
     name = "pacs.002.001.10"
-    return build_file(
+    return build_xml_file(
         build_response_header(responder, message.header, name, now, response_id),
         document_element(name, content),
     )
@@ -165,7 +165,7 @@ def build_order_status_report(
         text_element("OrgnlEndToEndId", selected_order.ids.end_to_end),
         text_element("OrgnlUETR", selected_order.ids.uetr, 36),
         text_element("TxSts", status.status, 4),
-        _build_customer_reason(responder, message, status.reason, status.text),
+        _build_pain002_reason(responder, message, status.reason, status.text),
         text_element("AcctSvcrRef", entry_reference),
     )
     batch = parent_element(
@@ -189,7 +189,7 @@ def build_initiation_rejection(
     invalid.
     """
     message_id = message.reference if message.content is None else message.content.message_id
-    reason_element = _build_customer_reason(responder, message, reason, text)
+    reason_element = _build_pain002_reason(responder, message, reason, text)
     group = text_element("GrpSts", "RJCT") + reason_element
     return _build_customer_report(
         responder, message, message_id or "NOTPROVIDED", group, "", now, response_id
@@ -235,13 +235,13 @@ def _build_customer_report(
         parent_element("OrgnlGrpInfAndSts", original, group),
         batch,
     )
-    return build_file(
+    return build_xml_file(
         build_response_header(responder, message.header, name, now, response_id),
         document_element(name, content),
     )
 
 
-def _build_customer_reason(
+def _build_pain002_reason(
     responder: RespondingBank, message: Message, reason: str | None, text: str | None
 ) -> str:
     if message.name == PAIN_001_2009:
@@ -323,7 +323,7 @@ def build_recall_resolution(
         ),
     )
     name = "camt.029.001.09"
-    return build_file(
+    return build_xml_file(
         build_response_header(responder, message.header, name, now, response_id),
         document_element(name, content),
     )
@@ -359,7 +359,7 @@ def build_rejection_file(
         ),
     )
     name = "admi.002.001.01"
-    return build_file(
+    return build_xml_file(
         build_response_header(responder, header, name, now, response_id),
         document_element(name, content),
     )
@@ -380,11 +380,11 @@ def build_forwarded_file(
     """
     text = canonical.decode()
     if header is None:
-        return build_file("", text)
+        return build_xml_file("", text)
     new_header = build_header(
         responder, header, header.sender, None, header.definition, header.service, now, message_id
     )
-    return build_file(new_header, text)
+    return build_xml_file(new_header, text)
 
 
 def _extract_original_payment(

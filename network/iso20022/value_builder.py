@@ -8,7 +8,7 @@ from tallystick.network.iso20022 import values
 from tallystick.network.iso20022.component_builder import (
     build_account,
     build_agent,
-    build_original,
+    build_original_reference,
     build_party,
     build_party_or_agent,
     build_payment_ids,
@@ -97,14 +97,14 @@ def _build_bank_transfer(payment: Element, message: Element) -> values.BankTrans
         creditor_account=build_account(payment.find("CdtrAcct")),
         purpose=find_code(payment, "Purp"),
         remittance=build_remittance(payment.find("RmtInf")),
-        covers=None if underlying is None else _build_underlying(underlying),
+        covers=None if underlying is None else _build_underlying_transfer(underlying),
         from_time=payment.find_text("SttlmTmReq/FrTm"),
         reject_time=payment.find_text("SttlmTmReq/RjctTm"),
         till_time=payment.find_text("SttlmTmReq/TillTm"),
     )
 
 
-def _build_underlying(element: Element) -> values.Underlying:
+def _build_underlying_transfer(element: Element) -> values.Underlying:
     return values.Underlying(
         require(build_party(element.find("Dbtr"))),
         build_account(element.find("DbtrAcct")),
@@ -124,7 +124,7 @@ def _build_return(payment: Element, message: Element) -> values.Return:
         created=require_text(message, "GrpHdr/CreDtTm"),
         settlement_method=require_text(message, "GrpHdr/SttlmInf/SttlmMtd"),
         return_id=payment.find_text("RtrId"),
-        original=build_original(payment, message),
+        original=build_original_reference(payment, message),
         amount=require(find_amount(payment, "RtrdIntrBkSttlmAmt")),
         settlement_date=require_payment_date(payment, message, "IntrBkSttlmDt"),
         instructing=require(find_payment_agent(payment, message, "InstgAgt")),
@@ -137,7 +137,7 @@ def _build_return(payment: Element, message: Element) -> values.Return:
 
 def _build_payment_status(payment: Element, message: Element) -> values.PaymentStatus:
     return values.PaymentStatus(
-        build_original(payment, message),
+        build_original_reference(payment, message),
         payment.find_text("TxSts"),
         build_reasons(payment, "StsRsnInf"),
         find_payment_agent(payment, message, "InstgAgt"),
@@ -148,7 +148,7 @@ def _build_payment_status(payment: Element, message: Element) -> values.PaymentS
 def _build_requested_payment(payment: Element, message: Element) -> values.AskedPayment:
     return values.AskedPayment(
         payment.find_text("StsReqId"),
-        build_original(payment, message),
+        build_original_reference(payment, message),
         find_payment_agent(payment, message, "InstgAgt"),
         find_payment_agent(payment, message, "InstdAgt"),
     )
@@ -237,7 +237,7 @@ def _build_case(element: Element | None, tag: str = "Case") -> values.Case | Non
 def _build_recalled_payment(payment: Element, message: Element) -> values.RecalledPayment:
     return values.RecalledPayment(
         payment.find_text("CxlId"),
-        build_original(payment, message),
+        build_original_reference(payment, message),
         build_reasons(payment, "CxlRsnInf"),
         _build_case(payment),
     )
@@ -284,7 +284,7 @@ def _build_recall(message: Element, _: Element) -> values.Recall:
 
 def _build_resolved_payment(payment: Element, message: Element) -> values.ResolvedPayment:
     return values.ResolvedPayment(
-        build_original(payment, message),
+        build_original_reference(payment, message),
         payment.find_text("TxCxlSts"),
         build_reasons(payment, "CxlStsRsnInf"),
         _build_case(payment, "RslvdCase"),

@@ -43,7 +43,7 @@ def document_element(name: str, *parts: str) -> str:
     return f'<Document xmlns="{NAMESPACE}{name}">{"".join(parts)}</Document>'
 
 
-def build_file(header: str, document: str) -> bytes:
+def build_xml_file(header: str, document: str) -> bytes:
     """Return a complete XML file with one message, wrapped in an `Envelope` if it has a header."""
     content = f"<Envelope>{header}{document}</Envelope>" if header else document
     return f"{_DECLARATION}{content}\n".encode()

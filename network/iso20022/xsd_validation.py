@@ -90,7 +90,9 @@ class SchemaValidator:
             return []
         errors = [(entry.message, entry.path) for entry in self._schema.error_log]
         paths = {path for _, path in errors[:FAULTS_MAX] if path}
-        elements = {matches[0]: path for path in paths if (matches := _find_elements(root, path))}
+        elements = {
+            matches[0]: path for path in paths if (matches := _find_elements_by_xpath(root, path))
+        }
         lines = {
             elements[element]: line
             for element, line in zip(root.iter(), self._lines, strict=True)
@@ -102,7 +104,7 @@ class SchemaValidator:
         ]
 
 
-def _find_elements(root: Any, path: str) -> list[Any]:
+def _find_elements_by_xpath(root: Any, path: str) -> list[Any]:
     """Return the elements at the XPath of a validation error; none if it cannot be resolved."""
     try:
         return list(root.xpath(path, namespaces=root.nsmap))

@@ -4,7 +4,7 @@ from contextlib import suppress
 from functools import lru_cache
 
 from tallystick.network.proofs.receipts import Receipt, Status
-from tallystick.network.proofs.trust import get_trust
+from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.network.proofs.verification_result import require_proof
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire import bounds
@@ -24,7 +24,7 @@ def list_known_banks(genesis: Genesis) -> Banks:
     A receipt that fails verification is ignored, so its bank can be verified only online.
     """
     admitted = []
-    for receipt in get_trust(genesis).admissions:
+    for receipt in get_shared_trust(genesis).admissions:
         with suppress(Refused):
             admitted.append(verify_admission(receipt, genesis))
     return Banks.of(genesis, admitted)

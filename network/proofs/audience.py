@@ -45,27 +45,27 @@ def find_audience(transaction: tx.Transaction, outcome: Outcome, get_bank: BankL
     return Audience((transaction.account,))
 
 
-def _select_sender(transaction: tx.Transaction, _: BankLookup) -> Audience:
+def _sender_audience(transaction: tx.Transaction, _: BankLookup) -> Audience:
     return Audience((transaction.account,))
 
 
-def _select_parties(transaction: tx.Transaction, _: BankLookup) -> Audience:
+def _parties_audience(transaction: tx.Transaction, _: BankLookup) -> Audience:
     return Audience(tx.all_parties(transaction))
 
 
-def _select_all_banks(transaction: tx.Transaction, _: BankLookup) -> Audience:
+def _public_audience(transaction: tx.Transaction, _: BankLookup) -> Audience:
     return Audience((transaction.account,), is_public=True)
 
 
-def _select_for_restriction(restriction: tx.Restrict, _: BankLookup) -> Audience:
+def _restriction_audience(restriction: tx.Restrict, _: BankLookup) -> Audience:
     return Audience((restriction.account, restriction.holder))
 
 
-def _select_for_resolution(resolution: tx.Resolve, _: BankLookup) -> Audience:
+def _resolution_audience(resolution: tx.Resolve, _: BankLookup) -> Audience:
     return Audience((resolution.account, resolution.payer))
 
 
-def _select_for_change(change: tx.Change | tx.ChangePolicy, _: BankLookup) -> Audience:
+def _policy_change_audience(change: tx.Change | tx.ChangePolicy, _: BankLookup) -> Audience:
     """A bank's own policy is private, and a change of tiers concerns their accounts' banks."""
     is_public = bool(change.limits or change.assets or change.roles or not change.tiers)
     if isinstance(change, tx.ChangePolicy):
@@ -73,7 +73,7 @@ def _select_for_change(change: tx.Change | tx.ChangePolicy, _: BankLookup) -> Au
     return Audience((change.account, *(tier.holder for tier in change.tiers)), is_public)
 
 
-def _select_for_key_replacement(replacement: tx.ReplaceKeys, get_bank: BankLookup) -> Audience:
+def _key_replacement_audience(replacement: tx.ReplaceKeys, get_bank: BankLookup) -> Audience:
     """A root account's keys are public, and replacing them objects to a public recovery."""
     bank = ParticipantId(get_bank(replacement.holder))
     is_root = replacement.holder == account_id(replacement.chain, bank, 0)
@@ -81,32 +81,32 @@ def _select_for_key_replacement(replacement: tx.ReplaceKeys, get_bank: BankLooku
 
 
 SETTLED_RULES: Final[Mapping[type, Callable[[Any, BankLookup], Audience]]] = {
-    tx.Transfer: _select_parties,
-    tx.Payment: _select_parties,
-    tx.Instruction: _select_parties,
-    tx.Issue: _select_parties,
-    tx.Seize: _select_parties,
-    tx.Restrict: _select_for_restriction,
-    tx.Resolve: _select_for_resolution,
-    tx.Change: _select_for_change,
-    tx.ChangePolicy: _select_for_change,
-    tx.ReplaceKeys: _select_for_key_replacement,
-    tx.OpenAccount: _select_sender,
-    tx.Redeem: _select_sender,
-    tx.Decide: _select_sender,
-    tx.Attest: _select_sender,
-    tx.Appoint: _select_sender,
-    tx.LinkCustomer: _select_sender,
-    tx.ManageQueue: _select_sender,
-    tx.ReplaceSeed: _select_sender,
-    tx.SetSigningLimits: _select_sender,
-    tx.ChangeMembers: _select_all_banks,
-    tx.ActivateSpare: _select_all_banks,
-    tx.LiftEpochLimit: _select_all_banks,
-    tx.RaiseLevel: _select_all_banks,
-    tx.SetCalendar: _select_all_banks,
-    tx.ExtendDay: _select_all_banks,
-    tx.ChangeBank: _select_all_banks,
-    tx.ChangeAsset: _select_all_banks,
+    tx.Transfer: _parties_audience,
+    tx.Payment: _parties_audience,
+    tx.Instruction: _parties_audience,
+    tx.Issue: _parties_audience,
+    tx.Seize: _parties_audience,
+    tx.Restrict: _restriction_audience,
+    tx.Resolve: _resolution_audience,
+    tx.Change: _policy_change_audience,
+    tx.ChangePolicy: _policy_change_audience,
+    tx.ReplaceKeys: _key_replacement_audience,
+    tx.OpenAccount: _sender_audience,
+    tx.Redeem: _sender_audience,
+    tx.Decide: _sender_audience,
+    tx.Attest: _sender_audience,
+    tx.Appoint: _sender_audience,
+    tx.LinkCustomer: _sender_audience,
+    tx.ManageQueue: _sender_audience,
+    tx.ReplaceSeed: _sender_audience,
+    tx.SetSigningLimits: _sender_audience,
+    tx.ChangeMembers: _public_audience,
+    tx.ActivateSpare: _public_audience,
+    tx.LiftEpochLimit: _public_audience,
+    tx.RaiseLevel: _public_audience,
+    tx.SetCalendar: _public_audience,
+    tx.ExtendDay: _public_audience,
+    tx.ChangeBank: _public_audience,
+    tx.ChangeAsset: _public_audience,
 }
 """The audience of each transaction type when it settles. There is no default."""

@@ -132,7 +132,7 @@ class RecoveryRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
             endorser = successor
         return None if endorser is None or endorser.account == NO_ACCOUNT else endorser
 
-    def after_key_replacement(self, time_ms: int) -> "RecoveryRecord":
+    def with_keys_replaced(self, time_ms: int) -> "RecoveryRecord":
         """Return the record after the root account has replaced its own keys.
 
         That shows that the keys are not lost, so it counts as an objection to an open proposal.

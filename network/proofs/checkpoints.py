@@ -56,7 +56,7 @@ class Statement(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 
     def head(self, genesis: Genesis) -> LogHead:
         """Return this statement as a transparency log checkpoint (origin, size, root)."""
-        return LogHead(log_origin(genesis), self.height + 1, self.history_root)
+        return LogHead(transparency_log_origin(genesis), self.height + 1, self.history_root)
 
 
 class Checkpoint(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -107,7 +107,7 @@ def is_checkpoint_due(
     return time_ms // interval_ms != parent_time_ms // interval_ms
 
 
-def log_origin(genesis: Genesis) -> str:
+def transparency_log_origin(genesis: Genesis) -> str:
     """Return the globally unique name (origin) of this ledger's transparency log.
 
     It identifies the network and lane in signed notes.
@@ -161,7 +161,7 @@ def to_signed_note(stored: StoredCheckpoint, genesis: Genesis, members: MemberSe
 
     The note has one signature line for each validator that signed.
     """
-    origin = log_origin(genesis)
+    origin = transparency_log_origin(genesis)
     lines = [
         build_ed25519_line(NoteKey(origin, members.vote_keys[line.signer]), line.signature)
         for line in stored.lines
@@ -176,7 +176,7 @@ def verify_signed_note(note: SignedNote, genesis: Genesis, members: MemberSet) -
     Raises `Refused(BAD_CERTIFICATE)` unless they form a quorum. A note has no epoch, so the caller
     chooses the validator set.
     """
-    origin = log_origin(genesis)
+    origin = transparency_log_origin(genesis)
     if note.head.origin != origin:
         raise Refused(
             RejectReason.BAD_CERTIFICATE,
@@ -192,12 +192,12 @@ def verify_signed_note(note: SignedNote, genesis: Genesis, members: MemberSet) -
     return signers
 
 
-def document_to_bytes(document: CheckpointDocument) -> bytes:
+def checkpoint_to_bytes(document: CheckpointDocument) -> bytes:
     """Serialize a checkpoint as a JSON file with named fields and lowercase hex."""
     return json_codec.to_json(document)
 
 
-def document_from_bytes(data: bytes) -> CheckpointDocument:
+def checkpoint_from_bytes(data: bytes) -> CheckpointDocument:
     """Parse a checkpoint file, or raise `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
     return json_codec.from_json(data, CheckpointDocument, bounds.RECEIPT_BYTES_MAX)
 

@@ -26,7 +26,7 @@ class EpochPage(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 EPOCH_PAGE: Final = Codec(EpochPage, bytes_max=bounds.RECEIPT_BYTES_MAX)
 
 
-def list_proven_epochs(epoch: int) -> range:
+def list_epochs_in_proof(epoch: int) -> range:
     """Return the epochs whose opening steps a proof from `epoch` carries."""
     count = epoch if epoch <= bounds.EPOCHS_PROVEN_MAX else bounds.EPOCHS_RECENT
     return range(epoch - count + 1, epoch + 1)
@@ -44,7 +44,7 @@ def get_start_epoch(steps: tuple[EpochStep, ...]) -> int:
     return 0
 
 
-def select_newest_steps(proofs: Iterable[BlockProof]) -> tuple[EpochStep, ...]:
+def select_newest_epoch_steps(proofs: Iterable[BlockProof]) -> tuple[EpochStep, ...]:
     """Return the steps of the proof from the latest epoch, which a statement or batch shares."""
     chains = (proof.epochs for proof in proofs)
     return max(chains, key=lambda steps: get_start_epoch(steps) + len(steps), default=())

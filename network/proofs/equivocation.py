@@ -138,7 +138,7 @@ def check_evidence(evidence: Evidence, chain: int, lane: int, key: bytes, verify
         )
     for message in (first, second):
         _check_unused_fields(evidence, message)
-        if not verify(key, signed_bytes(evidence, message), message.signature):
+        if not verify(key, encode_evidence_statement(evidence, message), message.signature):
             raise Refused(
                 RejectReason.BAD_PROOF, f"a signature was not made by validator {evidence.signer}"
             )
@@ -173,7 +173,7 @@ def _has_certificate(message: SignedMessage) -> bool:
     return any((message.certificate_view, message.certificate_height)) or message.link != _ZERO_HASH
 
 
-def signed_bytes(evidence: Evidence, message: SignedMessage) -> bytes:
+def encode_evidence_statement(evidence: Evidence, message: SignedMessage) -> bytes:
     """Return the bytes that were signed for one of the evidence's two statements."""
     context = evidence.chain, evidence.lane, evidence.epoch, evidence.view
     return encode_statement(Kind(evidence.kind), context, evidence.height, message)

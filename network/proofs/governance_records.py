@@ -210,7 +210,7 @@ class RoleRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     id: Id
 
 
-def required_author(
+def required_limits_endorser(
     role: RoleRecord | None, outgoing: RoleRecord | None, time_ms: int
 ) -> bytes | None:
     """Return the account that must endorse a change of limits at a block time, or None.

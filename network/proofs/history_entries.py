@@ -14,7 +14,7 @@ from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.wire import bounds
 
 
-def one_of(*choices: object) -> Meta:
+def openapi_enum(*choices: object) -> Meta:
     """List a field's values for the OpenAPI schema. Decoding also accepts a later release's."""
     return Meta(extra={"choices": choices})
 
@@ -26,7 +26,7 @@ PlaceText: TypeAlias = Annotated[str, Meta(pattern="^[0-9]{1,13}-[0-9]{1,7}$")]
 CursorText: TypeAlias = Annotated[str, Meta(pattern=r"^[0-9]{1,13}-[0-9]{1,7}\.[0-9]{1,2}$")]
 Exponent: TypeAlias = Annotated[int, Meta(ge=0, le=18)]
 StatusName: TypeAlias = Annotated[
-    Text, one_of("settled", "rejected", "expired", "queued", "held", "unknown")
+    Text, openapi_enum("settled", "rejected", "expired", "queued", "held", "unknown")
 ]
 
 
@@ -45,7 +45,7 @@ class Finding(Struct, frozen=True, kw_only=True):
 
     rule: str
     version: int
-    decision: Annotated[str, one_of(*DECISIONS)]
+    decision: Annotated[str, openapi_enum(*DECISIONS)]
     observed_minor: Minor
     threshold_minor: Minor
     headroom_minor: Minor
@@ -53,7 +53,7 @@ class Finding(Struct, frozen=True, kw_only=True):
     """For a limit row, its measure; `restriction` for a restriction. The next fields need it."""
     unit: str | UnsetType = UNSET
     """The unit of the three numbers: `minor`, `count` or `basis_points`."""
-    source: Annotated[str, one_of("network", "bank", "account")] | UnsetType | None = UNSET
+    source: Annotated[str, openapi_enum("network", "bank", "account")] | UnsetType | None = UNSET
     per_customer: bool | UnsetType = UNSET
     window_s: int | UnsetType = UNSET
 
@@ -85,7 +85,7 @@ class OutcomeFields(Struct, frozen=True, kw_only=True):
     """
     findings: tuple[Finding, ...] = ()
     """The AML findings that you may see."""
-    is_marker: Annotated[bool, one_of(True)] | UnsetType = UNSET
+    is_marker: Annotated[bool, openapi_enum(True)] | UnsetType = UNSET
     """Present only for a marker of the ISO 20022 gateway, which is bookkeeping and not a payment.
     Its payee, asset and amount are placeholders.
     """
@@ -110,11 +110,11 @@ class Line(OutcomeFields, frozen=True, kw_only=True):
     """The account's balance after the payment."""
     amount_minor: Minor
     """The amount of the payment, whether or not it settled. For a capture, the amount captured."""
-    kind: Annotated[Text, one_of("instruction", "seize", "redeem")] | UnsetType = UNSET
+    kind: Annotated[Text, openapi_enum("instruction", "seize", "redeem")] | UnsetType = UNSET
     """Absent for a plain payment or an issuance, as are the next fields."""
     leg: Annotated[int, Meta(ge=0, lt=bounds.LEGS_MAX)] | UnsetType = UNSET
     """The index of the leg."""
-    side: Annotated[Text, one_of("payer", "payee")] | UnsetType = UNSET
+    side: Annotated[Text, openapi_enum("payer", "payee")] | UnsetType = UNSET
     """The account's side of the leg."""
     reserved_change_minor: Minor | UnsetType = UNSET
     """For the payer, the change in reserved funds. Released funds are not income."""

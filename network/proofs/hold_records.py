@@ -76,17 +76,17 @@ _WAITING_RECORD_2: Final = Codec(WaitingRecord2, WAITING_RECORD.bytes_max)
 ATTESTED_RECORD: Final = Codec(AttestedRecord, bytes_max=128)
 
 
-def select_waiting_codec(value: bytes) -> Codec[Any]:
+def select_held_payment_codec(value: bytes) -> Codec[Any]:
     """Return the codec for an encoded record of a held payment, in either format."""
     return _WAITING_RECORD_2 if value[1:2] == b"\x02" else WAITING_RECORD
 
 
-def waiting_key(participant: int, digest: bytes) -> bytes:
+def held_payment_key(participant: int, digest: bytes) -> bytes:
     """Return the state key of a held payment. `participant` is the payer's bank."""
     return WAITING + participant.to_bytes(4, "big") + digest
 
 
-def attested_key(service: bytes, digest: bytes) -> bytes:
+def attestation_key(service: bytes, digest: bytes) -> bytes:
     """Return the state key of an attestation, given the service's account and the payment's
     digest.
     """

@@ -32,11 +32,11 @@ def build_inclusion_steps(receipt: Receipt) -> tuple[Step, Step]:
 
     transaction_leaf = body_id(receipt.transaction)
     was_pending = resolves_pending_payment(outcome)
-    check_ordered = partial(_check_ordered, transaction_leaf, receipt, was_pending)
+    check_ordered = partial(_check_transaction_included, transaction_leaf, receipt, was_pending)
     return ("ordered", check_ordered), ("executed", check_executed)
 
 
-def _check_ordered(leaf: bytes, receipt: Receipt, was_pending: bool) -> str:
+def _check_transaction_included(leaf: bytes, receipt: Receipt, was_pending: bool) -> str:
     """Check the Merkle proof that the receipt's block includes the transaction.
 
     A payment that was held for review was included in an earlier block, so its receipt must have no

@@ -41,7 +41,7 @@ from tallystick.network.proofs.state_proof import STATE_PROOF, StateProof
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.json_codec import get_placeholders
+from tallystick.network.wire.json_codec import get_placeholder_fields
 from tallystick.network.wire.reason_codes import BY_NUMBER, FIRST_BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import (
@@ -362,7 +362,7 @@ def _build_struct_converters(type_: type) -> Converters:
     info = inspect.type_info(type_)
     if not isinstance(info, inspect.StructType):
         raise TypeError(f"{type_} is not a struct")
-    placeholders = get_placeholders(type_)
+    placeholders = get_placeholder_fields(type_)
     fields = {
         field.name: _build_field_converters(type_, field)
         for field in info.fields

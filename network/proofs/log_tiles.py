@@ -212,7 +212,7 @@ def fetch_verified_block_hash(fetch: Fetch, head: LogHead, height: int) -> bytes
     return block_hash
 
 
-def verify_log_growth(fetch: Fetch, older: LogHead, newer: LogHead) -> None:
+def verify_log_consistency(fetch: Fetch, older: LogHead, newer: LogHead) -> None:
     """Verify that the block history of a newer checkpoint extends that of an older one.
 
     The consistency proof is built from the log's tiles. Raises `Refused(BAD_PROOF)` if it fails.

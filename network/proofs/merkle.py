@@ -194,7 +194,7 @@ class Log(MerkleProver):
         initial_peaks = Peaks(begin, peaks)
         level_count = max(1, begin.bit_length())
         self._levels = [
-            bytearray(initial_peaks.root_at_depth(depth)) for depth in range(level_count)
+            bytearray(initial_peaks.subtree_root_at_depth(depth)) for depth in range(level_count)
         ]
         self._root: bytes | None = None
         self.begin = self.size = begin
@@ -321,7 +321,7 @@ class Peaks:
         """The root of the maximal complete subtree of 2^depth leaves, by depth."""
         self.size = size
 
-    def root_at_depth(self, depth: int) -> bytes:
+    def subtree_root_at_depth(self, depth: int) -> bytes:
         """Return the stored root of the complete subtree with 2^depth leaves, or empty bytes if
         none.
         """

@@ -188,10 +188,10 @@ def verify_absence(absence: NonInclusionProof, genesis: Genesis) -> Verdict:
     Raises:
         Refused: The genesis document has no valid validator set.
     """
-    return check_absence(Verifier(genesis), absence)
+    return check_non_inclusion_proof(Verifier(genesis), absence)
 
 
-def check_absence(verifier: Verifier, absence: NonInclusionProof) -> Verdict:
+def check_non_inclusion_proof(verifier: Verifier, absence: NonInclusionProof) -> Verdict:
     """Verify a non-inclusion proof with an existing `Verifier`, which may have the block cached.
 
     Otherwise the same as `verify_absence`.
@@ -270,7 +270,7 @@ def _check_digest(verifier: Verifier, absence: NonInclusionProof, transaction: T
     )
 
 
-def describe_absence(transaction: Transaction, digest: bytes) -> bytes:
+def build_non_inclusion_statement(transaction: Transaction, digest: bytes) -> bytes:
     """Return the statement that validators sign for a transaction that was never ordered."""
     return build_absence_statement(
         transaction.chain,
@@ -291,7 +291,7 @@ def _check_signers(
         proof.block.header.time_ms > transaction.valid_until_ms,
         "the block is not later than the transaction's deadline",
     )
-    statement = describe_absence(transaction, absence.digest)
+    statement = build_non_inclusion_statement(transaction, absence.digest)
     signers_summary = check_quorum_statement(
         verifier, proof.block, proof.epoch_step, proof.signatures, statement
     )

@@ -228,7 +228,7 @@ def _check_moved_amount(transaction: Transaction, outcome: Outcome2) -> None:
         if transaction.is_authorization:
             is_valid = is_within_limit
         else:
-            is_valid = moved_amounts == transaction.own_amounts
+            is_valid = moved_amounts == transaction.sender_leg_amounts
     elif is_settled and isinstance(transaction, Seize | Redeem):
         is_valid = moved_amounts == (transaction.amount_minor,)
     elif is_settled and isinstance(transaction, MovesMoney):

@@ -193,7 +193,7 @@ def decode_payment(
     return extract_payment(decode(raw), exponents, moved_minor) if is_known_kind else None
 
 
-def decode_action(raw: bytes) -> Action | None:
+def decode_pending_action(raw: bytes) -> Action | None:
     """Return what a verified transaction does to a pending payment, or None for any other type."""
     transaction = decode(raw) if raw and unknown_kind_number(raw) is None else None
     if isinstance(transaction, Resolve):
@@ -430,7 +430,7 @@ def parse_id(text: str) -> PaymentId:
     return id_from_reference(stripped)
 
 
-def is_reference(text: str) -> bool:
+def is_free_text_reference(text: str) -> bool:
     """Return whether `parse_id` treats `text` as a free-text reference, not as hex or a UETR."""
     try:
         return parse_id(text) == id_from_reference(strip_whitespace(text))

@@ -10,7 +10,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from tallystick.network.proofs.epoch_steps import select_newest_steps
+from tallystick.network.proofs.epoch_steps import select_newest_epoch_steps
 from tallystick.network.proofs.receipts import (
     BlockProof,
     EpochStep,
@@ -47,7 +47,7 @@ def pack_proofs(receipts: Iterable[Receipt], blocks: Sequence[BlockProof] = ()) 
     """
     receipts = list(receipts)
     statement = build_statement(bytes(20), (), receipts)
-    epochs = select_newest_steps([*(receipt.block for receipt in receipts), *blocks])
+    epochs = select_newest_epoch_steps([*(receipt.block for receipt in receipts), *blocks])
     return PaymentProofs(
         epochs, statement.blocks, tuple(replace(block, epochs=()) for block in blocks)
     )

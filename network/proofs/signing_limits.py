@@ -73,7 +73,7 @@ def signing_limits_key(account: bytes) -> bytes:
     return SIGNING_LIMITS_KEY + account
 
 
-def decode_usages(value: bytes | None) -> dict[str, LimitUsage]:
+def decode_limit_usages(value: bytes | None) -> dict[str, LimitUsage]:
     """Return the limits in a certified record by asset code, or none if there is no record."""
     usages = () if value is None else SIGNING_LIMITS.decode_trusted(value).usages
     return {usage.limit.asset: usage for usage in usages}
@@ -98,7 +98,7 @@ def find_signing_limit_error(
             already been counted or will not be.
     """
     totals = debit_totals(transaction)
-    usages = decode_usages(value)
+    usages = decode_limit_usages(value)
     # A marker moves nothing, and a gateway rejects payments with it.
     if usages and is_marker(transaction):
         return None

@@ -113,7 +113,7 @@ PROVEN_RECORD: Final = VersionedCodec(ProvenRecord, SignedRecord, b"\x99", bound
 """The binary codec for records. Version 1 has seven fields and version 2 has nine."""
 
 
-def describe_record(record: ProvenRecord) -> bytes:
+def record_to_statement(record: ProvenRecord) -> bytes:
     """Return the statement that validators sign for a record."""
     header = record.block.header
     link = compute_link(header, record.block.result)
@@ -160,7 +160,7 @@ def _parse_bank_record_name(name: str) -> bytes | None:
     return prefix + int(match["bank"]).to_bytes(4, "big") + suffix
 
 
-def find_key_bank(key: bytes) -> int | None:
+def find_record_owner_bank(key: bytes) -> int | None:
     """Return the bank that a named record is confidential to, or None if it is not a bank's."""
     return None if key.startswith(_RECOVERY_KEY) else _parse_key_bank(key)
 
@@ -228,7 +228,11 @@ def check_record(verifier: Verifier, record: ProvenRecord) -> Verdict:
 def _check_signed_record(verifier: Verifier, record: SignedRecord) -> Verdict:
     def check_signers() -> str:
         signers_summary = check_quorum_statement(
-            verifier, record.block, record.epoch_step, record.signatures, describe_record(record)
+            verifier,
+            record.block,
+            record.epoch_step,
+            record.signatures,
+            record_to_statement(record),
         )
         contents = "no such record" if record.value is None else "exactly this record"
         height = record.block.header.height

@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from tallystick.network.proofs.cosignatures import Cosignatures
-from tallystick.network.proofs.epoch_steps import select_newest_steps
+from tallystick.network.proofs.epoch_steps import select_newest_epoch_steps
 from tallystick.network.proofs.postings import Posting, derive_postings
 from tallystick.network.proofs.receipts import (
     OUTCOME,
@@ -186,7 +186,7 @@ def build_statement(
     """
     receipts = list(receipts)
     proofs = [record.block for record in records] + [receipt.block for receipt in receipts]
-    epochs = select_newest_steps(proofs)
+    epochs = select_newest_epoch_steps(proofs)
     blocks = []
     for _, group in groupby(receipts, key=lambda receipt: receipt.outcome.height):
         block_receipts = list(group)
@@ -201,7 +201,7 @@ def build_statement(
         ]
         blocks.append(StatementBlock(replace(block_receipts[0].block, epochs=()), tuple(entries)))
     if any(isinstance(record, SignedRecord) for record in records):
-        signed_records = tuple(map(_build_statement_record_2, records))
+        signed_records = tuple(map(_build_statement_record_v2, records))
         return ProvenStatement2(
             format=FORMAT,
             version=2,
@@ -224,7 +224,7 @@ def build_statement(
     )
 
 
-def _build_statement_record_2(record: ProvenRecord) -> StatementRecord2:
+def _build_statement_record_v2(record: ProvenRecord) -> StatementRecord2:
     fields = record.value, record.blind, record.state, replace(record.block, epochs=())
     if isinstance(record, SignedRecord):
         return StatementRecord2(*fields, record.epoch_step, record.signatures)

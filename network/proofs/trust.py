@@ -24,7 +24,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 FILE_NAME: Final = "trust.json"
 
 
-def get_trust(genesis: Genesis) -> "Trust":
+def get_shared_trust(genesis: Genesis) -> "Trust":
     """Return the knowledge that all verifiers of this `Genesis` object share.
 
     It starts empty, unless the object was loaded from a folder that has a `trust.json`.

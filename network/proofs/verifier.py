@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace as replace_fields
 
-from tallystick.network.proofs.epoch_steps import get_start_epoch, list_proven_epochs
+from tallystick.network.proofs.epoch_steps import get_start_epoch, list_epochs_in_proof
 from tallystick.network.proofs.inclusion_checks import build_inclusion_steps
 from tallystick.network.proofs.merkle import leaf_hash, verify_inclusion
 from tallystick.network.proofs.outcome_checks import (
@@ -33,8 +33,8 @@ from tallystick.network.proofs.payment_details import (
     Account,
     ExpectedPayment,
     compare_payment_fields,
-    decode_action,
     decode_legs_by_side,
+    decode_pending_action,
     find_closest_leg,
 )
 from tallystick.network.proofs.receipts import (
@@ -49,7 +49,7 @@ from tallystick.network.proofs.receipts import (
 )
 from tallystick.network.proofs.state_proof import NO_BLIND, StateProof, verify_state_proof
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
-from tallystick.network.proofs.trust import get_trust
+from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.proofs.verification_result import (
     EXIT_INTERIM,
@@ -68,7 +68,7 @@ from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import PaymentId
-from tallystick.network.wire.keys import is_low_s, verify_spend
+from tallystick.network.wire.keys import is_low_s, verify_spend_signature
 from tallystick.network.wire.membership import EpochMembers
 from tallystick.network.wire.reason_codes import reason_from_number
 from tallystick.network.wire.transactions import (
@@ -127,7 +127,7 @@ def verify_receipt(
     """
     verifier = Verifier(genesis)
     expected = ExpectedPayment(payee, payer, amount, asset, reference)
-    return verifier.verify_expected(verifier.receipt(receipt), expected)
+    return verifier.verify_expected_payment(verifier.receipt(receipt), expected)
 
 
 def verify_account(
@@ -187,7 +187,7 @@ class Verifier:
         self.chain = chain_of(genesis_digest)
         self._digester = Digester(Domain(self.chain, genesis_digest))
         self._exponents = {asset.code: asset.exponent for asset in genesis.assets}
-        self.trust = get_trust(genesis)
+        self.trust = get_shared_trust(genesis)
         self.missing_epoch = 0
         """The latest epoch that a proof needed and `trust` lacked, or 0."""
         self._members = MemberSet.from_genesis(genesis)
@@ -217,8 +217,8 @@ class Verifier:
         if not start_epoch:
             return replace_fields(block, epochs=shared[: block.certificate.epoch])
         self._check_epoch_chain(shared)
-        epochs = list_proven_epochs(block.certificate.epoch)
-        return replace_fields(block, epochs=tuple(map(self._get_known_step, epochs)))
+        epochs = list_epochs_in_proof(block.certificate.epoch)
+        return replace_fields(block, epochs=tuple(map(self._get_known_epoch_step, epochs)))
 
     def digest(self, transaction: Transaction) -> bytes:
         """Return the 32-byte EIP-712 digest of a transaction on this network."""
@@ -232,18 +232,18 @@ class Verifier:
         if checks[-1].ok:
             checks += self._check_transaction(receipt)
         outcome = receipt.outcome
-        result = self._build_verdict(checks, receipt.block, outcome.status, outcome.reason)
+        result = self._build_result(checks, receipt.block, outcome.status, outcome.reason)
         if not result.ok:
             return result
         legs, counterparty_legs = decode_legs_by_side(
             receipt.transaction, self._exponents, moved_amount(outcome)
         )
         if not legs:
-            return replace(result, action=decode_action(receipt.transaction))
+            return replace(result, action=decode_pending_action(receipt.transaction))
         payment = legs[0] if len(legs) == 1 else None
         return replace(result, payment=payment, legs=legs, counterparty_legs=counterparty_legs)
 
-    def verify_expected(self, verdict: Verdict, expected: ExpectedPayment) -> Verdict:
+    def verify_expected_payment(self, verdict: Verdict, expected: ExpectedPayment) -> Verdict:
         """Extend a receipt's verification result with checks that the payment settled and is the
         expected one.
         """
@@ -280,7 +280,7 @@ class Verifier:
         checks = run_checks([("form", lambda: check_well_formed(BLOCK_PROOF, block))])
         if checks[-1].ok:
             checks += self._check_block_proof(block)
-        return self._build_verdict(checks, block)
+        return self._build_result(checks, block)
 
     def verify_signed_statement(
         self,
@@ -346,9 +346,9 @@ class Verifier:
         checks = self.block(block).checks
         if checks[-1].ok:
             checks += run_checks([("state", check_state)])
-        return self._build_verdict(checks, block)
+        return self._build_result(checks, block)
 
-    def _build_verdict(
+    def _build_result(
         self, checks: tuple[Check, ...], block: BlockProof, status: int = 0, reason: int = 0
     ) -> Verdict:
         """Build the result of a verification. `status` is 0 unless the proof is a receipt."""
@@ -400,7 +400,7 @@ class Verifier:
             f"a proof after epoch {bounds.EPOCHS_PROVEN_MAX} must carry exactly the last "
             f"{bounds.EPOCHS_RECENT} validator set changes",
         )
-        previous_step = self._get_known_step(start_epoch) if start_epoch else None
+        previous_step = self._get_known_epoch_step(start_epoch) if start_epoch else None
         for step in epochs:
             self.trust.check_step(step, previous_step)
             self.trust.check_consistency(step)
@@ -414,7 +414,7 @@ class Verifier:
         epoch = self._members.epoch
         return f"{epoch} certified changes lead from genesis to the validator set of epoch {epoch}"
 
-    def _get_known_step(self, epoch: int) -> EpochStep:
+    def _get_known_epoch_step(self, epoch: int) -> EpochStep:
         if epoch > self.trust.epoch:
             self.missing_epoch = max(self.missing_epoch, epoch)
         return self.trust.get_step(epoch)
@@ -465,7 +465,7 @@ class Verifier:
                     "transaction",
                     lambda: self._check_network_and_deadline(transaction, header, was_pending),
                 ),
-                ("identity", lambda: self._check_identity(transaction, raw, outcome)),
+                ("identity", lambda: self._check_outcome_ids(transaction, raw, outcome)),
                 ("signatures", lambda: _check_signatures(transaction, outcome.digest)),
                 *build_inclusion_steps(receipt),
                 ("outcome", lambda: check_outcome(transaction, receipt)),
@@ -523,7 +523,7 @@ class Verifier:
         )
         return "the transaction's bytes are canonical, for this network, and within its deadline"
 
-    def _check_identity(self, transaction: Transaction, raw: bytes, outcome: Outcome) -> str:
+    def _check_outcome_ids(self, transaction: Transaction, raw: bytes, outcome: Outcome) -> str:
         require_proof(body_id(raw) == outcome.body_id, "the outcome is about other bytes")
         digest = self.digest(transaction)
         require_proof(digest == outcome.digest, "the outcome is about another digest")
@@ -541,7 +541,7 @@ def _check_signatures(transaction: Transaction, digest: bytes) -> str:
     for witness in witnesses:
         require_proof(witness.suite == SUITE_SECP256K1_EIP712, "the signature suite is not known")
         require_proof(is_low_s(witness.signature), "a signature is in high-s form")
-        is_valid = verify_spend(witness.key, digest, witness.signature)
+        is_valid = verify_spend_signature(witness.key, digest, witness.signature)
         require_proof(is_valid, f"the signature of key {witness.key.hex()} is not genuine")
     keys = ", ".join(witness.key.hex() for witness in witnesses)
     return f"signed by {keys}"

@@ -28,7 +28,7 @@ from tallystick.network.handshake import (
 from tallystick.network.peer_rate_limits import PeerBudget
 from tallystick.network.send_queue import Outbox
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.frames import Channel, pack_many, payload_bytes_max, unpack_many
+from tallystick.network.wire.frames import Channel, pack_frames, payload_bytes_max, unpack_frames
 from tallystick.network.wire.ids import NodeId
 
 READ_SLICE_MS = 5
@@ -122,7 +122,7 @@ class PeerConnection:
         try:
             while self._close_reason is None:
                 if outbox.size:
-                    await send(pack_many(outbox.take_batch()))
+                    await send(pack_frames(outbox.take_batch()))
                 else:
                     self._writer_wakeup = create_future()
                     await self._writer_wakeup
@@ -162,7 +162,7 @@ class PeerConnection:
         Returns the milliseconds to pause reading, which enforces the peer's rate limit.
         """
         try:
-            frames = unpack_many(message)
+            frames = unpack_frames(message)
         except Refused as error:
             return self._record_invalid_message(str(error))
         wait_ms = 0
@@ -224,7 +224,7 @@ async def exchange_hellos(socket: Socket, local_hello: Hello, authenticated_id: 
 
     Raises `HelloRefused` if the nodes are incompatible, after sending the reason to the peer.
     """
-    await socket.send_bytes(pack_many((encode_hello_frame(local_hello),)))
+    await socket.send_bytes(pack_frames((encode_hello_frame(local_hello),)))
     try:
         async with asyncio.timeout(HELLO_SECONDS_MAX):
             message = await socket.receive()
@@ -236,7 +236,7 @@ async def exchange_hellos(socket: Socket, local_hello: Hello, authenticated_id: 
         raise HelloRefused(_describe_close(message.type, socket))
     reason = _check_hello_message(message.data, local_hello, authenticated_id)
     if reason is not None:
-        refusal_message = pack_many((encode_refusal_frame(reason),))
+        refusal_message = pack_frames((encode_refusal_frame(reason),))
         await _send_best_effort(socket.send_bytes(refusal_message))
         raise HelloRefused(reason)
 
@@ -245,7 +245,7 @@ def _check_hello_message(
     message: bytes, local_hello: Hello, authenticated_id: NodeId
 ) -> str | None:
     try:
-        session_frame = decode_session_frame(unpack_many(message)[0])
+        session_frame = decode_session_frame(unpack_frames(message)[0])
     except Refused as error:
         return f"cannot decode the hello: {error}"
     if isinstance(session_frame, Refusal):

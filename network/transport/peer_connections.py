@@ -193,7 +193,7 @@ class PeerConnections:
             auto_decompress=False,
         )
         self._update_dialers()
-        self._admission_task = start_background_task(self._enforce_admission(), "put-out")
+        self._admission_task = start_background_task(self._disconnect_disallowed_peers(), "put-out")
 
     def _set_peers(self, peers: Sequence[Peer]) -> None:
         """Replace the set of known peers.
@@ -201,7 +201,9 @@ class PeerConnections:
         TLS still trusts the old certificates, but only the current peers' pinned keys are accepted.
         """
         self.peer_errors = {
-            peer.node: reason for peer in peers if (reason := find_pin_error(peer)) is not None
+            peer.node: reason
+            for peer in peers
+            if (reason := find_pinned_certificate_error(peer)) is not None
         }
         usable_peers = [peer for peer in peers if peer.node not in self.peer_errors]
         known_certificates = {peer.certificate_pem for peer in self._peers.values()}
@@ -256,7 +258,7 @@ class PeerConnections:
         for node in sorted(dial_targets - self._dialers.keys()):
             self._dialers[node] = start_background_task(self._dial_forever(node), f"dial-{node}")
 
-    async def _enforce_admission(self) -> None:
+    async def _disconnect_disallowed_peers(self) -> None:
         """Periodically disconnect peers that are no longer allowed to connect.
 
         Until this node has had a connection, also probe peers to learn whether it was removed from
@@ -502,7 +504,7 @@ class PeerConnections:
         return get_role(node) is Role.MEMBER
 
 
-def find_pin_error(peer: Peer) -> str | None:
+def find_pinned_certificate_error(peer: Peer) -> str | None:
     """Return an error message if a peer's certificate is unusable or has the wrong key, else
     None.
     """

@@ -48,7 +48,7 @@ class Identity:
     """The key's password, if its file is encrypted."""
 
 
-def create_identity(
+def create_tls_identity(
     name: str,
     key: Path,
     certificate: Path,

@@ -131,7 +131,7 @@ def _build_encoder(kind: str, types: Types, read: Reader) -> Encoder:
     if kind == "bytes":
         return keccak
     if kind in types:
-        return compile_struct(kind, types, read)
+        return build_struct_hasher(kind, types, read)
     if kind in _STATIC_FORMATS:
         return Struct(">" + _STATIC_FORMATS[kind]).pack
     bit_width = kind.removeprefix("u").removeprefix("int")
@@ -141,7 +141,7 @@ def _build_encoder(kind: str, types: Types, read: Reader) -> Encoder:
     return lambda value: int(value).to_bytes(32, "big", signed=signed)
 
 
-def compile_struct(
+def build_struct_hasher(
     primary: str, types: Types, read: Reader, encode_string: Encoder = _hash_string
 ) -> Encoder:
     """Build the EIP-712 `hashStruct` function for the type `primary`.
@@ -217,8 +217,8 @@ def make_field_getter(*names: str) -> Callable[[Any], Any]:
     return attrgetter(*map(_to_snake_case, names))
 
 
-_hash_badge: Final = compile_struct("Badge", {"Badge": BADGE}, lambda *_: tuple)
-_hash_hub_card: Final = compile_struct("HubCard", {"HubCard": HUB_CARD}, lambda *_: tuple)
+_hash_badge: Final = build_struct_hasher("Badge", {"Badge": BADGE}, lambda *_: tuple)
+_hash_hub_card: Final = build_struct_hasher("HubCard", {"HubCard": HUB_CARD}, lambda *_: tuple)
 
 
 _hash_string_cached: Final = lru_cache(maxsize=bounds.ASSET_HASHES_MAX)(_hash_string)
@@ -229,7 +229,7 @@ def _get_struct_hasher(kind: type[Transaction]) -> Encoder:
     """Return the cached `hashStruct` function of a transaction type. It is the same for all
     domains.
     """
-    return compile_struct(
+    return build_struct_hasher(
         kind.__name__, get_eip712_types(kind), make_field_getter, _hash_string_cached
     )
 

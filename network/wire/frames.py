@@ -65,7 +65,7 @@ def unpack(frame: bytes) -> tuple[Channel, bytes]:
     return channel, frame[1:]
 
 
-def pack_many(frames: Iterable[bytes]) -> bytes:
+def pack_frames(frames: Iterable[bytes]) -> bytes:
     """Join one or more frames into a WebSocket message. Use `fits_in_message` to stay within the
     limits.
     """
@@ -90,7 +90,7 @@ def fits_in_message(frame_count: int, bytes_so_far: int, frame: bytes) -> bool:
     )
 
 
-def unpack_many(data: bytes) -> tuple[bytes, ...]:
+def unpack_frames(data: bytes) -> tuple[bytes, ...]:
     """Split a message into all of its frames, or raise `Refused` with MALFORMED or OVERSIZED."""
     if len(data) > bounds.FRAME_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(data), bytes_max=bounds.FRAME_BYTES_MAX)

@@ -28,7 +28,7 @@ def is_version_2(data: bytes) -> bool:
     return _VERSION_2.match(data) is not None
 
 
-def get_placeholders(type_: type) -> Mapping[str, object]:
+def get_placeholder_fields(type_: type) -> Mapping[str, object]:
     """Return the inherited fields that a struct does not use, with their fixed values.
 
     A later version of a format declares them in the class variable `PLACEHOLDERS`. JSON omits them.
@@ -37,27 +37,27 @@ def get_placeholders(type_: type) -> Mapping[str, object]:
 
 
 @cache
-def _list_written_fields(type_: type[Struct]) -> tuple[tuple[str, Any], ...]:
-    placeholders = get_placeholders(type_)
+def _list_serialized_fields(type_: type[Struct]) -> tuple[tuple[str, Any], ...]:
+    placeholders = get_placeholder_fields(type_)
     fields = msgspec.structs.fields(type_)
     return tuple((field.name, field.type) for field in fields if field.name not in placeholders)
 
 
-def to_readable(value: Any) -> Any:
+def to_json_compatible(value: Any) -> Any:
     """Convert a value to JSON-compatible dicts, lists, strings and integers, with bytes as hex."""
     if isinstance(value, Struct):
-        fields = _list_written_fields(type(value))
-        return {name: to_readable(getattr(value, name)) for name, _ in fields}
+        fields = _list_serialized_fields(type(value))
+        return {name: to_json_compatible(getattr(value, name)) for name, _ in fields}
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, tuple):
-        return [to_readable(item) for item in value]
+        return [to_json_compatible(item) for item in value]
     return value
 
 
 def to_json(value: Struct) -> bytes:
     """Serialize a struct as indented JSON with a trailing newline."""
-    return msgspec.json.format(msgspec.json.encode(to_readable(value)), indent=2) + b"\n"
+    return msgspec.json.format(msgspec.json.encode(to_json_compatible(value)), indent=2) + b"\n"
 
 
 def from_json(data: bytes, type_: type[T], bytes_max: int) -> T:
@@ -73,7 +73,7 @@ def from_json(data: bytes, type_: type[T], bytes_max: int) -> T:
         raise Refused(RejectReason.MALFORMED, str(error)) from None
     value: T = _build_converter(type_)(decoded)
     compact_input = msgspec.json.format(data, indent=-1)
-    if compact_input != msgspec.json.encode(to_readable(value)):
+    if compact_input != msgspec.json.encode(to_json_compatible(value)):
         raise Refused(
             RejectReason.NON_CANONICAL,
             "the JSON has duplicate or reordered keys, or unnecessary escapes",
@@ -87,7 +87,8 @@ def _json_struct_type(type_: type[Struct]) -> type[Struct]:
     arrays.
     """
     fields = [
-        (name, _json_field_type(field_type, ())) for name, field_type in _list_written_fields(type_)
+        (name, _json_field_type(field_type, ()))
+        for name, field_type in _list_serialized_fields(type_)
     ]
     return msgspec.defstruct(type_.__name__, fields, frozen=True, forbid_unknown_fields=True)
 
@@ -124,7 +125,9 @@ def _json_field_type(type_: Any, meta: tuple[Meta, ...]) -> Any:
 
 @cache
 def _build_converter(type_: Any) -> Callable[[Any], Any]:
-    """Return a function that converts decoded JSON back to `type_`, reversing `to_readable`."""
+    """Return a function that converts decoded JSON back to `type_`, reversing
+    `to_json_compatible`.
+    """
     # Unwrap `Annotated` and `NewType`.
     while get_origin(type_) is Annotated or hasattr(type_, "__supertype__"):
         type_ = type_.__supertype__ if hasattr(type_, "__supertype__") else get_args(type_)[0]
@@ -133,8 +136,10 @@ def _build_converter(type_: Any) -> Callable[[Any], Any]:
         convert_inner = _build_converter(inner_type)
         return lambda value: None if value is None else convert_inner(value)
     if isinstance(type_, type) and issubclass(type_, Struct):
-        converters = {name: _build_converter(field) for name, field in _list_written_fields(type_)}
-        placeholders = get_placeholders(type_)
+        converters = {
+            name: _build_converter(field) for name, field in _list_serialized_fields(type_)
+        }
+        placeholders = get_placeholder_fields(type_)
         return lambda value: type_(
             **{name: convert(getattr(value, name)) for name, convert in converters.items()},
             **placeholders,

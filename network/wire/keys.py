@@ -5,8 +5,9 @@ For secp256k1, keys are 33-byte compressed points and signatures are 64-byte râ€
 OpenSSL accepts it (RFC 8032, cofactorless, s < L). libsodium is tried first, because it is twice as
 fast and slightly stricter.
 
-`verify_spend` is the hottest function in the system. It calls libsecp256k1 directly, caches parsed
-keys and is thread-safe. Key ownership, thresholds and private keys are handled elsewhere.
+`verify_spend_signature` is the hottest function in the system. It calls libsecp256k1 directly,
+caches parsed keys and is thread-safe. Key ownership, thresholds and private keys are handled
+elsewhere.
 """
 
 from functools import lru_cache
@@ -47,7 +48,7 @@ def _parse_spend_key(key33: bytes) -> object | None:
     return point
 
 
-def verify_spend(key33: bytes, digest32: bytes, signature64: bytes) -> bool:
+def verify_spend_signature(key33: bytes, digest32: bytes, signature64: bytes) -> bool:
     """Return whether `signature64` (râ€–s, low s) is a valid signature of `digest32` by `key33`.
 
     Returns False for malformed input. libsecp256k1 rejects high s and any r or s that is zero or

@@ -17,7 +17,7 @@ from tallystick.network.wire.blocks import Hash
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.genesis import ParticipantEntry
-from tallystick.network.wire.keys import verify_spend, verify_vote
+from tallystick.network.wire.keys import verify_spend_signature, verify_vote
 from tallystick.network.wire.membership import BlsKey, BlsSignature, MemberId, Name, Participant
 from tallystick.network.wire.text_checks import fold_name, is_valid_name
 from tallystick.network.wire.transactions import Bytes16, KeyBytes
@@ -38,7 +38,7 @@ class KeySignature(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
     signature: Annotated[bytes, Meta(min_length=64, max_length=64)]
 
     def is_valid_for(self, digest: bytes) -> bool:
-        verify = verify_vote if len(self.key) == _VOTE_KEY_BYTES else verify_spend
+        verify = verify_vote if len(self.key) == _VOTE_KEY_BYTES else verify_spend_signature
         return verify(self.key, digest, self.signature)
 
 

@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 
 from tallystick.network.wire.errors import Refused, require_present
-from tallystick.network.wire.keys import verify_spend
+from tallystick.network.wire.keys import verify_spend_signature
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import EXCHANGE_PATH, KEY_PROOF_SUBJECT, Exchange
 from tallystick.network.wire.transactions import Attest
@@ -93,7 +93,8 @@ def _authenticate_service(
     account = dependencies.node.reader.account(proof.account)
     digest = dependencies.network.digest(proof)
     if account is None or not any(
-        witness.key in account.keys and verify_spend(witness.key, digest, witness.signature)
+        witness.key in account.keys
+        and verify_spend_signature(witness.key, digest, witness.signature)
         for witness in proof.witnesses[:1]
     ):
         detail = f"The service's key is not a key of the account {proof.account.hex()}."

@@ -233,7 +233,7 @@ class AssessmentQueue:
             if not submission.unanswered:
                 submission.answered.set()
 
-    def give_up(self) -> None:
+    def abandon_queued_payments(self) -> None:
         """End the wait of every queued payment without a result, because the service has failed."""
         while self._entries:
             payment, submission = self._entries.popleft()

@@ -31,7 +31,7 @@ from tallystick.network.proofs.governance_records import (
     ScoreRule,
     role_key,
 )
-from tallystick.network.proofs.hold_records import attested_key
+from tallystick.network.proofs.hold_records import attestation_key
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import (
@@ -125,7 +125,9 @@ class LedgerAssessmentRules:
             if payer is None or bank not in (None, payer.participant):
                 continue
             key = _build_rule_key(reader, payment, payer)
-            need = self._templates.get(key) or self._templates.put(key, self._build_template(key))
+            need = self._templates.get(key) or self._templates.put(
+                key, self._build_assessment_template(key)
+            )
             if not (need.wait_ms and _has_payer_keys(payment, payer)):
                 continue
             digest = self._digest(payment)
@@ -135,7 +137,7 @@ class LedgerAssessmentRules:
             remaining_services = frozenset(
                 service
                 for service in need.services
-                if not reader.record(attested_key(service, digest))
+                if not reader.record(attestation_key(service, digest))
             )
             if remaining_services or not need.services:
                 needs[raw] = need._replace(digest=digest, services=remaining_services)
@@ -169,7 +171,7 @@ class LedgerAssessmentRules:
         """Return whether an account has the network's `score` or `screening` role."""
         return account in map(self._get_role_holder, (_SCORER_ROLE_KEY, _SCREENER_ROLE_KEY))
 
-    def _build_template(self, key: _RuleKey) -> AssessmentNeed:
+    def _build_assessment_template(self, key: _RuleKey) -> AssessmentNeed:
         """Return the need of any payment with this key, without a digest and with all services."""
         reader = self._reader()
         rules = list(_iter_attested_rules(reader, key))

@@ -76,9 +76,9 @@ async def get_feed(request: web.Request) -> web.Response:
     reader = dependencies.node.reader
     if needed_height > reader.height:
         return _build_response(reader.height, None)
-    builder = reader.start_feed_page(bank, first_height, last_height)
+    builder = reader.create_feed_builder(bank, first_height, last_height)
     while not builder.add_cached_blocks():
-        async with request.app[CPU_THROTTLE].acquire_bank_turn(bank):
+        async with request.app[CPU_THROTTLE].acquire_for_bank(bank):
             if request.transport is None:
                 raise Refused(RejectReason.BAD_REQUEST, "The client closed the connection.")
             builder.add_stored_blocks()

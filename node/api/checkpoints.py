@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from tallystick.network.proofs.checkpoints import document_to_bytes
+from tallystick.network.proofs.checkpoints import checkpoint_to_bytes
 from tallystick.network.proofs.json_format import to_document
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -47,7 +47,7 @@ def _build_checkpoint_response(request: web.Request, height: int | None) -> web.
     match request.query.get("form", "document"):
         case "document":
             # Use the canonical encoding, so that a response saved with `curl` can be verified.
-            return web.Response(body=document_to_bytes(document), content_type="application/json")
+            return web.Response(body=checkpoint_to_bytes(document), content_type="application/json")
         case "note":
             text = note.text()
             return web.Response(text=text, content_type=NOTE_TYPE, charset="utf-8")

@@ -50,7 +50,7 @@ class CpuThrottle:
                 self._available_at_s = ended_s + PAUSE_FACTOR * (ended_s - started_s)
 
     @asynccontextmanager
-    async def acquire_bank_turn(self, bank: int) -> AsyncIterator[None]:
+    async def acquire_for_bank(self, bank: int) -> AsyncIterator[None]:
         """Like `acquire`, but all of a bank's requests share one place in the queue."""
         async with self._bank_locks.setdefault(bank, asyncio.Lock()), self.acquire():
             yield
@@ -62,7 +62,7 @@ class CpuThrottle:
         async with self.acquire():
             return reader.receipt(height, index)
 
-    async def read_bundle(
+    async def read_receipt_bundle(
         self, reader: Ledger, height: int, indexes: Sequence[int], for_customer: bool = False
     ) -> bytes:
         """Return the encoded receipts of several transactions in one block. The work is throttled

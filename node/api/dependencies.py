@@ -66,7 +66,7 @@ class Network:
         """Return the 32-byte transaction digest that the payer signs."""
         return self._digester.digest(transaction)
 
-    def compute_headrooms(
+    def compute_remaining_limits(
         self,
         account: AccountView,
         rules: bytes | None,

@@ -64,7 +64,7 @@ class FraudServiceClient:
             except Exception as error:  # noqa: BLE001  # whatever it is, it must not reach a payment
                 self._report_failure(str(error) or "the request timed out")
                 attestations = []
-                self.queue.give_up()
+                self.queue.abandon_queued_payments()
             self.queue.complete_batch(question.batch, attestations, len(question.payments))
 
     async def _post_request(self, body: bytes) -> list[bytes]:

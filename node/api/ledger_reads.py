@@ -27,7 +27,7 @@ from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.json_codec import to_readable
+from tallystick.network.wire.json_codec import to_json_compatible
 from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Attest
@@ -108,7 +108,7 @@ async def get_receipt(request: web.Request) -> web.Response:
     requested_body_id = parse_query_bytes(request, "body_id", 32)
     digest = parse_query_bytes(request, "digest", 32)
     reader = request.app[DEPENDENCIES].node.reader
-    location = await _locate_rejected_body(request, account, payment_id, requested_body_id)
+    location = await _locate_rejected_transaction(request, account, payment_id, requested_body_id)
     location = location or reader.locate(account, payment_id)
     if location is None:
         if _get_authorized_pending_record(reader, principal, account, payment_id) is not None:
@@ -143,12 +143,14 @@ async def get_receipt(request: web.Request) -> web.Response:
     return web.Response(body=receipt_to_bytes(receipt), content_type="application/json")
 
 
-async def _locate_rejected_body(
+async def _locate_rejected_transaction(
     request: web.Request, account: AccountId, id_: bytes, requested_body_id: bytes | None
 ) -> LocationView | None:
     """Find a transaction that was rejected without using its id."""
     reader = request.app[DEPENDENCIES].node.reader
-    location = None if requested_body_id is None else reader.locate_body(requested_body_id)
+    location = (
+        None if requested_body_id is None else reader.locate_rejected_transaction(requested_body_id)
+    )
     if location is None or not is_restricted(request):
         return location
     # An accepted batch lists other banks' body ids. Their fate must look like that of unknown ones.
@@ -220,7 +222,7 @@ async def _attach_receipts(
         if not body_indexes:
             continue
         bodies_hex = [block.bodies[index].hex() for index in body_indexes]
-        bundle = await request.app[CPU_THROTTLE].read_bundle(
+        bundle = await request.app[CPU_THROTTLE].read_receipt_bundle(
             reader, height, body_indexes, request[PRINCIPAL].is_customer
         )
         transactions += bodies_hex
@@ -403,7 +405,7 @@ async def account(request: web.Request) -> web.Response:
     (signed_record,) = signed_read.sign_records(signed_read.open_state(), [key])
     fields = _describe_account(dependencies, account_id, record, signed_record.block)
     return _json_response(
-        schemas.ConfidentialAccountResponse(**fields, record=to_readable(signed_record))
+        schemas.ConfidentialAccountResponse(**fields, record=to_json_compatible(signed_record))
     )
 
 
@@ -416,7 +418,7 @@ def _describe_account(
     controls = StateView(
         header.height, header.time_ms, reader.account, reader.record
     ).create_controls()
-    headrooms = dependencies.network.compute_headrooms(
+    headrooms = dependencies.network.compute_remaining_limits(
         record,
         reader.record(RULES_KEY),
         header.height,

@@ -193,7 +193,7 @@ class Ledger(Protocol):
         """
         ...
 
-    def locate_body(self, body_id: bytes, /) -> LocationView | None: ...
+    def locate_rejected_transaction(self, body_id: bytes, /) -> LocationView | None: ...
     def is_block_cached(self, height: int, /) -> bool:
         """Return whether the block's Merkle trees are cached, so that building a receipt takes only
         microseconds.
@@ -214,7 +214,7 @@ class Ledger(Protocol):
         """
         ...
 
-    def start_feed_page(self, bank: int, first: int, last: int | None, /) -> FeedBuilder:
+    def create_feed_builder(self, bank: int, first: int, last: int | None, /) -> FeedBuilder:
         """Return a builder for a bank's feed from the final block `first`."""
         ...
 

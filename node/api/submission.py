@@ -124,7 +124,7 @@ async def _handle_bulk_submission(
     exceeds_limit = transaction_count > request_max
     throttle = request.app[CPU_THROTTLE]
     wait = _WAIT_BY_NUMBER[submission.wait]
-    answers, counts = await _submit_and_count(
+    answers, counts = await _submit_and_record_metrics(
         dependencies,
         throttle,
         principal,
@@ -152,7 +152,7 @@ async def _handle_json_submission(
     throttle = request.app[CPU_THROTTLE]
     wait = _WAIT_BY_NAME[submission.wait]
     credentials = dict(zip(bodies, submission.payee_credentials, strict=False))
-    answers, counts = await _submit_and_count(
+    answers, counts = await _submit_and_record_metrics(
         dependencies,
         throttle,
         principal,
@@ -261,7 +261,7 @@ def _parse_bulk_request(body: bytes) -> BulkRequest:
         raise Refused(RejectReason.BAD_REQUEST, str(error)) from None
 
 
-async def _submit_and_count(
+async def _submit_and_record_metrics(
     dependencies: ApiDependencies,
     throttle: CpuThrottle,
     principal: Principal,
@@ -328,7 +328,7 @@ async def _submit_within_quota(
     principal_name = principal.name
     bank = principal.participant
     if allow_partial:
-        allowed_count = quotas.consume_up_to(principal_name, bank, len(bodies))
+        allowed_count = quotas.consume_transactions_up_to(principal_name, bank, len(bodies))
         bodies = bodies[:allowed_count]
     elif len(bodies) > quotas.transactions_per_request_max(bank):
         raise TooManyTransactions(len(bodies), quotas.transactions_per_request_max(bank))
@@ -467,7 +467,7 @@ async def _build_bulk_response(
     for height, indexes in sorted(indexes_by_height.items()):
         if bytes_left <= 0:
             break
-        bundles[height] = await throttle.read_bundle(
+        bundles[height] = await throttle.read_receipt_bundle(
             reader, height, tuple(sorted(indexes)), is_customer
         )
         bytes_left -= len(bundles[height])

@@ -19,7 +19,7 @@ from tallystick.network.proofs.governance_records import ASSETS_KEY, RULES_KEY
 from tallystick.network.proofs.incoming_findings import INCOMING_HEAD_KEY
 from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingRecord, PendingState
 from tallystick.network.proofs.receipts import Receipt, Status, redact_for_customer
-from tallystick.network.proofs.state_records import PER_ACCOUNT_PREFIXES, find_key_bank
+from tallystick.network.proofs.state_records import PER_ACCOUNT_PREFIXES, find_record_owner_bank
 from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -100,7 +100,7 @@ def check_record_access(reader: Ledger, principal: Principal, key: bytes) -> Non
             account_id = AccountId(key.removeprefix(prefix))
             check_account_access(principal, account_id, reader.account(account_id))
     # A payer who knew a bank's thresholds, such as that for dual approval, could stay below them.
-    if (bank := find_key_bank(key)) is not None:
+    if (bank := find_record_owner_bank(key)) is not None:
         check_bank_access(principal, bank)
 
 

@@ -57,12 +57,12 @@ class Step(Struct):
         """Queue a frame to be sent immediately. It must not depend on this step's writes."""
         self.now.append(SendNow(to, pack(channel, payload)))
 
-    def request_body_check(
+    def request_transaction_check(
         self, token: int, bodies: tuple[bytes, ...], ids: tuple[BodyId, ...]
     ) -> None:
         self.now.append(CheckBodies(token, bodies, ids))
 
-    def signal_readable(self, token: int) -> None:
+    def signal_read_confirmed(self, token: int) -> None:
         self.now.append(Readable(token))
 
     def halt(self, message: str) -> None:

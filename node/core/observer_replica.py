@@ -32,7 +32,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import CATCH_UP_MESSAGE, BelowSnapshot, Blocks
 from tallystick.node.core.outage_timers import StallTimes
 from tallystick.node.core.ports import Store, VerifyVote
-from tallystick.node.core.stall_diagnosis import refine_stall
+from tallystick.node.core.stall_diagnosis import refine_stall_report
 from tallystick.node.core.status import NodeStatus
 from tallystick.node.core.sync.catch_up import CatchUp
 from tallystick.node.core.sync.ledger_reader import LedgerReader
@@ -139,7 +139,7 @@ class ObserverReplica:
                 self._next_poll_ms = now_ms + POLL_MS
             else:
                 self._check_token += 1
-                step.request_body_check(self._check_token, bodies, body_ids(bodies))
+                step.request_transaction_check(self._check_token, bodies, body_ids(bodies))
 
     def _request_blocks(self, now_ms: int, step: Step) -> None:
         if now_ms < self._next_poll_ms:
@@ -165,7 +165,7 @@ class ObserverReplica:
         clock = self._clock
         header = ledger.blocks.header
         certificate = ledger.blocks.certificate
-        wait_status = self._describe_wait()
+        wait_status = self._current_wait_status()
         peers_down = sorted(
             (peer, clock.to_wall_ms(since_ms))
             for peer, since_ms in self._stall_times.down_since_ms.items()
@@ -196,7 +196,7 @@ class ObserverReplica:
             ),
         )
 
-    def _describe_wait(self) -> WaitStatus:
+    def _current_wait_status(self) -> WaitStatus:
         connected_ids = tuple(sorted(self.peers_up & set(self.ledger.members.ids)))
         disconnected_ids = tuple(sorted(self._stall_times.down_since_ms))
         if connected_ids:
@@ -214,6 +214,6 @@ class ObserverReplica:
             height=self.ledger.height + 1,
             unblocks=description,
         )
-        return refine_stall(
+        return refine_stall_report(
             wait_status, self._stall_times, None, self.catch_up, list(connected_ids), self.halted
         )

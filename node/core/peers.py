@@ -25,17 +25,17 @@ class Peers:
 
     def on_connected(self, peer: NodeId) -> None:
         self.up.add(peer)
-        self._rebuild_lists()
+        self._rebuild_peer_lists()
 
     def on_disconnected(self, peer: NodeId) -> None:
         self.up.discard(peer)
-        self._rebuild_lists()
+        self._rebuild_peer_lists()
 
     def set_members(self, members: Iterable[NodeId]) -> None:
         """Switch to the validator set of a new epoch."""
         self._member_ids = frozenset(members)
-        self._rebuild_lists()
+        self._rebuild_peer_lists()
 
-    def _rebuild_lists(self) -> None:
+    def _rebuild_peer_lists(self) -> None:
         self.members = sorted(self.up & self._member_ids)
         self.sources = sorted(peer for peer in self.up if peer <= bounds.MEMBER_ID_MAX)

@@ -30,7 +30,7 @@ from tallystick.node.core.ledger.block_data import BLOCK_DATA, decode_block, enc
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ports import GuardRecord, Pairs, VerifyVote, VoteSigner
 from tallystick.node.core.proposals.validation import ProposalValidator
-from tallystick.node.core.signing_history import find_own_vote
+from tallystick.node.core.signing_history import find_own_vote_height
 
 
 class Crypto:
@@ -102,7 +102,7 @@ def load_engine_state(
             blocks.append(encode_block(data))
     return engine_api.RestoredState(
         engine_record,
-        _adopt_generation(ledger, stored_guard),
+        _initial_guard_record(ledger, stored_guard),
         ledger.blocks.certificate,
         ledger.height,
         ledger.link,
@@ -121,7 +121,7 @@ def _find_ledger_conflict(
             return describe_missed_recovery(generation)
     if file_guard is not None:
         return None
-    height = find_own_vote(ledger, node_id)
+    height = find_own_vote_height(ledger, node_id)
     if height is None:
         return None
     return (
@@ -159,7 +159,7 @@ def find_guard_error(
             "the database lacks statements that the double-sign guard has recorded, so it belongs "
             "to another node"
         )
-    if engine_record is None and guard.has_committed:
+    if engine_record is None and guard.has_signed_commit:
         return "the database has lost the consensus record on which this node's COMMIT votes depend"
     return None
 
@@ -202,7 +202,7 @@ def build_next_epoch_state(
         raise InvariantError(guard_error)
     return engine_api.RestoredState(
         None,
-        _adopt_generation(ledger, guard),
+        _initial_guard_record(ledger, guard),
         ledger.blocks.certificate,
         ledger.height,
         ledger.link,
@@ -216,7 +216,7 @@ def find_ledger_generation(ledger: Ledger) -> int:
     return 0 if certificate is None else generation_for_view(certificate.view)
 
 
-def _adopt_generation(ledger: Ledger, record: bytes | None) -> bytes | None:
+def _initial_guard_record(ledger: Ledger, record: bytes | None) -> bytes | None:
     """Return the guard record with which an engine starts. A validator that has no record yet
     starts in the network's current generation, with sequence number 0 to mark the guard as blank.
     """

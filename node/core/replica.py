@@ -106,7 +106,7 @@ class Replica:
             state_changed = self._dispatch(event, now_ms)
             if not state_changed and now_ms < self._quiet_until_ms:
                 return step.to_effects(None, min(self._engine.deadline_ms, self._quiet_until_ms))
-            self._run_follow_up(now_ms)
+            self._run_post_event_tasks(now_ms)
         except InvariantError as error:
             self.halted = str(error)
             return Effects(immediate=(Halt(self.halted),), deadline_ms=now_ms)
@@ -214,15 +214,15 @@ class Replica:
                 assert_never(event)
         return True
 
-    def _run_follow_up(self, now_ms: int) -> None:
+    def _run_post_event_tasks(self, now_ms: int) -> None:
         """Run the follow-up work for an event: retry validations, forward transactions, serve
         readers and request missing data.
         """
         batches, validator = self._batches, self.proposal_validator
         if batches.arrived:
-            validator.on_bodies_arrived(batches.arrived)
+            validator.on_transactions_arrived(batches.arrived)
             batches.arrived.clear()
-            if validator.has_deferred or self.catch_up.is_behind:
+            if validator.has_deferred_proposals or self.catch_up.is_behind:
                 self._retry_validation(now_ms)
         target = self.catch_up.target
         if target is not None and self.catch_up.is_behind and target.link in self.ledger.layers:
@@ -234,7 +234,7 @@ class Replica:
         if batches.forwarding.outgoing:
             batches.flush(now_ms, self._step)
         if self.reads.has_waiting_readers:
-            self._serve_readers(now_ms)
+            self._serve_quorum_reads(now_ms)
         if not self.is_voter and not self.catch_up.needs_request:
             self.catch_up.schedule_poll(now_ms + epoch_change.NON_VOTER_POLL_MS)
         if validator.has_missing_data or self.catch_up.needs_request:
@@ -249,14 +249,14 @@ class Replica:
             for submit in submits:
                 epoch_change.refuse_submission(submit, self._batches.submissions)
 
-    def _serve_readers(self, now_ms: int) -> None:
+    def _serve_quorum_reads(self, now_ms: int) -> None:
         if (round_ := self.reads.start_round_if_due(now_ms, self.ledger.members.epoch)) is not None:
             self._drive_engine(engine_api.ReadIndex(round_), now_ms)
         for token in self.reads.pop_ready_readers(self.ledger.height):
-            self._step.signal_readable(token)
+            self._step.signal_read_confirmed(token)
 
     def _on_tick(self, now_ms: int) -> None:
-        if self.proposal_validator.has_deferred or self.catch_up.is_behind:
+        if self.proposal_validator.has_deferred_proposals or self.catch_up.is_behind:
             self._retry_validation(now_ms)
         self._drive_engine(engine_api.Tick(), now_ms)
         if now_ms >= self._next_resend_ms:
@@ -329,7 +329,7 @@ class Replica:
                 was_requested = self.catch_up.take_pending_request(peer)
                 bodies = self.catch_up.on_blocks(blocks) if was_requested else None
                 if bodies is not None:
-                    self._verify_fetched_bodies(bodies, now_ms)
+                    self._verify_fetched_transactions(bodies, now_ms)
             case messages.BlockDataResponse(encoded):
                 if self.proposal_validator.on_block_response(encoded):
                     self._retry_validation(now_ms)
@@ -342,7 +342,7 @@ class Replica:
                     request, peer, self.ledger, self.proposal_validator, now_ms, self._step
                 )
 
-    def _verify_fetched_bodies(self, bodies: tuple[bytes, ...], now_ms: int) -> None:
+    def _verify_fetched_transactions(self, bodies: tuple[bytes, ...], now_ms: int) -> None:
         """Request signature verification for the transactions of fetched blocks, skipping those
         that are in the mempool and thus already verified.
         """
@@ -351,7 +351,7 @@ class Replica:
             return self._apply_fetched_blocks(known_bodies, (), now_ms)
         token = self.intake.checks.allocate_token()
         self._catch_up_checks[token] = known_bodies
-        return self._step.request_body_check(token, raws, ids)
+        return self._step.request_transaction_check(token, raws, ids)
 
     def _apply_fetched_blocks(
         self,
@@ -460,7 +460,7 @@ class Replica:
             return None
         if not self.proposal_validator.execute_with_ancestors(target.link, now_ms, self._step):
             return None
-        self._on_blocks_final(self.ledger.apply_up_to(target), now_ms, voted=True)
+        self._on_blocks_final(self.ledger.finalize_up_to(target), now_ms, voted=True)
         return engine_api.CaughtUp(target)
 
     def _apply_final_block(

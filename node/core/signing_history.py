@@ -40,7 +40,7 @@ def is_same_validator(earlier: MemberEntry, later: MemberEntry) -> bool:
     )
 
 
-def find_own_vote(ledger: Ledger, node_id: NodeId, first_view: int = 0) -> int | None:
+def find_own_vote_height(ledger: Ledger, node_id: NodeId, first_view: int = 0) -> int | None:
     """Return the height of a block whose certificate contains a vote that this validator cast in
     `first_view` or later. Return None if there is none, or if the node is not a validator.
     """

@@ -15,7 +15,7 @@ from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.sync.catch_up import CatchUp
 
 
-def refine_stall(
+def refine_stall_report(
     status: WaitStatus,
     stall_times: StallTimes,
     validator: ProposalValidator | None,

@@ -14,7 +14,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.outage_timers import StallTimes
 from tallystick.node.core.peers import Peers
 from tallystick.node.core.proposals.validation import ProposalValidator
-from tallystick.node.core.stall_diagnosis import REMOVED_FROM_VALIDATORS, refine_stall
+from tallystick.node.core.stall_diagnosis import REMOVED_FROM_VALIDATORS, refine_stall_report
 from tallystick.node.core.status import NodeStatus
 from tallystick.node.core.sync.catch_up import CatchUp
 
@@ -42,7 +42,7 @@ def build_node_status(
     """Return a validator's status. Times are converted from the monotonic clock to wall-clock
     time.
     """
-    wait_status = refine_stall(
+    wait_status = refine_stall_report(
         engine.waiting, stall_times, validator, catch_up, peers.members, halted
     )
     if stall_times.node_id not in ledger.members and (

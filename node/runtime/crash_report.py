@@ -29,7 +29,7 @@ RESERVE_BYTES: Final = 64 * 1024
 """Reserved space, enough for the error, the status and about 100 trace events."""
 
 
-def reserve_space(folder: Path) -> None:
+def reserve_crash_report_space(folder: Path) -> None:
     """Preallocate a file, so that a short crash report can be written even when the disk is full.
     Raises `OSError` if there is not enough free space.
     """
@@ -97,14 +97,14 @@ def write_diagnosis(
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     path = folder / f"halt-{now_ms}.json"
     try:
-        _overwrite_and_sync(path, _encode_bundle(bundle), os.O_CREAT)
+        _overwrite_and_sync(path, _encode_crash_report(bundle), os.O_CREAT)
     except OSError:
         # The disk may be full, so fall back to the preallocated file.
         path.unlink(missing_ok=True)
         reserve_path = folder / RESERVE_FILE
         if not reserve_path.exists():
             raise
-        _overwrite_and_sync(reserve_path, _encode_truncated_bundle(bundle), flags=0)
+        _overwrite_and_sync(reserve_path, _encode_truncated_crash_report(bundle), flags=0)
         reserve_path.rename(path)
     sync_folder(folder)
     return path
@@ -122,18 +122,18 @@ def _overwrite_and_sync(path: Path, data: bytes, flags: int) -> None:
         os.fsync(fd)
 
 
-def _encode_bundle(bundle: dict[str, object]) -> bytes:
+def _encode_crash_report(bundle: dict[str, object]) -> bytes:
     return json.dumps(bundle, indent=1, ensure_ascii=False).encode("utf-8", "replace")
 
 
-def _encode_truncated_bundle(bundle: dict[str, object]) -> bytes:
+def _encode_truncated_crash_report(bundle: dict[str, object]) -> bytes:
     """Encode the bundle, dropping the oldest trace events until it fits in `RESERVE_BYTES`."""
     trace = bundle["trace"]
     events: list[object] = trace if isinstance(trace, list) else []
-    while len(data := _encode_bundle({**bundle, "trace": events})) > RESERVE_BYTES and events:
+    while len(data := _encode_crash_report({**bundle, "trace": events})) > RESERVE_BYTES and events:
         events = events[len(events) // 2 + 1 :]
     if len(data) > RESERVE_BYTES:
-        data = _encode_bundle({**bundle, "trace": [], "status": None, "error": None})
+        data = _encode_crash_report({**bundle, "trace": [], "status": None, "error": None})
     return data
 
 

@@ -216,7 +216,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._writer.start(self._on_written, self._halt_on_error)
         for index in range(self._verifiers.parallel):
             self._checkers.append(
-                asyncio.create_task(self._process_checks(), name=f"checks-{index}")
+                asyncio.create_task(self._process_signature_checks(), name=f"checks-{index}")
             )
         self._handle_event(Tick())
 
@@ -308,7 +308,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         return self._halt_reason or ""
 
     @property
-    def checks_waiting(self) -> int:
+    def queued_check_count(self) -> int:
         """Number of queued signature check requests.
 
         The queue is bounded, because the core limits the number of transactions that it admits.
@@ -316,7 +316,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         return self._checks.qsize()
 
     @property
-    def batches_pending(self) -> int:
+    def pending_batch_count(self) -> int:
         """Number of database write batches that are not yet durable."""
         return len(self._pending)
 
@@ -391,7 +391,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             case Reply(token, answers):
                 self._submissions.reply(token, answers)
             case Readable(token):
-                self.leadership.on_readable(token)
+                self.leadership.on_read_confirmed(token)
             case Halt(reason):
                 self._halt(reason, None)
             case _:
@@ -416,7 +416,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
 
     # Signature checks
 
-    async def _process_checks(self) -> None:
+    async def _process_signature_checks(self) -> None:
         """Process queued signature checks and pass the results to the core, until cancelled. Small
         requests are combined, because one larger batch is cheaper to verify.
         """

@@ -88,7 +88,7 @@ class Leadership:
             if future.cancelled():
                 self._step(ClientGone(token))
 
-    def on_readable(self, token: int) -> None:
+    def on_read_confirmed(self, token: int) -> None:
         """Resume a waiting read, because a quorum has confirmed that this node is up to date.
 
         `token` identifies the read. Does nothing if the read is no longer waiting.

@@ -25,7 +25,7 @@ import structlog
 from tallystick.common.child_processes import spawn_context
 from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.ids import BodyId
-from tallystick.network.wire.keys import verify_spend
+from tallystick.network.wire.keys import verify_spend_signature
 from tallystick.node.core.events import BodyVerdict, CheckedBody
 
 SLICE_SIZE = 256
@@ -115,12 +115,12 @@ class InlineVerifiers:
             slice_ids = ids[start : start + SLICE_SIZE]
             self._checks_until_sample -= len(slice_bodies)
             should_sample = self._checks_until_sample <= 0
-            slice_results, cost = _check_slice(
+            slice_results, cost = _check_transaction_slice(
                 self._checker, slice_bodies, slice_ids, should_sample
             )
             if should_sample:
                 self._checks_until_sample = SAMPLE_EVERY
-            _add_cost(self.counters, cost)
+            _record_verification_cost(self.counters, cost)
             results += slice_results
         return tuple(results)
 
@@ -164,7 +164,7 @@ class PoolVerifiers:
         except BrokenProcessPool as error:
             raise OperationalError("a signature verifier process died unexpectedly") from error
         for _, cost in checked_slices:
-            _add_cost(self.counters, cost)
+            _record_verification_cost(self.counters, cost)
         return tuple(result for slice_results, _ in checked_slices for result in slice_results)
 
     async def start(self) -> None:
@@ -233,7 +233,7 @@ def create_thread_verifiers(checker: Checker, threads: int) -> PoolVerifiers:
     """
 
     def run(bodies: Sequence[bytes], ids: Sequence[BodyId], sample: bool) -> _SliceResult:
-        return _check_slice(checker, bodies, ids, sample)
+        return _check_transaction_slice(checker, bodies, ids, sample)
 
     _check_worker_count(threads)
     return PoolVerifiers(ThreadPoolExecutor(threads, thread_name_prefix="verifier"), run, threads)
@@ -250,7 +250,7 @@ def create_process_verifiers(make_checker: Callable[[], Checker], processes: int
         initializer=_init_worker_process,
         initargs=(make_checker,),
     )
-    return PoolVerifiers(executor, _check_in_process, processes)
+    return PoolVerifiers(executor, _check_in_worker_process, processes)
 
 
 _Cost = tuple[int, int, int, int]
@@ -274,11 +274,13 @@ def _exit_with_parent() -> None:
     os._exit(0)
 
 
-def _check_in_process(bodies: Sequence[bytes], ids: Sequence[BodyId], sample: bool) -> _SliceResult:
-    return _check_slice(_process_checker[0], bodies, ids, sample)
+def _check_in_worker_process(
+    bodies: Sequence[bytes], ids: Sequence[BodyId], sample: bool
+) -> _SliceResult:
+    return _check_transaction_slice(_process_checker[0], bodies, ids, sample)
 
 
-def _check_slice(
+def _check_transaction_slice(
     checker: Checker, bodies: Sequence[bytes], ids: Sequence[BodyId], sample: bool
 ) -> _SliceResult:
     started_ns = time.thread_time_ns()
@@ -300,12 +302,12 @@ def _sample_signature_cost(results: Sequence[BodyVerdict]) -> tuple[int, int]:
     started_ns = time.thread_time_ns()
     for digest, witnesses in samples:
         for witness in witnesses:
-            verify_spend(witness.key, digest, witness.signature)
+            verify_spend_signature(witness.key, digest, witness.signature)
     spent_ns = time.thread_time_ns() - started_ns
     return sum(len(witnesses) for _, witnesses in samples), spent_ns
 
 
-def _add_cost(counters: CheckCounters, cost: _Cost) -> None:
+def _record_verification_cost(counters: CheckCounters, cost: _Cost) -> None:
     checked, check_ns, sampled, sampled_ns = cost
     counters.checked_total += checked
     counters.check_cpu_seconds += check_ns / 1e9

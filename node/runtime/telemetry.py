@@ -72,7 +72,7 @@ class Telemetry:
         """
         self._scrape_collector.add(f"tallystick_{name}", documentation, read, label, kind)
 
-    def register_check_metrics(self, counters: CheckCounters) -> None:
+    def register_signature_metrics(self, counters: CheckCounters) -> None:
         """Register the signature check counters, which the benchmark uses as its baseline."""
         metrics = (
             ("checked", "Transactions checked.", lambda: counters.checked_total),

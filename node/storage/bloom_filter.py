@@ -74,7 +74,7 @@ class TableKeyFilter:
                 mark(keys, bits)
         self._added += len(keys)
 
-    def count_deleted(self, row_count: int) -> None:
+    def record_deletions(self, row_count: int) -> None:
         """Count deleted rows. Their bits stay set until the next rebuild, because other keys may
         share them.
         """

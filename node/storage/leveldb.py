@@ -200,7 +200,7 @@ class LevelStore:
         changed_keys = [key for key in pairs if key[:1] == table]
         written_keys = [key for key in changed_keys if pairs[key] is not None]
         key_filter.add(written_keys)
-        key_filter.count_deleted(len(changed_keys) - len(written_keys))
+        key_filter.record_deletions(len(changed_keys) - len(written_keys))
         if key_filter.cursor is not None:
             # Verify checksums: a corrupt stored key could let its payment be ordered twice.
             existing_keys = (stored_key for stored_key, _ in self.scan_after(key_filter.cursor))

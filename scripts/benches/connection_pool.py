@@ -17,7 +17,7 @@ import msgspec
 
 from localnet.bulk_client import FINAL, Reply, TransactionStatus
 from localnet.network import LocalNetwork, ScriptError
-from tallystick.wallet.transport.tls import Credentials, pinned_context
+from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
 
 CONNECTING_MAX = 16
 """Concurrent TLS handshakes. A busy node resets those that take longer than its timeout."""
@@ -87,7 +87,11 @@ class ConnectionPool:
     def for_node(cls, network: LocalNetwork, name: str, principal: str) -> "ConnectionPool":
         entry = network.entry(name)
         pin = bytes.fromhex(str(entry["tls_key_hash"]).removeprefix("0x"))
-        return cls(str(entry["url"]), pinned_context(pin, Credentials()), network.token(principal))
+        return cls(
+            str(entry["url"]),
+            create_pinned_tls_context(pin, Credentials()),
+            network.token(principal),
+        )
 
     async def submit(
         self, raws: Sequence[bytes], wait: int = FINAL, timeout_ms: int = 10_000

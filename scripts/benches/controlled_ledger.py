@@ -16,7 +16,12 @@ from typing import Any, Final, TypeAlias
 
 from benches.payment_kinds import PAYMENTS, InMemoryState
 from tallystick.contracts import Account, BlockResult
-from tallystick.contracts.aml.control_state import RECEIVED, SENT, ControlState, start_rings
+from tallystick.contracts.aml.control_state import (
+    RECEIVED,
+    SENT,
+    ControlState,
+    ensure_counter_rings,
+)
 from tallystick.contracts.aml.counters import SLOT_MS
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
@@ -119,7 +124,7 @@ def build_full_counters(accounts: Mapping[bytes, Account]) -> Records:
     days = range(CREATED_MS - 32 * 24 * HOUR_MS, CREATED_MS - HOUR_MS, HOUR_MS)
     for time_ms in *days, *range(CREATED_MS - HOUR_MS, CREATED_MS + 1, SLOT_MS):
         for flow, ring_bits in (SENT, 0b111), (RECEIVED, 0b110):
-            tally = start_rings(state.get_flows("USD"), flow, ring_bits, time_ms)
+            tally = ensure_counter_rings(state.get_flow_counters("USD"), flow, ring_bits, time_ms)
             tally.amount_minor, tally.payments = 2_500, 1
     return {
         controls_key(account_id, account.seed): state.encode_or_none()

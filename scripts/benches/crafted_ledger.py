@@ -15,7 +15,13 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from tallystick.contracts import Account, BlockResult, work_of
-from tallystick.contracts.aml.control_state import HELD, RECEIVED, SENT, ControlState, start_rings
+from tallystick.contracts.aml.control_state import (
+    HELD,
+    RECEIVED,
+    SENT,
+    ControlState,
+    ensure_counter_rings,
+)
 from tallystick.contracts.aml.counters import SLOT_MS
 from tallystick.contracts.aml.rolling_window import Window, hours_since_epoch
 from tallystick.contracts.protocol_levels import LEVELS
@@ -134,7 +140,7 @@ class CraftedLedger:
             }
             controls.limits = tuple((code, limit_set) for code in self.assets)
         if shape.counter_days is not None:
-            flows = _fill_counters(shape.counter_days).get_flows("")
+            flows = _fill_counters(shape.counter_days).get_flow_counters("")
             controls.counters = tuple((code, flows) for code in self.assets)
         window = Window(hours_since_epoch(CREATED_MS) - shape.history_hours, _AMOUNT_MINOR, 0)
         for _ in range(shape.history_hours):
@@ -263,6 +269,6 @@ def _fill_counters(days: int) -> ControlState:
     slots = range(CREATED_MS - HOUR_MS, CREATED_MS, SLOT_MS) if days else ()
     for time_ms in *hours, *slots, CREATED_MS:
         for flow in SENT, RECEIVED, HELD:
-            tally = start_rings(controls.get_flows(""), flow, 0b111, time_ms)
+            tally = ensure_counter_rings(controls.get_flow_counters(""), flow, 0b111, time_ms)
             tally.amount_minor, tally.payments = 1, 1
     return controls

@@ -137,7 +137,7 @@ def measure_false_hits(index: NameIndex, path: Path) -> dict[str, float]:
 
 def evaluate_accuracy(path: Path) -> dict[str, dict[str, float]]:
     """Return the cross-validated results of both matchers."""
-    pairs = evaluation.read_pairs(path)
+    pairs = evaluation.read_labelled_name_pairs(path)
     results = {
         "Tallystick": evaluation.evaluate_matcher(pairs, DEFAULT_THRESHOLD),
         "rapidfuzz WRatio": evaluation.evaluate_matcher(

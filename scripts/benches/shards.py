@@ -36,7 +36,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.sync.block_ranges import run_from
 from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.services.books.database.connections import Database, open_database
-from tallystick.services.books.database.shard import adopt_shard
+from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.certified_block import VerifiedRange, blocks_from_range
 from tallystick.services.books.index.projection.block_writer import BlockWriter
@@ -193,7 +193,7 @@ async def _index_history(
     """Index the history, and return what that added to an empty database."""
     try:
         await database.write(initialize_books, network.genesis)
-        await database.write(adopt_shard, network.genesis, [*map(str, banks)])
+        await database.write(record_or_check_shard, network.genesis, [*map(str, banks)])
         before = await database.write(_measure_database_size)
         writer = BlockWriter()
         start_s = time.process_time()

@@ -33,7 +33,7 @@ from tallystick.network.wire.transactions import Issue, OpenAccount, Payment, Tr
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.wallet.core.approvals import sign_transaction
 from tallystick.wallet.keys.signers import LocalSigner
-from tallystick.wallet.transport.tls import Credentials, pinned_context
+from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
 
 FINAL, REFUSED = 3, 0
 VALID_FOR_MS = 3_600_000
@@ -81,7 +81,7 @@ class NodeClient:
     ) -> "NodeClient":
         entry = network.entry(name)
         pin = bytes.fromhex(str(entry["tls_key_hash"]).removeprefix("0x"))
-        context = pinned_context(pin, Credentials())
+        context = create_pinned_tls_context(pin, Credentials())
         return cls(str(entry["url"]), context, network.token(principal), connections)
 
     async def submit(

@@ -24,7 +24,7 @@ from servers.server_folder import (
     servers_root,
     subprocess_user_args,
 )
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 
 if TYPE_CHECKING:
     from cloudevents.core.base import BaseCloudEvent
@@ -228,7 +228,7 @@ def _initialize_storage(directory: ServerDirectory, class_path: str, settings: P
     shutil.rmtree(folder / "data", ignore_errors=True)
     key, certificate, combined_pem = folder / "tls.key", folder / "tls.crt", folder / "tls.pem"
     key.unlink(missing_ok=True)
-    create_identity("kafka", key, certificate)
+    create_tls_identity("kafka", key, certificate)
     password = secrets.token_hex(16)
     for file, content in (
         (combined_pem, key.read_text() + certificate.read_text()),

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from localnet.network import ScriptError, is_port_free, tallystick_command, wait_until
 from servers.server_folder import ServerDirectory, install_packages, subprocess_user_args
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 
 PORT = 7450
 USER = "www-data"
@@ -62,7 +62,7 @@ def start(directory: ServerDirectory, port: int = 0, network: Path | None = None
     folder = directory.folder
     key = folder / "site.key"
     if not key.exists():
-        create_identity("books", key, server.certificate)
+        create_tls_identity("books", key, server.certificate)
         if os.getuid() == 0:
             shutil.chown(key, USER)
     result = subprocess.run(

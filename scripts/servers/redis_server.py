@@ -13,7 +13,7 @@ from pathlib import Path
 
 from localnet.network import ScriptError, wait_until
 from servers.server_folder import ServerDirectory, install_packages, subprocess_user_args
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 
 PORT = 7697
 """The default plaintext port. The next port uses TLS."""
@@ -126,7 +126,7 @@ def _write_config(server: RedisServer) -> None:
         _write_private_file(password, secrets.token_hex(16))
     if not (folder / "tls.pem").exists():
         (folder / "tls.key").unlink(missing_ok=True)
-        create_identity("redis", folder / "tls.key", folder / "tls.pem")
+        create_tls_identity("redis", folder / "tls.key", folder / "tls.pem")
         _chown_to_server_user(folder / "tls.key")
     settings = _SETTINGS.format(
         port=server.port,

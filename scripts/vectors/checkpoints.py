@@ -14,10 +14,10 @@ from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
     Statement,
     StoredCheckpoint,
-    document_to_bytes,
+    checkpoint_to_bytes,
     encode_signer_bitmap,
-    log_origin,
     to_signed_note,
+    transparency_log_origin,
     verify_checkpoint,
 )
 from tallystick.network.proofs.log_tiles import iter_tiles
@@ -98,14 +98,14 @@ def checkpoint_vectors(network: ExampleNetwork) -> dict[str, Any]:
     witness = NoteKey("witness.example/w1", WITNESS.public_key().public_bytes_raw(), COSIGNATURE_V1)
     cosigned_message = cosignature_message(head, TIME_S)
     line = build_cosignature_line(witness, TIME_S, WITNESS.sign(cosigned_message))
-    origin = log_origin(network.genesis)
+    origin = transparency_log_origin(network.genesis)
     return {
         "message": statement.message(network.chain, LANE),
         "share_of_member_0": make_checkpoint_key(0).sign(statement.message(network.chain, LANE)),
         "signers": valid_checkpoint.signers,
         "signature": valid_checkpoint.signature,
-        "file": document_to_bytes(CheckpointDocument(FORMAT, 1, valid_checkpoint)).decode(),
-        "file_epoch_1": document_to_bytes(build_epoch_1_document(network, statement)).decode(),
+        "file": checkpoint_to_bytes(CheckpointDocument(FORMAT, 1, valid_checkpoint)).decode(),
+        "file_epoch_1": checkpoint_to_bytes(build_epoch_1_document(network, statement)).decode(),
         "note": note.text(),
         "verifier_keys": [NoteKey(origin, key).to_vkey() for key in members.vote_keys.values()],
         "witness_key": witness.to_vkey(),
@@ -157,7 +157,7 @@ def _build_invalid_vectors(
         document = CheckpointDocument(FORMAT, 1, checkpoint)
         failed_check = verify_checkpoint(document, network.genesis).failed
         message = require_present(failed_check, "a false checkpoint verifies").sentence
-        vectors[name] = {"file": document_to_bytes(document).decode(), "why": message}
+        vectors[name] = {"file": checkpoint_to_bytes(document).decode(), "why": message}
     return vectors
 
 

@@ -32,7 +32,7 @@ from tallystick.network.proofs.non_inclusion import (
     AbsenceProof,
     Neighbour,
     NonInclusionProof,
-    check_absence,
+    check_non_inclusion_proof,
     lowest_authorized_entry,
 )
 from tallystick.network.proofs.receipts import BlockProof
@@ -247,7 +247,9 @@ def build_absence_vectors(network: ExampleNetwork) -> dict[str, Any]:
     valid = build_valid_absences(network)
     invalid = build_invalid_absences(network)
     for name, absence in valid.items():
-        invariant(check_absence(verifier, absence).ok, "an example does not verify", name=name)
+        invariant(
+            check_non_inclusion_proof(verifier, absence).ok, "an example does not verify", name=name
+        )
     entries = sorted(example_entries(network))
     return {
         "entries": entries,

@@ -11,8 +11,8 @@ from tallystick.network.proofs.cosignatures import Cosignature, Cosignatures
 from tallystick.network.proofs.json_format import absence_to_bytes
 from tallystick.network.proofs.non_inclusion import (
     SignedNonInclusionProof,
+    build_non_inclusion_statement,
     build_signed_absence_proof,
-    describe_absence,
 )
 from tallystick.network.proofs.receipts import BlockProof
 from tallystick.network.proofs.signed_reads import NO_STATE_PROOF
@@ -21,8 +21,8 @@ from tallystick.network.proofs.state_records import (
     FORMAT,
     ProvenRecord,
     SignedRecord,
-    describe_record,
     record_to_bytes,
+    record_to_statement,
 )
 from tallystick.network.proofs.statement_file import ProvenStatement, statement_to_bytes
 from tallystick.network.wire.ids import Epoch, NodeId
@@ -59,7 +59,7 @@ def sign_record(
     network: ExampleNetwork, record: ProvenRecord, signers: Sequence[int] = QUORUM, epoch: int = 0
 ) -> SignedRecord:
     """Return a record as version 2, with the signatures of `signers`."""
-    signatures = cosign(network, describe_record(record), signers, epoch)
+    signatures = cosign(network, record_to_statement(record), signers, epoch)
     fields = record.key, record.value, NO_BLIND, NO_STATE_PROOF, record.block
     return SignedRecord(FORMAT, 2, *fields, None, signatures)
 
@@ -81,7 +81,7 @@ def build_records(
     uncertified = replace(
         third,
         read_key=other_read_key.public_key().public_bytes_raw(),
-        signature=other_read_key.sign(describe_record(valid)),
+        signature=other_read_key.sign(record_to_statement(valid)),
     )
     other_members = replace(step.members, members=step.members.members[:3])
     verified = {
@@ -120,7 +120,7 @@ def build_absences(
     """Return a valid non-inclusion proof, and forgeries with the check that each must fail."""
     transfer = replace(lost_transfer(network), witnesses=())
     digest = network.digester.digest(transfer)
-    statement = describe_absence(transfer, digest)
+    statement = build_non_inclusion_statement(transfer, digest)
 
     def build_absence(time_ms: int, signatures: Cosignatures) -> SignedNonInclusionProof:
         block = make_block_proof(network, EMPTY_ROOT, time_ms)
@@ -187,8 +187,8 @@ def build_signed_read_vectors(network: ExampleNetwork) -> dict[str, Any]:
         "read_key_message": build_read_key_message(
             network.chain, LANE, Epoch(0), signature.read_key
         ),
-        "record_message": describe_record(records["present"]),
-        "absent_message": describe_absence(lost_transfer(network), absence.digest),
+        "record_message": record_to_statement(records["present"]),
+        "absent_message": build_non_inclusion_statement(lost_transfer(network), absence.digest),
         "key_signature": signature.key_signature,
         "record_signature": signature.signature,
         **{kind: _list_files(kind, *proofs) for kind, proofs in files.items()},

@@ -12,7 +12,7 @@ from tallystick.network.proofs.equivocation import (
     SignedMessage,
     build_block_statement,
     build_view_change_statement,
-    signed_bytes,
+    encode_evidence_statement,
     sort_statements,
 )
 from tallystick.network.proofs.equivocation_file import EvidenceFile, evidence_to_bytes
@@ -73,7 +73,7 @@ def build_evidence(
     domain = (network.chain, LANE, Epoch(epoch))
     draft = Evidence(1, *domain, NodeId(signer), kind, view, height, *sort_statements(*statements))
     first, second = (
-        replace(statement, signature=key.sign(signed_bytes(draft, statement)))
+        replace(statement, signature=key.sign(encode_evidence_statement(draft, statement)))
         for statement in (draft.first, draft.second)
     )
     return replace(draft, first=first, second=second)

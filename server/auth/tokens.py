@@ -155,7 +155,7 @@ def verify_jws(token: str, keys: Mapping[str, IssuerKey]) -> bytes:
             "starts with eyJ. Check that you copied all of it."
         )
     parts = token.split(".")
-    if not all(_is_canonical(part) for part in parts):
+    if not all(_is_canonical_base64url(part) for part in parts):
         raise _unauthenticated_error(
             "The token is corrupted or truncated. Check that you copied all of it."
         )
@@ -293,7 +293,7 @@ class TokenVerifier:
         if not _TOKEN.fullmatch(token):
             return None
         _, payload, _ = token.split(".")
-        if not _is_canonical(payload):
+        if not _is_canonical_base64url(payload):
             return None
         try:
             subject = _decode_json_segment(_decode_base64url(payload)).get("sub")
@@ -313,11 +313,11 @@ class TokenVerifier:
             raise
         expires_s = claims.get("exp")
         not_before_s = claims.get("nbf", 0)
-        if not _is_time(expires_s):
+        if not _is_numeric_date(expires_s):
             raise _unauthenticated_error("The token has no valid exp claim.")
         if now_s >= expires_s:
             raise _unauthenticated_error(_expired_message(now_s - expires_s))
-        if not _is_time(not_before_s) or now_s < not_before_s - NOT_BEFORE_SKEW_S:
+        if not _is_numeric_date(not_before_s) or now_s < not_before_s - NOT_BEFORE_SKEW_S:
             raise _unauthenticated_error(
                 "The token is not valid yet according to this server's clock."
             )
@@ -342,7 +342,7 @@ class TokenVerifier:
         parts = token.split(".")
         if not self._issuers or len(token) > bounds.TOKEN_BYTES_MAX or not _TOKEN.fullmatch(token):
             return "", None
-        if not _is_canonical(parts[1]):
+        if not _is_canonical_base64url(parts[1]):
             return "", None
         issuer_url = _decode_json_segment(_decode_base64url(parts[1])).get("iss")
         provider = self._issuers.get(issuer_url) if isinstance(issuer_url, str) else None
@@ -401,7 +401,7 @@ def _principal_from_claims(
     scopes = _parse_scope_claim(claims, scope_claims)
     if isinstance(participant, str) and _DIGITS.fullmatch(participant):
         participant = int(participant)  # Keycloak sends attributes as strings by default
-    if participant is not None and not (_is_count(participant) and participant < 2**32):
+    if participant is not None and not (_is_non_negative_int(participant) and participant < 2**32):
         raise _unauthenticated_error(
             "The token's participant claim must be a non-negative integer below 2**32."
         )
@@ -445,7 +445,7 @@ def _parse_certificate_hash(confirmation: object) -> bytes:
     if (
         not isinstance(thumbprint, str)
         or not _HASH.fullmatch(thumbprint)
-        or not _is_canonical(thumbprint)
+        or not _is_canonical_base64url(thumbprint)
     ):
         raise _unauthenticated_error(
             "The token's cnf claim is not supported. A token can be bound only to a client "
@@ -485,7 +485,7 @@ def parse_known_scopes(names: Iterable[object]) -> frozenset[Scope]:
     return frozenset(scope for scope in Scope if scope.value in names)
 
 
-def _is_canonical(part: str) -> bool:
+def _is_canonical_base64url(part: str) -> bool:
     """Return whether `part` is canonical unpadded base64url, with a valid length and no stray
     trailing bits.
     """
@@ -507,15 +507,17 @@ def _decode_json_segment(data: bytes) -> dict[str, object]:
         ) from None
 
 
-def _is_count(value: object) -> TypeGuard[int]:
+def _is_non_negative_int(value: object) -> TypeGuard[int]:
     return isinstance(value, int) and not isinstance(value, bool) and value >= 0
 
 
-def _is_time(value: object) -> TypeGuard[float]:
+def _is_numeric_date(value: object) -> TypeGuard[float]:
     """Return whether `value` is a NumericDate (RFC 7519, section 2): Unix time in seconds, possibly
     fractional.
     """
-    return _is_count(value) or (isinstance(value, float) and math.isfinite(value) and value >= 0)
+    return _is_non_negative_int(value) or (
+        isinstance(value, float) and math.isfinite(value) and value >= 0
+    )
 
 
 def _unauthenticated_error(message: str) -> Refused:

@@ -131,7 +131,7 @@ class AccessControl:
         )
         self._adjust_principal: Callable[[Principal], Principal] = lambda principal: principal
 
-    def with_grant(self, grant: Callable[[Principal], Principal]) -> "AccessControl":
+    def with_permission_hook(self, grant: Callable[[Principal], Principal]) -> "AccessControl":
         """Return a copy of this access control that can adjust a client's permissions.
 
         The copy applies `grant` to each authenticated principal before it checks scopes.

@@ -65,7 +65,7 @@ CLIENTS_ROUTE: Final = Route(
 )
 
 
-def read_stated_level(headers: Mapping[str, str]) -> int | None:
+def read_client_protocol_level(headers: Mapping[str, str]) -> int | None:
     """Return the level that a request states, or None if it is missing or malformed.
 
     Browsers state it as a parameter of `Accept`, because the CORS policy of earlier releases
@@ -100,7 +100,7 @@ class ClientLevels:
 
     def record_request(self, principal: Principal, headers: Mapping[str, str]) -> None:
         """Record an authenticated request, unless it states this release's level or a later one."""
-        level = read_stated_level(headers)
+        level = read_client_protocol_level(headers)
         if level is not None and level >= CLIENT_LEVEL:
             return
         bank_clients = self._banks.get(principal.participant)

@@ -21,7 +21,7 @@ from tallystick.server.http import request_ids
 from tallystick.server.http.error_responses import (
     NODE_ERROR_STYLE,
     ErrorStyle,
-    internal_problem,
+    internal_error_response,
     problem,
     problem_from_http_error,
 )
@@ -67,7 +67,7 @@ class Connection(web.RequestHandler):
         """
         if isinstance(resp, web.HTTPException):
             self._on_response(resp.status)
-            request_ids.assign_id(request.headers)
+            request_ids.assign_request_id(request.headers)
             resp = _with_common_headers(problem_from_http_error(resp, self._error_style))
         try:
             return await super().finish_response(request, resp, start_time)
@@ -87,9 +87,9 @@ class Connection(web.RequestHandler):
         """
         super().handle_error(request, status, exc, message)  # raises if a response has started
         self._on_response(status)
-        request_ids.assign_id(request.headers)
+        request_ids.assign_request_id(request.headers)
         if status >= 500:
-            response = internal_problem(self._error_style)
+            response = internal_error_response(self._error_style)
         else:
             detail = (
                 f"The request line or a header is longer than {bounds.HEADER_BYTES_MAX} bytes."

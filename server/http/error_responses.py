@@ -173,28 +173,28 @@ def problem_from_http_error(
             return problem(RejectReason.BAD_REQUEST, error.reason, status=error.status)
 
 
-def internal_problem(error_style: ErrorStyle = NODE_ERROR_STYLE) -> web.Response:
+def internal_error_response(error_style: ErrorStyle = NODE_ERROR_STYLE) -> web.Response:
     """Return a 500 response for an internal error. The details appear only in the log."""
-    return _unknown_outcome_problem("INTERNAL", 500, error_style.failed, error_style)
+    return _unknown_outcome_response("INTERNAL", 500, error_style.failed, error_style)
 
 
-def unavailable_problem(error_style: ErrorStyle = NODE_ERROR_STYLE) -> web.Response:
+def service_unavailable_response(error_style: ErrorStyle = NODE_ERROR_STYLE) -> web.Response:
     """Return a 503 response for an operational failure during the request, such as a disk error or
     shutdown.
     """
-    return _unknown_outcome_problem("UNAVAILABLE", 503, error_style.stopped, error_style)
+    return _unknown_outcome_response("UNAVAILABLE", 503, error_style.stopped, error_style)
 
 
-def unread_responses_problem(error_style: ErrorStyle = NODE_ERROR_STYLE) -> web.Response:
+def send_backlog_full_response(error_style: ErrorStyle = NODE_ERROR_STYLE) -> web.Response:
     """Return the 503 response used when too much earlier response data is still unread by
     clients.
     """
-    return _unknown_outcome_problem(
+    return _unknown_outcome_response(
         "UNAVAILABLE", 503, "Too many responses are waiting to be read.", error_style
     )
 
 
-def _unknown_outcome_problem(
+def _unknown_outcome_response(
     code: str, status: int, title: str, error_style: ErrorStyle
 ) -> web.Response:
     body = {

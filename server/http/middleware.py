@@ -35,12 +35,12 @@ from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.error_responses import (
     NODE_ERROR_STYLE,
     ErrorStyle,
-    internal_problem,
+    internal_error_response,
     problem,
     problem_from_http_error,
     problem_from_refusal,
-    unavailable_problem,
-    unread_responses_problem,
+    send_backlog_full_response,
+    service_unavailable_response,
 )
 from tallystick.server.http.metrics import RequestMetrics
 from tallystick.server.http.route import Route
@@ -178,7 +178,7 @@ def _find_route(request: web.Request) -> Route | None:
 async def _handle_request(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Run a request through the pipeline, count it, and return its response or error document."""
     started_s = time.perf_counter()
-    request_ids.assign_id(request.headers)
+    request_ids.assign_request_id(request.headers)
     if isinstance(connection := request.protocol, Connection):
         connection.mark_busy()
     parts = request.app[MIDDLEWARE]
@@ -240,7 +240,7 @@ async def _stream_large_response(
                     await stream.write(body[offset : offset + _CHUNK_BYTES])
                 await stream.write_eof()
     except Refused:
-        return unread_responses_problem(parts.error_style)
+        return send_backlog_full_response(parts.error_style)
     except (TimeoutError, ConnectionError):
         if request.transport is not None:
             request.transport.abort()
@@ -266,11 +266,11 @@ def _error_response(
             return web.Response(status=CLIENT_GONE)  # only recorded in metrics
         case OperationalError():
             log.warning("unavailable", method=request.method, path=request.path, error=str(error))
-            return unavailable_problem(error_style)
+            return service_unavailable_response(error_style)
         case _:
             event = "broken invariant" if isinstance(error, InvariantError) else "failure"
             log.error(event, method=request.method, path=request.path, exc_info=error)
-            return internal_problem(error_style)
+            return internal_error_response(error_style)
 
 
 async def _set_headers(request: web.Request, response: web.StreamResponse) -> None:

@@ -20,7 +20,7 @@ _RANDOM: Final = Random()
 _CURRENT: Final[ContextVar[str | None]] = ContextVar("request_id", default=None)
 
 
-def assign_id(headers: Mapping[str, str]) -> str:
+def assign_request_id(headers: Mapping[str, str]) -> str:
     """Set and return the id of the current request, using the client's X-Request-Id if it is
     valid.
     """

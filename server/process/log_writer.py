@@ -107,7 +107,7 @@ class LogOutput:
         """Write queued lines forever. Under load, pause so that lines share fewer writes."""
         current_second = lines_this_second = 0
         while True:
-            lines = self._next_lines()
+            lines = self._wait_for_lines()
             lost_count = self._write_lines(lines)
             with self._changed:
                 self.dropped += lost_count
@@ -122,7 +122,7 @@ class LogOutput:
             if lines_this_second > BUSY_LINES_PER_S and not is_backlogged:
                 time.sleep(GROUP_SECONDS)
 
-    def _next_lines(self) -> list[bytes]:
+    def _wait_for_lines(self) -> list[bytes]:
         """Wait for queued lines and return as many as fit in one write, but at least one."""
         with self._changed:
             self._changed.wait_for(lambda: self._queue)

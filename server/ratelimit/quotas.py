@@ -351,7 +351,9 @@ class Quotas:
             if not self._limiter.hit(quota, key, cost=count):  # used up on other servers
                 self._raise_quota_spent(quota, quota_name, "transactions")
 
-    def consume_up_to(self, principal: str, participant: ParticipantId | None, count: int) -> int:
+    def consume_transactions_up_to(
+        self, principal: str, participant: ParticipantId | None, count: int
+    ) -> int:
         """Count as many of `count` transactions as the rate limits allow and return that number.
         Raises `Refused(QUOTA_SPENT)` if none is allowed.
         """

@@ -106,7 +106,7 @@ class QuotaLeases:
         return False
 
 
-def create_sharing_gauge(registry: CollectorRegistry) -> Gauge:
+def create_shared_limits_gauge(registry: CollectorRegistry) -> Gauge:
     """Create the gauge that reports whether this server's rate limits are currently shared."""
     return Gauge(
         "tallystick_limits_shared",

@@ -13,7 +13,11 @@ from prometheus_client import CollectorRegistry
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.ratelimit.quotas import RequestRules
 from tallystick.server.ratelimit.redis_address import redis_address
-from tallystick.server.ratelimit.redis_quotas import QuotaLeases, RedisCounter, create_sharing_gauge
+from tallystick.server.ratelimit.redis_quotas import (
+    QuotaLeases,
+    RedisCounter,
+    create_shared_limits_gauge,
+)
 
 REQUESTS_PER_S_MAX: Final = 1_000_000
 
@@ -31,7 +35,7 @@ class LimitSettings(Protocol):
     def route_requests_per_s(self) -> str: ...
 
 
-def build_limits(
+def build_rate_limits(
     settings: LimitSettings,
     folder: Path,
     chain: int,
@@ -59,7 +63,7 @@ def build_limits(
     except OperationalError as error:
         raise OperationalError(f"limits_store: {error}") from None
     if registry is not None:
-        create_sharing_gauge(registry).set_function(lambda: counter.is_available)
+        create_shared_limits_gauge(registry).set_function(lambda: counter.is_available)
     return Limits(rules, QuotaLeases(counter, time.monotonic))
 
 

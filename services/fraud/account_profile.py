@@ -146,7 +146,7 @@ class AccountActivity(Struct, array_like=True, gc=False):
                 greatest_minor = max(greatest_minor, totals.greatest_minor)
         return PairTotals(first_day, payments, min(sum_minor, SUM_MAX), greatest_minor)
 
-    def record_paid(self, payee: bytes, time_ms: int, amount_minor: int) -> None:
+    def add_to_payee_totals(self, payee: bytes, time_ms: int, amount_minor: int) -> None:
         """Add a settled payment to the pair's daily totals, and discard expired totals."""
         today = time_ms // DAY_MS
         today_totals = self.totals_paid_to(payee, time_ms, days=1)

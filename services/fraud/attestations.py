@@ -30,7 +30,7 @@ from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.scorer import ScoredPayment
 from tallystick.services.fraud.screening.screener import ScreeningResult
 from tallystick.wallet.core.approvals import Signer, sign_transaction
-from tallystick.wallet.core.hold_builder import build_attest
+from tallystick.wallet.core.hold_builder import build_attest_transaction
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.keys.external import ExternalSigner, run_signing
 
@@ -69,7 +69,7 @@ class ScoreAttester:
     """Signs and caches attestations with the fraud service's account and key.
 
     An external signer must not block the event loop. With one, the methods that attest return and
-    cache unsigned drafts, which the caller passes to `complete_signatures`.
+    cache unsigned drafts, which the caller passes to `add_external_signatures`.
     """
 
     def __init__(self, genesis: Genesis, account: AccountId, signer: Signer) -> None:
@@ -124,7 +124,7 @@ class ScoreAttester:
         cached = self._cache.get((payment.payer, payment.digest_end))
         return None if cached is None or cached.until_ms < payment.time_ms else cached.scored
 
-    def was_clear(self, payment: ObservedPayment) -> bool:
+    def was_screened_without_hit(self, payment: ObservedPayment) -> bool:
         """Return whether a payment was screened without a hit shortly before it was ordered."""
         cached = self._cache.get((payment.payer, payment.digest_end))
         if cached is None or cached.assessed is None or cached.until_ms < payment.time_ms:
@@ -177,7 +177,7 @@ class ScoreAttester:
         )
         return await run_signing(self._signer, self._sign, draft)
 
-    async def complete_signatures(self, attestations: list[bytes]) -> list[bytes]:
+    async def add_external_signatures(self, attestations: list[bytes]) -> list[bytes]:
         """Return the attestations, with those signed that still lack an external signature.
 
         Raises:
@@ -185,9 +185,9 @@ class ScoreAttester:
         """
         if not self._is_external:
             return attestations
-        return list(await asyncio.gather(*map(self._complete_signature, attestations)))
+        return list(await asyncio.gather(*map(self._add_external_signature, attestations)))
 
-    async def _complete_signature(self, raw: bytes) -> bytes:
+    async def _add_external_signature(self, raw: bytes) -> bytes:
         draft = TRANSACTION.decode(raw)
         if draft.witnesses:
             return raw
@@ -202,7 +202,7 @@ class ScoreAttester:
     def _build_attestation(
         self, payment: TxDigest, subject: Subject, value: int, basis: bytes, now_ms: int
     ) -> Attest:
-        return build_attest(
+        return build_attest_transaction(
             self._terms,
             account=self._account,
             payment=payment,

@@ -12,7 +12,7 @@ from tallystick.common.address import find_address_errors
 from tallystick.common.key_source import ExternalKey, KeySource
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.config import load_settings
-from tallystick.services.books.app.reader import open_reader
+from tallystick.services.books.app.reader import open_books_reader
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud.feature_settings import FeatureSettings, parse_thresholds
@@ -147,7 +147,7 @@ def open_books_database(config: FraudConfig) -> Books:
         raise OperationalError(
             f"`books` in fraud.toml must be the path of books.toml: {error}"
         ) from None
-    return open_reader(settings, config.books)
+    return open_books_reader(settings, config.books)
 
 
 def load_feature_settings(config: FraudConfig, books: Books | None = None) -> FeatureSettings:

@@ -121,7 +121,7 @@ class AnomalyRate:
         return sum(self._recent) * 1_000 // len(self) if len(self) >= DRIFT_SAMPLE_MIN else 0
 
     @property
-    def is_drift(self) -> bool:
+    def exceeds_drift_threshold(self) -> bool:
         """Whether the share of anomalous payments exceeds the drift threshold."""
         return self.per_mille > ANOMALOUS_PER_MILLE_MAX
 

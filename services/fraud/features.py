@@ -207,7 +207,7 @@ class PaymentHistory:
             now=payment.time_ms,
             before=self.time_ms,
         )
-        return self.compute_features_with(self, payment)
+        return self.compute_features_with_history(self, payment)
 
     def record_payment(self, payment: ObservedPayment) -> None:
         """Add a payment to the history. Payments must be added exactly once, in ledger order."""
@@ -253,7 +253,7 @@ class PaymentHistory:
             history._expired[_activity_key(payment.payer, payment)] = last_ms
         return history
 
-    def compute_features_with(
+    def compute_features_with_history(
         self, payer_history: "PaymentHistory", payment: ObservedPayment
     ) -> Features:
         """Compute a payment's features from a separate copy of the payer's history and this
@@ -395,7 +395,7 @@ def _record_attempt(payment: ObservedPayment, payer: AccountActivity) -> None:
             bucket.new_payees += 1
     payer.last_sent_ms = payment.time_ms
     payer.record_sent(
-        Sent(payment.time_ms, payment.amount_minor, is_new_payee, _is_just_below(payment))
+        Sent(payment.time_ms, payment.amount_minor, is_new_payee, _is_just_below_limit(payment))
     )
 
 
@@ -408,7 +408,7 @@ def _record_transfer(
         bucket.greatest_minor = max(bucket.greatest_minor, payment.amount_minor)
     for bucket in payee.get_buckets(payment.time_ms):
         bucket.in_minor = min(bucket.in_minor + payment.amount_minor, SUM_MAX)
-    payer.record_paid(payment.payee, payment.time_ms, payment.amount_minor)
+    payer.add_to_payee_totals(payment.payee, payment.time_ms, payment.amount_minor)
     payee.record_received(payment.time_ms, payment.amount_minor)
     payee.last_got_ms = payment.time_ms
     record_counterparty(payee.payers, payment.payer, payment.time_ms)
@@ -455,7 +455,8 @@ def _compute_features(
         amount_of_usual=_capped_percent(amount * month_totals.moved, month_totals.out_minor),
         amount_of_greatest=_capped_percent(amount, month_totals.greatest_minor),
         amount_of_limit=_capped_percent(amount, payment.limit_minor),
-        just_below_day=sum(sent.is_just_below for sent in sent_last_day) + _is_just_below(payment),
+        just_below_day=sum(sent.is_just_below for sent in sent_last_day)
+        + _is_just_below_limit(payment),
         same_amount_day=sum(sent.amount_minor == amount for sent in sent_last_day),
         passed_on=_capped_percent(day_totals.out_minor + amount, day_totals.in_minor),
         minutes_since_got=(now_ms - last_received_ms) // 60_000 if last_received_ms else UNKNOWN,
@@ -542,7 +543,7 @@ def _compute_weekly_features(
     }
 
 
-def _is_just_below(payment: ObservedPayment) -> bool:
+def _is_just_below_limit(payment: ObservedPayment) -> bool:
     """Return whether the amount is at or slightly below the per-payment limit."""
     limit, amount = payment.limit_minor, payment.amount_minor
     return amount <= limit and amount * 100 >= limit * JUST_BELOW_PERCENT

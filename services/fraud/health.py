@@ -41,7 +41,7 @@ class FraudServiceStatus(Collector):
     """Whether each validator serves payments to this service. None during the first attempt."""
 
     @property
-    def connected_validators(self) -> int:
+    def connected_validator_count(self) -> int:
         """The number of validators that serve payments to this service."""
         return sum(map(bool, self.validators.values()))
 
@@ -118,17 +118,17 @@ class FraudServiceStatus(Collector):
             yield GaugeMetricFamily(f"tallystick_fraud_{name}", description, float(value))
         for name, value, description in counters:
             yield CounterMetricFamily(f"tallystick_fraud_{name}", description, value)
-        yield from self._collect_connections()
+        yield from self._collect_connection_metrics()
         yield from self.screening.collect()
 
-    def _collect_connections(self) -> Iterator[Metric]:
+    def _collect_connection_metrics(self) -> Iterator[Metric]:
         yield GaugeMetricFamily(
             "tallystick_fraud_validators_connected",
             "Validators from which the service receives payments to assess.",
-            self.connected_validators,
+            self.connected_validator_count,
         )
         yield GaugeMetricFamily(
             "tallystick_fraud_validators_disconnected",
             "Validators in network.json that the service cannot reach, or that refuse it.",
-            len(self.validators) - self.connected_validators,
+            len(self.validators) - self.connected_validator_count,
         )

@@ -33,7 +33,10 @@ class FraudHttpServer(HealthServer):
         processed, and its connections.
         """
         status = self._status
-        validators = {"connected": status.connected_validators, "total": len(status.validators)}
+        validators = {
+            "connected": status.connected_validator_count,
+            "total": len(status.validators),
+        }
         return status.not_ready_reasons, {"height": status.height, "validators": validators}
 
     def app(self) -> web.Application:

@@ -72,12 +72,12 @@ def read_alert_labels(snapshot: ReadSnapshot) -> AlertLabels:
     }
     for disposition in reversed(list_dispositions(snapshot.connection)):
         dispositions[disposition.position] = disposition.house, disposition.is_fraud
-    labels = _limit_per_bank(dispositions)
+    labels = _cap_labels_per_bank(dispositions)
     unlabelled_positions = (high_alert_banks.keys() | dispositions.keys()) - labels.keys()
     return AlertLabels(labels, frozenset(unlabelled_positions))
 
 
-def _limit_per_bank(dispositions: dict[int, tuple[int, bool]]) -> dict[int, bool]:
+def _cap_labels_per_bank(dispositions: dict[int, tuple[int, bool]]) -> dict[int, bool]:
     """Limit how many fraud labels each bank contributes, so that no single bank can dominate the
     training data.
 

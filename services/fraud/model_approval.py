@@ -24,7 +24,7 @@ from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.keys import normalize_low_s, verify_spend
+from tallystick.network.wire.keys import normalize_low_s, verify_spend_signature
 
 LOG_FILE: Final = "decisions.jsonl"
 BYTES_MAX: Final = 4 * 2**20
@@ -180,7 +180,7 @@ class DecisionLogReader:
             raise OperationalError(f"{location}: {error}") from None
         key = self._signer_keys.get(decision.by)
         is_signed = not check_signature or (
-            key is not None and verify_spend(key, decision.digest, signature)
+            key is not None and verify_spend_signature(key, decision.digest, signature)
         )
         message = f"{location}: no valid signature by {decision.by!r} for this position in the log"
         if decision.before != previous_hash:

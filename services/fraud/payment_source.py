@@ -85,7 +85,7 @@ def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: in
             columns.position == rows[-1].position, columns.leg > rows[-1].leg
         )
         rows += snapshot.connection.execute(remaining_legs)
-    get_caps = _make_cap_lookup(make_limits_lookup(snapshot))
+    get_caps = _make_payment_limit_lookup(make_limits_lookup(snapshot))
     payments = []
     for row in rows:
         row_position, time_ms, payer_id, payee_id, code, amount, status, cause, *details = row
@@ -236,7 +236,7 @@ def _tier_at_payment(
     return func.coalesce(previous_tier, tier)
 
 
-def _make_cap_lookup(
+def _make_payment_limit_lookup(
     limits_at: Callable[[int], tuple[Limit, ...]],
 ) -> Callable[[int], dict[tuple[str, int], int]]:
     """Return a function that maps a height to the per-payment limits by asset and tier."""

@@ -72,7 +72,7 @@ class InFlightPayments:
                 for earlier_payment in in_flight.payments:
                     _record_as_settled(in_flight.history, earlier_payment)
             payment = replace(payment, time_ms=max(payment.time_ms, in_flight.history.time_ms))
-            features = self._history.compute_features_with(in_flight.history, payment)
+            features = self._history.compute_features_with_history(in_flight.history, payment)
             if inspect is not None:
                 inspect(in_flight.history, payment)
             _record_as_settled(in_flight.history, payment)

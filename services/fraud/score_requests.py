@@ -106,9 +106,9 @@ class ScoreRequestHandler:
         self._in_flight.mark_ordered(payment)
         return self._attester.get_signed_score(payment) if payment.went.is_new else None
 
-    def was_clear(self, payment: ObservedPayment) -> bool:
+    def was_screened_without_hit(self, payment: ObservedPayment) -> bool:
         """Return whether this service screened an ordered payment and found no hit."""
-        return self._attester.was_clear(payment)
+        return self._attester.was_screened_without_hit(payment)
 
     async def score_payments(
         self,
@@ -166,7 +166,7 @@ class ScoreRequestHandler:
             drafts = self._attest_payments(
                 payments_by_digest, account_info, now_ms, screening_results, required_digests
             )
-            attestations += await self._attester.complete_signatures(drafts)
+            attestations += await self._attester.add_external_signatures(drafts)
             if time.monotonic() > deadline_s:
                 break
         return attestations
@@ -235,7 +235,7 @@ class ScoreRequestHandler:
             for body, _ in verified_payments
             if body.raw in credential_by_raw
         }
-        names = await self._verify_names(payments, credentials, now_ms)
+        names = await self._verify_payee_names(payments, credentials, now_ms)
         screening_requests = [
             _describe_payment(digest, payment, account_info[payment.account].bank)
             for digest, payment in payments.items()
@@ -253,7 +253,7 @@ class ScoreRequestHandler:
     def _ledger_time_ms(self, now_ms: int) -> int:
         return max(now_ms, self._time_ms, self._scorer.history.time_ms)
 
-    async def _verify_names(
+    async def _verify_payee_names(
         self,
         payments: Mapping[TxDigest, _Outgoing],
         credentials: Mapping[TxDigest, str],

@@ -41,7 +41,7 @@ class SettingsLog:
         if folder is not None:
             self._count = len(list(folder.glob("[0-9]*.json")))
             for number in range(self._count):
-                self._pending.append(_read_change(_change_path(folder, number)))
+                self._pending.append(_read_change(_settings_change_path(folder, number)))
         self._kinds: dict[bytes, CustomerKind] = {}
         self.current = FeatureSettings({}, self._kinds)
         """The settings of the latest payment, which also apply to payments not yet ordered."""
@@ -86,7 +86,7 @@ class SettingsLog:
         if self._folder is not None:
             try:
                 self._folder.mkdir(parents=True, exist_ok=True)
-                path = _change_path(self._folder, self._count)
+                path = _settings_change_path(self._folder, self._count)
                 write_output(path, msgspec.json.encode(change), private=True)
             except OSError as error:
                 raise OperationalError(f"{self._folder}: {error.strerror}") from None
@@ -94,7 +94,7 @@ class SettingsLog:
         self._pending.append(change)
 
 
-def _change_path(folder: Path, number: int) -> Path:
+def _settings_change_path(folder: Path, number: int) -> Path:
     return folder / f"{number:08}.json"
 
 

@@ -100,7 +100,7 @@ class ScoringStream:
             return True
         if self._handler is not None:
             self._handler.update_from_block(batch)
-        await self._screen_late(batch.payments)
+        await self._screen_missed_payments(batch.payments)
         started_s = time.monotonic()
         cpu_started_s = time.process_time()
         for start in range(0, len(batch.payments), SLICE_SIZE):
@@ -130,14 +130,14 @@ class ScoringStream:
         self._results.mark_written()
         self._last_write_s = time.monotonic()
 
-    async def _screen_late(self, payments: Sequence[ObservedPayment]) -> None:
+    async def _screen_missed_payments(self, payments: Sequence[ObservedPayment]) -> None:
         """Screen the new payments that may lack a result, before the recorded position passes."""
         if self._screener is not None:
             unscreened = [
                 payment
                 for payment in payments
                 if payment.position > self._results.until
-                and not (self._handler and self._handler.was_clear(payment))
+                and not (self._handler and self._handler.was_screened_without_hit(payment))
             ]
             await screen_ordered_payments(self._screener, unscreened)
 
@@ -199,7 +199,7 @@ class ScoringStream:
             is_approved=scorer.model is not None,
             judged=len(scorer.anomaly_rate) if len(scorer.anomaly_rate) >= DRIFT_SAMPLE_MIN else 0,
             odd_per_mille=scorer.anomaly_rate.per_mille,
-            is_score_drift=scorer.anomaly_rate.is_drift,
+            is_score_drift=scorer.anomaly_rate.exceeds_drift_threshold,
             drifted=scorer.list_drifted_features(),
             shadow="" if scorer.shadow is None else scorer.shadow.digest.hex(),
             shadow_odd_per_mille=scorer.shadow_anomaly_rate.per_mille,

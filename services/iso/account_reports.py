@@ -45,7 +45,7 @@ from tallystick.services.books.queries.business_dates import (
     get_current_business_date,
 )
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
-from tallystick.services.books.queries.index_ranges import list_held_assets
+from tallystick.services.books.queries.index_ranges import list_assets_with_entries
 from tallystick.services.books.queries.name_lookup import (
     assets_by_number,
     lookup_asset_number,
@@ -63,7 +63,7 @@ from tallystick.services.iso.report_entries import (
     ReportDataSource,
     build_booked_entries,
     ledger_time_to_datetime,
-    read_account_sides,
+    read_report_account_details,
 )
 
 ENTRIES_MAX: Final = 1_000
@@ -178,7 +178,7 @@ class Reporter:
                 )
                 is_last = report_page.next is None
                 if is_last and balance_minor != report_page.closing_minor:
-                    await self.books.run_query(self._warn_about_difference, spec)
+                    await self.books.run_query(self._warn_about_balance_mismatch, spec)
                     balance_minor = report_page.closing_minor
                 balances = _build_balances(
                     spec, report_page, opening_minor, balance_minor, page_number == 1, is_last
@@ -208,7 +208,7 @@ class Reporter:
                     break
                 cursor, page_number = report_page.next, page_number + 1
 
-    def _warn_about_difference(self, snapshot: ReadSnapshot, spec: _ReportSpec) -> None:
+    def _warn_about_balance_mismatch(self, snapshot: ReadSnapshot, spec: _ReportSpec) -> None:
         """Log a warning about a report whose entries do not add up to its closing balance.
 
         The only valid cause is entries that this release cannot interpret.
@@ -242,7 +242,9 @@ class Reporter:
         )
 
     def _list_currencies(self, snapshot: ReadSnapshot, number: int) -> dict[str, Asset]:
-        held_assets = assets_by_number(snapshot, list_held_assets(snapshot, number)).values()
+        held_assets = assets_by_number(
+            snapshot, list_assets_with_entries(snapshot, number)
+        ).values()
         return {asset.code: asset for asset in held_assets if is_reportable_asset(asset)}
 
     def _build_report_specs(
@@ -264,7 +266,7 @@ class Reporter:
         }
         if day is not None and day > max(latest_dates.values()):
             raise _not_ready_error(message_name, day)
-        account_side = read_account_sides(snapshot, self.known, {account})[account]
+        account_side = read_report_account_details(snapshot, self.known, {account})[account]
         specs = []
         for asset in currencies.values():
             report_date = day or latest_dates[asset.code]

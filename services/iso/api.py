@@ -177,7 +177,7 @@ def make_iso_app(
         "metrics": _get_metrics,
         "openapi": _get_openapi,
     }
-    access_control = middleware.access_control.with_grant(
+    access_control = middleware.access_control.with_permission_hook(
         partial(_grant_implied_scope, middleware.access_control, parts.token_file)
     )
     app = make_application(replace(middleware, access_control=access_control), ROUTES, handlers)
@@ -220,7 +220,7 @@ async def _submit_messages(request: web.Request) -> web.Response:
     deadline_s = time.monotonic() + parts.answer_s
     if not result.repeated:  # the worker passes the responses on, so the store need not be read
         timeout_s = min(FIRST_POLL_S, parts.answer_s)
-        if responses := await parts.answers.wait_for_final(result.numbers, timeout_s):
+        if responses := await parts.answers.wait_for_final_responses(result.numbers, timeout_s):
             return _xml_response(responses)
     numbers = [*result.repeated, *result.numbers]
     return _xml_response(await _await_responses(parts, numbers, deadline_s - time.monotonic()))
@@ -278,7 +278,9 @@ async def _await_responses(
             await parts.worker.report_pending(unanswered)
             break
         open_numbers = [row.number for row in unanswered]
-        await parts.answers.wait_for_final(open_numbers, min(POLL_INTERVAL_S, remaining_s))
+        await parts.answers.wait_for_final_responses(
+            open_numbers, min(POLL_INTERVAL_S, remaining_s)
+        )
     return await parts.answers.read_contents(numbers)
 
 

@@ -16,7 +16,7 @@ from tallystick.services.books.queries.reserved_funds import load_reserved_funds
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 
 
-def booked_minor(line: Line) -> int:
+def booked_balance_change_minor(line: Line) -> int:
     """Return the change in the booked balance caused by one line of an account's history."""
     return line.paid_minor
 

@@ -34,10 +34,10 @@ class CallBatcher(Generic[Item, Result]):
         future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         self._waiting.append((item, future))
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._process_waiting())
+            self._task = asyncio.create_task(self._process_queued_calls())
         return await future
 
-    async def _process_waiting(self) -> None:
+    async def _process_queued_calls(self) -> None:
         while self._waiting:
             size = min(self._size_max, len(self._waiting))
             batch = [self._waiting.popleft() for _ in range(size)]
@@ -54,7 +54,7 @@ class CallBatcher(Generic[Item, Result]):
                     future.cancel()
 
 
-def batch_lookups(
+def make_batched_lookup(
     look_up: Callable[[Sequence[Item]], Awaitable[Mapping[Item, Result]]], size_max: int
 ) -> Callable[[Sequence[Item]], Awaitable[list[Result]]]:
     """Return a function whose concurrent calls share one call of `look_up`.

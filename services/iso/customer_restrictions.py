@@ -35,7 +35,9 @@ class CustomerRestrictions:
     def __init__(self, wallet: Wallet, books: Books, bank: int) -> None:
         self._wallet, self._books, self._bank = wallet, books, bank
 
-    async def find_stopped(self, accounts: Collection[AccountId]) -> dict[AccountId, Verdict]:
+    async def find_restricted_payers(
+        self, accounts: Collection[AccountId]
+    ) -> dict[AccountId, Verdict]:
         """Return the status of a payment for each of these accounts that may not pay now."""
         slots = asyncio.Semaphore(CONCURRENT_LOOKUPS_MAX)
 
@@ -44,7 +46,7 @@ class CustomerRestrictions:
                 try:
                     controls = await self._wallet.controls(account)
                 except WalletError:  # for example, the token may only submit
-                    return await self._books.run_query(self._check_indexed, account)
+                    return await self._books.run_query(self._check_indexed_restrictions, account)
             return _status_for_flags(restriction.flags for restriction in controls.restrictions)
 
         verdicts = await asyncio.gather(*map(check_account, accounts))
@@ -52,7 +54,9 @@ class CustomerRestrictions:
             account: verdict for account, verdict in zip(accounts, verdicts, strict=True) if verdict
         }
 
-    def _check_indexed(self, snapshot: ReadSnapshot, account: AccountId) -> Verdict | None:
+    def _check_indexed_restrictions(
+        self, snapshot: ReadSnapshot, account: AccountId
+    ) -> Verdict | None:
         if self._wallet.now_ms() - snapshot.as_of.time_ms > BEHIND_MS_MAX:
             return _UNKNOWN
         viewer = Viewer("gateway", participant=self._bank)

@@ -64,11 +64,11 @@ def resolve_data_subjects(
             living_ids.intersection(originals.get(uetr, ())) for uetr in referenced_uetrs(content)
         ]
         inherited.append(sorted(person for people in original_subjects for person in people))
-        party_marks = _extract_marks(content)
+        party_marks = _extract_party_identifiers(content)
         if original_subjects and all(original_subjects):
             marks.append(party_marks)
         else:
-            marks.append(_add_quoted_parties(party_marks, canonical))
+            marks.append(_add_mentioned_parties(party_marks, canonical))
     person_ids = iter(
         vault.get_or_create_persons(
             [mark_group for message_marks in marks for mark_group in message_marks]
@@ -100,7 +100,7 @@ def bank_identifier(agent: Agent | None) -> str:
     return agent.bic or (member if agent.clearing_system and agent.member_id else "")
 
 
-def _extract_marks(content: Content) -> list[list[str]]:
+def _extract_party_identifiers(content: Content) -> list[list[str]]:
     """Return the identifiers, such as name and IBAN, of a message's payer and payee. Where there is
     no customer, a bank's name is used instead.
     """
@@ -123,23 +123,23 @@ def _extract_marks(content: Content) -> list[list[str]]:
     return [_agent_identifiers(None)]
 
 
-def _add_quoted_parties(marks: list[list[str]], canonical: bytes) -> list[list[str]]:
+def _add_mentioned_parties(marks: list[list[str]], canonical: bytes) -> list[list[str]]:
     """Extend a list of party identifiers with the names and IBANs of any other parties that the XML
     document mentions.
     """
     all_marks = list(marks)
     if b"<Pty>" in canonical:
         for _, name, iban in _QUOTED_PARTY.findall(canonical):
-            quoted_marks = [_decode_name_mark(name)]
+            quoted_marks = [_decode_name_identifier(name)]
             if iban:
                 quoted_marks.append(iban_identifier(iban.decode()))
             all_marks.append(quoted_marks)
     known_marks = {mark for party_marks in all_marks for mark in party_marks}
-    indirect_names = dict.fromkeys(map(_decode_name_mark, _INDIRECT_PARTY.findall(canonical)))
+    indirect_names = dict.fromkeys(map(_decode_name_identifier, _INDIRECT_PARTY.findall(canonical)))
     return all_marks + [[name] for name in indirect_names if name not in known_marks]
 
 
-def _decode_name_mark(raw_name: bytes) -> str:
+def _decode_name_identifier(raw_name: bytes) -> str:
     return name_identifier(unescape(raw_name.decode()))
 
 

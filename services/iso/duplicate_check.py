@@ -23,7 +23,7 @@ from tallystick.network.wire.transactions import Instruction, Seize
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.iso.payment_lookup import find_id_use
+from tallystick.services.iso.payment_lookup import find_outcome_for_used_id
 from tallystick.services.iso.payment_status import (
     DATE_WITHDRAWN,
     PENDING,
@@ -125,7 +125,7 @@ class DuplicateCheck:
                 transactions[payment_id] = replace(transactions[payment_id], verdict=DATE_WITHDRAWN)
         return transactions
 
-    async def missed_dates(self, ids: Sequence[bytes]) -> dict[bytes, date | None]:
+    async def fetch_missed_value_dates(self, ids: Sequence[bytes]) -> dict[bytes, date | None]:
         """Return the value date that the ledger records as missed for each of these payments.
 
         A payment without a record is omitted. Its date is None if the lookup failed.
@@ -190,7 +190,7 @@ class DuplicateCheck:
         The database may lag only by blocks so recent that the ledger still reserves their ids.
         """
         wallet = self._wallet
-        usage = find_id_use(snapshot, account, payment_id)
+        usage = find_outcome_for_used_id(snapshot, account, payment_id)
         if usage is None:
             behind_ms = wallet.now_ms() - snapshot.as_of.time_ms
             is_behind = behind_ms > wallet.terms.max_validity_ms // 2

@@ -89,7 +89,7 @@ class FileClaims:
             return {}
         notes = await self._load_claim_notes(set(file_keys.values()))
         async with self._claim_lock:
-            claims = await self._refusals.mark_unused(notes)
+            claims = await self._refusals.reserve_unused_ids(notes)
         verdicts = {key: _check_claim(claims[key], note) for key, note in notes.items()}
         return {
             number: verdict for number, key in file_keys.items() if (verdict := verdicts.get(key))

@@ -243,7 +243,7 @@ class Inbox:
             self._wake_worker()
             errors |= await self._acknowledge_files(accepted)
         if finished := [file for file in files if not self._is_unread(file)]:
-            errors |= await asyncio.to_thread(self._retire_files, finished)
+            errors |= await asyncio.to_thread(self._remove_processed_files, finished)
         return errors
 
     async def _ingest_files(self, files: Sequence[Path]) -> dict[Path, IntakeResult | Exception]:
@@ -291,12 +291,12 @@ class Inbox:
         log.info("file accepted", files=len(results), messages=new_count, repeated=len(repeated))
         return errors
 
-    def _retire_files(self, files: Sequence[Path]) -> dict[Path, Exception]:
+    def _remove_processed_files(self, files: Sequence[Path]) -> dict[Path, Exception]:
         """Rename or delete processed files with one sync of the folder, and return the errors."""
         errors: dict[Path, Exception] = {}
         for file in files:
             try:
-                _retire_file(file, self._stamps[file], self._unchanged_for_s(file))
+                _remove_processed_file(file, self._stamps[file], self._unchanged_for_s(file))
             except OSError as error:
                 errors[file] = error
         sync_folder(self._folder)
@@ -366,7 +366,7 @@ def _can_delete(file: Path, unchanged_s: float) -> bool:
     return writer is WriterState.NONE or (writer is WriterState.UNKNOWN and unchanged_s >= RETAIN_S)
 
 
-def _retire_file(file: Path, read_stamp: FileStamp, unchanged_s: float) -> None:
+def _remove_processed_file(file: Path, read_stamp: FileStamp, unchanged_s: float) -> None:
     """Rename a file that has been processed, then delete it if it is unchanged and no process can
     still write to it.
 

@@ -143,7 +143,7 @@ class InquiryHandler:
                 else:
                     results.interim.extend(replies)
             case RecallResolution() as resolution:
-                await self._forward_resolution(row, message, resolution, results)
+                await self._forward_recall_response(row, message, resolution, results)
             case ReportRequest():
                 results.final += await self._build_report_replies(row, message)
             case BusinessDayRequest() as query:
@@ -151,7 +151,7 @@ class InquiryHandler:
             case _:  # a status report needs no response
                 results.silent.append(row.number)
 
-    async def _forward_resolution(
+    async def _forward_recall_response(
         self,
         row: store.MessageRow,
         message: Message,
@@ -312,7 +312,7 @@ class InquiryHandler:
         is_payment_type = any(content_type[:8] == name for content_type in PAYMENT_CONTENT_TYPES)
         names = [name] if is_payment_type else ["pacs.008", "pacs.009"]
         keys = [key, *(derive_payment_id(message_name, uetr) for message_name in names)]
-        if verdict.reason == COVERED or await self._needs_cover(row):
+        if verdict.reason == COVERED or await self._needs_cover_payment(row):
             keys = [cover_id]  # the cover moves the money, and may still arrive
         cancelled: set[bytes] = set()
         while keys:
@@ -342,7 +342,7 @@ class InquiryHandler:
             return key, await self.finder.current_status(row)  # a former id may have settled
         return key, earlier.verdict
 
-    async def _needs_cover(self, row: store.MessageRow | None) -> bool:
+    async def _needs_cover_payment(self, row: store.MessageRow | None) -> bool:
         """Return whether a stored payment is a pacs.008 that a covering pacs.009 settles."""
         if row is None:
             return False

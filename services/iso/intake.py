@@ -31,9 +31,9 @@ from tallystick.services.iso.execution_dates import FUTURE_DATE, find_future_dat
 from tallystick.services.iso.interbank.original_payments import read_original_subjects
 from tallystick.services.iso.legacy_orders import LegacyOrders, index_legacy_orders
 from tallystick.services.iso.message_ids import (
+    deduplication_hash,
     derive_conflict_key,
     derive_message_key,
-    duplicate_hash,
 )
 from tallystick.services.iso.order_files import (
     REUSED_ID,
@@ -137,7 +137,7 @@ class Intake:
         """At startup, delete the messages of files that were only partly read, and index the
         payment orders that earlier software versions stored.
         """
-        await self._database.write_durably(store.drop_unreleased)
+        await self._database.write_durably(store.delete_partial_file_messages)
         await index_legacy_orders(self._database, self._vault)
 
     async def ingest_request(self, body: bytes) -> IntakeResult:
@@ -158,7 +158,7 @@ class Intake:
         """
         for group in await asyncio.to_thread(list, _group_independent_files(contents)):
             if isinstance(group, Exception):
-                yield _convert_to_result(group)
+                yield _to_rejection_or_error(group)
             else:
                 for result in await self._ingest_group(group):
                     yield result
@@ -174,7 +174,7 @@ class Intake:
             raise
         except Exception as error:  # noqa: BLE001  # returned to the file's sender
             if len(files) == 1:
-                return [_convert_to_result(error)]
+                return [_to_rejection_or_error(error)]
         middle = len(files) // 2
         return [
             *await self._ingest_group(files[:middle]),
@@ -185,19 +185,21 @@ class Intake:
         """Store and release all of these files in one transaction, or raise `_BadFile`."""
         await self._drop_unfinished_file()
         legacy = LegacyOrders(self._database, self._read_stored_messages)
-        resolved_rows = await self._resolve_messages(
+        resolved_rows = await self._prepare_messages_for_storage(
             list(chain(*files)), legacy, self._local_time()
         )
         new_rows = [row for row in resolved_rows if isinstance(row, NewMessage)]
         numbers = iter(
-            await self._database.write_durably(_add_released_messages, new_rows, self._now_ms())
+            await self._database.write_durably(_insert_ready_messages, new_rows, self._now_ms())
         )
         results = []
         remaining_rows = iter(resolved_rows)
         for messages in files:
             rows = list(islice(remaining_rows, len(messages)))
             own_numbers = [next(numbers) for row in rows if isinstance(row, NewMessage)]
-            results.append(IntakeResult(len(own_numbers), own_numbers, _list_repeated(rows)))
+            results.append(
+                IntakeResult(len(own_numbers), own_numbers, _list_duplicate_row_numbers(rows))
+            )
         return results
 
     async def ingest_file(self, chunks: Iterable[bytes], is_request: bool = False) -> IntakeResult:
@@ -240,12 +242,14 @@ class Intake:
         legacy = LegacyOrders(self._database, self._read_stored_messages)
         now = self._local_time()
         while batch := await asyncio.to_thread(list, islice(messages, MESSAGES_PER_TRANSACTION)):
-            resolved = await self._resolve_messages(batch, legacy, now)
-            result.repeated += _list_repeated(resolved)[: REPEATED_MAX - len(result.repeated)]
+            resolved = await self._prepare_messages_for_storage(batch, legacy, now)
+            result.repeated += _list_duplicate_row_numbers(resolved)[
+                : REPEATED_MAX - len(result.repeated)
+            ]
             new_rows = [row for row in resolved if isinstance(row, NewMessage)]
             await self._database.write(store.add_messages, file, new_rows, self._now_ms())
 
-    async def _resolve_messages(
+    async def _prepare_messages_for_storage(
         self, batch: Sequence[Message], legacy: LegacyOrders, now: datetime
     ) -> Sequence[_Resolved]:
         """Validate and encrypt messages, and determine which of them are duplicates."""
@@ -257,7 +261,7 @@ class Intake:
         new_rows, changed = await legacy.apply_legacy_keys(new_rows, batch)
         if changed is not None:
             raise _reused_id_error(changed)
-        new_rows = await self._with_attempt_keys(new_rows, batch)
+        new_rows = await self._assign_attempt_keys(new_rows, batch)
         keys = {new_row.key for new_row in new_rows}
         stored = await self._read_stored_messages(keys)
         summaries = [
@@ -279,7 +283,7 @@ class Intake:
         )
         return [variants[row.key][0] if row and row.key in variants else row for row in resolved]
 
-    async def _with_attempt_keys(
+    async def _assign_attempt_keys(
         self, new: Sequence[NewMessage], messages: Sequence[Message]
     ) -> list[NewMessage]:
         """Give each copy of a payment's later attempt the key under which that is stored."""
@@ -288,7 +292,7 @@ class Intake:
         entries = list(new)
         for position, message in enumerate(messages):
             for id_ in stored.keys() & later_ids[position]:
-                if duplicate_hash(stored[id_][1]) == duplicate_hash(message):
+                if deduplication_hash(stored[id_][1]) == deduplication_hash(message):
                     entries[position] = replace(new[position], key=id_)
         return entries
 
@@ -365,7 +369,7 @@ def _list_referenced_ids(message: Message) -> list[bytes]:
     return [id_ for uetr in uetrs for id_ in ids_for_uetr(uetr)]
 
 
-def _add_released_messages(
+def _insert_ready_messages(
     connection: Connection, messages: Sequence[NewMessage], now_ms: int
 ) -> list[int]:
     """Insert messages that are ready for processing, and return their row numbers in order."""
@@ -382,10 +386,10 @@ def _resolve_duplicates(
     """Replace the messages that were already received. A message that has the same id as an earlier
     one but different content is kept, under a new database key.
     """
-    hashes = {key: duplicate_hash(message) for key, (_, message) in stored.items()}
+    hashes = {key: deduplication_hash(message) for key, (_, message) in stored.items()}
     resolved: list[_Resolved] = []
     for new_row, message in zip(new_rows, messages, strict=True):
-        key, content_hash = new_row.key, duplicate_hash(message)
+        key, content_hash = new_row.key, deduplication_hash(message)
         if hashes.get(key, content_hash) != content_hash:
             if is_summary(message):
                 raise _reused_id_error(message)
@@ -402,7 +406,7 @@ def _describe_rejection(error: _BadFile | Unreadable) -> FileRejection:
     return error.bad if isinstance(error, _BadFile) else FileRejection("", error.sentence)
 
 
-def _convert_to_result(error: Exception) -> IntakeResult | Exception:
+def _to_rejection_or_error(error: Exception) -> IntakeResult | Exception:
     """Return the rejection for an error that is the sender's, and any other error unchanged."""
     if isinstance(error, _BadFile | Unreadable):
         return IntakeResult(rejection=_describe_rejection(error))
@@ -415,7 +419,7 @@ def _reused_id_error(summary: Message) -> _BadFile:
     )
 
 
-def _list_repeated(rows: Iterable[_Resolved]) -> list[int]:
+def _list_duplicate_row_numbers(rows: Iterable[_Resolved]) -> list[int]:
     """Return the numbers of the repeated messages whose earlier responses are sent again.
 
     Only messages from fully validated files are listed, since a message repeated within one file

@@ -85,14 +85,14 @@ class LedgerStatus:
             if earlier.is_unknown or decode_refusal_note(earlier.note):
                 verdicts[row.number] = earlier.verdict
             elif row.signed is not None:
-                verdicts[row.number] = _status_from_earlier(
+                verdicts[row.number] = _status_for_used_id(
                     earlier, *_decode_amount_and_payee(row.signed)
                 )
             else:
                 unsigned.append((row, message))
         for row, _, route, amount in await self.resolve_payments(unsigned):
             payee = route.payee if isinstance(route, Route) else None
-            verdicts[row.number] = _status_from_earlier(used[row.key], amount, payee)
+            verdicts[row.number] = _status_for_used_id(used[row.key], amount, payee)
         return verdicts
 
     async def resolve_payments(
@@ -130,7 +130,7 @@ def _decode_amount_and_payee(raw: bytes) -> tuple[Amount, bytes]:
     return Amount(legs[0].asset, legs[0].amount_minor), legs[0].creditor
 
 
-def _status_from_earlier(
+def _status_for_used_id(
     earlier: EarlierTransaction, amount: Amount | Verdict, payee: bytes | None
 ) -> Verdict:
     """Return the status to report for a message whose payment id an earlier ledger payment has

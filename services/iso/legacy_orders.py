@@ -19,9 +19,9 @@ from tallystick.network.iso20022.values import Initiation
 from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.message_ids import (
+    deduplication_hash,
     derive_file_key,
     derive_legacy_key,
-    duplicate_hash,
     get_uetr,
 )
 from tallystick.services.iso.order_files import MessagesByKey
@@ -131,9 +131,9 @@ def _find_matching_key(
     """Return the first candidate key whose stored message is the same as this payment order, or
     None.
     """
-    order_hash = duplicate_hash(order)
+    order_hash = deduplication_hash(order)
     return next(
-        (key for key in keys if key in stored and duplicate_hash(stored[key][1]) == order_hash),
+        (key for key in keys if key in stored and deduplication_hash(stored[key][1]) == order_hash),
         None,
     )
 

@@ -126,7 +126,7 @@ def _derive_key(name: str, sender: str, message_id: str, order: int) -> bytes:
     return derive_payment_id(name, derive_uetr(key)) if order else key
 
 
-def duplicate_hash(message: Message) -> bytes:
+def deduplication_hash(message: Message) -> bytes:
     """Return a content hash that is equal for a message and its retransmission.
 
     A payment's message id and creation time are ignored. Many systems regenerate them for each
@@ -163,7 +163,7 @@ def derive_conflict_key(key: bytes, message: Message) -> bytes:
     """Return a separate key for a message that reuses an earlier one's key with different
     content.
     """
-    return _OTHER.hash(key + duplicate_hash(message))
+    return _OTHER.hash(key + deduplication_hash(message))
 
 
 def response_message_id(key: bytes, response_kind: str) -> str:

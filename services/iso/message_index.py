@@ -54,7 +54,9 @@ class MessageIndexer:
                 await self.database.write(_index_batch, self.vault, table, is_unindexed)
 
 
-def renew_tokens(connection: Connection, vault: Vault, after: After | None) -> After | None:
+def recompute_search_tokens(
+    connection: Connection, vault: Vault, after: After | None
+) -> After | None:
     """Recompute the tokens of one batch of messages (`RecordKind.renew` for both tables)."""
     table_name, last_key = after or (MESSAGES.name, b"")
     table = MESSAGES if table_name == MESSAGES.name else PASSED

@@ -70,19 +70,21 @@ class GatewayMessages:
         if gateway is None or gateway.bank != bank:
             return ()
         tokens = compute_text_tokens(vault, text)
-        sent_query = select(MESSAGES.c.key).where(_has_token(MESSAGES, tokens))
+        sent_query = select(MESSAGES.c.key).where(_search_token_condition(MESSAGES, tokens))
         sent_ids = connection.scalars(
             sent_query.order_by(MESSAGES.c.came_ms.desc()).limit(MATCHES_MAX)
         )
         matches = [MessageMatch(payment_id, payer=gateway.account) for payment_id in sent_ids]
-        received_query = select(PASSED.c.key, PASSED.c.root).where(_has_token(PASSED, tokens))
+        received_query = select(PASSED.c.key, PASSED.c.root).where(
+            _search_token_condition(PASSED, tokens)
+        )
         return matches + [
             MessageMatch(decode_key(key).id, commitment=root)
             for key, root in connection.execute(received_query.limit(MATCHES_MAX))
         ]
 
 
-def _has_token(table: Table, tokens: tuple[bytes, ...]) -> ColumnElement[bool]:
+def _search_token_condition(table: Table, tokens: tuple[bytes, ...]) -> ColumnElement[bool]:
     return or_(table.c.end_to_end_token.in_(tokens), table.c.reference_token.in_(tokens))
 
 

@@ -48,7 +48,7 @@ class Monitor:
         finally:
             signer_checks.cancel()
 
-    async def check_at_start(self) -> None:
+    async def check_startup_credentials(self) -> None:
         """Check the credentials before the gateway reports that it runs, unless that takes long."""
         with suppress(TimeoutError):
             async with asyncio.timeout(START_CHECK_S):

@@ -63,7 +63,7 @@ class NetworkRules:
         """Return the latest known capabilities, reading them first if there are none."""
         return self._capabilities or await self.refresh()
 
-    async def for_signing(self, now_ms: int) -> Capabilities:
+    async def get_signing_capabilities(self, now_ms: int) -> Capabilities:
         """Return the capabilities for a payment that is signed at `now_ms`.
 
         The account's role is read again if a new one would make the ledger reject a plain payment.

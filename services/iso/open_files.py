@@ -60,11 +60,11 @@ def detect_writer(file: Path) -> WriterState:
 
 
 def _is_remote_device(device: int) -> bool:
-    return _look_up_device(MOUNTINFO_PATH, device, int(time.monotonic()))
+    return _is_remote_device_cached(MOUNTINFO_PATH, device, int(time.monotonic()))
 
 
 @lru_cache(maxsize=16)
-def _look_up_device(mountinfo: Path, device: int, _second: int) -> bool:
+def _is_remote_device_cached(mountinfo: Path, device: int, _second: int) -> bool:
     """Return whether a device is remote. The result is reused within one second."""
     device_id = f"{os.major(device)}:{os.minor(device)}"
     mounts = (line.split(" ") for line in mountinfo.read_text(errors="replace").split("\n") if line)

@@ -14,7 +14,11 @@ from typing import Final
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Batch, Initiation
 from tallystick.services.iso import store
-from tallystick.services.iso.message_ids import debited_account, derive_message_key, duplicate_hash
+from tallystick.services.iso.message_ids import (
+    debited_account,
+    deduplication_hash,
+    derive_message_key,
+)
 
 REUSED_ID: Final = "DU01"
 REUSED_ID_TEXT: Final = (
@@ -48,7 +52,7 @@ def add_file_summaries(messages: Iterable[Message]) -> Iterator[Message]:
         if not isinstance(content, Initiation):
             yield message
         elif message.order:
-            digest.update(duplicate_hash(message))
+            digest.update(deduplication_hash(message))
             payments_digest.update(derive_message_key(message) + _encode_payment_terms(content))
             batches[debited_account(content)] = replace(content.batches[0], orders=())
             yield message

@@ -23,9 +23,9 @@ from tallystick.services.iso import store
 from tallystick.services.iso.duplicate_check import DuplicateCheck
 from tallystick.services.iso.execution_dates import value_date
 from tallystick.services.iso.message_ids import (
+    deduplication_hash,
     derive_conflict_key,
     derive_message_key,
-    duplicate_hash,
     get_uetr,
     list_message_keys,
 )
@@ -66,7 +66,7 @@ class Assignments:
     rejections: StatusesByMessage = field(default_factory=dict)
 
 
-def needs_assignment(message: Message, verdict: Verdict) -> bool:
+def needs_attempt_assignment(message: Message, verdict: Verdict) -> bool:
     """Return whether a status may belong to an earlier attempt, so that it must not be reported
     before `PaymentAttempts.assign` confirms it.
     """
@@ -93,7 +93,7 @@ class PaymentAttempts:
 
         Args:
             payments: Messages that reuse the key of a different stored message, and messages whose
-                status `needs_assignment`.
+                status `needs_attempt_assignment`.
             rejections: The statuses of the latter.
         """
         attempts = await self._find_attempts(payments)
@@ -107,10 +107,10 @@ class PaymentAttempts:
             if attempt.id == row.key:
                 result.rejections[row.number] = rejections[row.number]
             elif attempt.holder is None and may_take_id:
-                if await self._move(row, message, attempt.id):
+                if await self._change_message_key(row, message, attempt.id):
                     moved = replace(row, key=attempt.id, state=State.RELEASED, signed=None)
                     result.moved.append((moved, message))
-            elif await self._release_key(row, message, attempt.holder):
+            elif await self._assign_conflict_key(row, message, attempt.holder):
                 conflicts[row.number] = attempt
         result.rejections |= await self._reject_conflicts(conflicts)
         return result
@@ -127,7 +127,7 @@ class PaymentAttempts:
             holders = await self._database.read(store.find_messages, messages)
             used = await self._before.find_earlier_transactions(list(messages))
             missed = {id_: messages[id_] for id_ in used if used[id_].verdict.has_missed_date}
-            dates = await self._record_dates(missed, holders)
+            dates = await self._record_missed_value_dates(missed, holders)
             next_candidates = []
             for id_, row, message in candidates:
                 if (id_ in used and used[id_].is_unknown) or (id_ in missed and id_ not in dates):
@@ -140,7 +140,7 @@ class PaymentAttempts:
             candidates = next_candidates
         return attempts
 
-    async def _record_dates(
+    async def _record_missed_value_dates(
         self, missed: Mapping[bytes, Message], holders: Mapping[bytes, store.MessageRow]
     ) -> dict[bytes, date]:
         """Record the value dates of rejected attempts, and return the dates that the ledger has.
@@ -155,34 +155,40 @@ class PaymentAttempts:
                 dates[row.key] = value_date(message)
         return await self._refusals.record_missed_dates(dates)
 
-    async def _release_key(
+    async def _assign_conflict_key(
         self, row: store.MessageRow, message: Message, holder: store.MessageRow | None
     ) -> bool:
         """Store a conflicting message under a key that is not a payment id.
 
         Returns False if it is no conflict, but a copy of the holder.
         """
-        if holder is not None and await self._delete_if_copy(row, message, holder):
+        if holder is not None and await self._delete_if_duplicate(row, message, holder):
             return False
         if row.key not in list_message_keys(message):
             return True
-        await self._move(row, message, derive_conflict_key(derive_message_key(message), message))
+        await self._change_message_key(
+            row, message, derive_conflict_key(derive_message_key(message), message)
+        )
         return False  # its response needs the new key, so it is rejected in the next pass
 
-    async def _move(self, row: store.MessageRow, message: Message, key: bytes) -> bool:
+    async def _change_message_key(
+        self, row: store.MessageRow, message: Message, key: bytes
+    ) -> bool:
         """Change a message's key, and return False if another message has that key."""
         async with self._move_lock:
             holder = await self._database.write_durably(store.change_key, row, key)
         if holder is not None and holder.number != row.number:
-            await self._delete_if_copy(row, message, holder)
+            await self._delete_if_duplicate(row, message, holder)
         return holder is not None and holder.number == row.number
 
-    async def _delete_if_copy(
+    async def _delete_if_duplicate(
         self, row: store.MessageRow, message: Message, holder: store.MessageRow
     ) -> bool:
         """Delete a copy that the intake missed because its original was being moved."""
         (original,) = await self._decrypt_messages([holder])
-        is_copy = original is not None and duplicate_hash(original) == duplicate_hash(message)
+        is_copy = original is not None and deduplication_hash(original) == deduplication_hash(
+            message
+        )
         if is_copy and holder.state is not State.CHECKED:
             await self._database.write_durably(store.delete_messages, [row.key])
         return is_copy
@@ -198,7 +204,7 @@ class PaymentAttempts:
             for number, attempt in conflicts.items()
             if attempt.holder is None or attempt.holder.state is State.ENDED
         }
-        transactions = await self._refusals.refuse_unused(
+        transactions = await self._refusals.reject_unused_ids(
             {attempt.id: _REUSED_UETR for attempt in ended_attempts.values()}
         )
         rejections: dict[int, Verdict] = {}

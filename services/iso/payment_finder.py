@@ -29,7 +29,7 @@ from tallystick.services.iso.message_ids import (
     derive_message_key,
     is_payment_message,
 )
-from tallystick.services.iso.payment_attempts import needs_assignment
+from tallystick.services.iso.payment_attempts import needs_attempt_assignment
 from tallystick.services.iso.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment_status import PENDING, REJECTED, SETTLED, Verdict
 from tallystick.services.iso.responses import GatewayResponses
@@ -81,7 +81,7 @@ class PaymentFinder:
         if await self._has_unassigned_message(derive_attempt_id(payment.key, 1)):
             return payment._replace(verdict=_NOT_ON_LEDGER)
         if original.settlement_date is not None:
-            dates = await self.duplicate_check.missed_dates([payment.key])
+            dates = await self.duplicate_check.fetch_missed_value_dates([payment.key])
             missed_date = dates.get(payment.key, date.max)
             if missed_date is None:
                 payment = payment._replace(verdict=_OUTCOME_UNKNOWN)
@@ -98,7 +98,11 @@ class PaymentFinder:
             earlier = (await self.duplicate_check.find_earlier_transactions([row.key])).get(row.key)
             return _NOT_ON_LEDGER if earlier is None else earlier.verdict
         verdict = await self.processor.status((row, message))
-        return _NOT_ON_LEDGER if verdict is None or needs_assignment(message, verdict) else verdict
+        return (
+            _NOT_ON_LEDGER
+            if verdict is None or needs_attempt_assignment(message, verdict)
+            else verdict
+        )
 
     async def decrypt_messages(self, rows: Sequence[store.MessageRow]) -> list[Message | None]:
         """Return the messages of these rows, with None for an erased one."""

@@ -103,7 +103,7 @@ class IdUse(NamedTuple):
     time_ms: int
 
 
-def find_id_use(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
+def find_outcome_for_used_id(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
     """Return the outcome of the transaction in which an account used a payment id, or None if the
     id is unused. If there are several, prefer the settled one, then the newest.
     """

@@ -164,13 +164,13 @@ class PaymentProcessor:
                 unsigned.append((row, message))
             elif earlier is None and not self._has_our_signature(row.signed):
                 await self._database.write_durably(
-                    store.discard_signed, row.number, row.signed, lookup_ms
+                    store.discard_signed_transaction, row.number, row.signed, lookup_ms
                 )
                 unsigned.append((replace(row, signed=None), message))
             else:
                 signed.append((row, message))
         if on_ledger:
-            used |= await self._value_dates.revoke_withdrawn(on_ledger, used, lookup_ms)
+            used |= await self._value_dates.revoke_for_withdrawn_dates(on_ledger, used, lookup_ms)
             yield await self._resolve_used_id_statuses(on_ledger, used)
         if blocked := await self._ledger.claims.claim_msg_ids(unsigned):
             yield blocked
@@ -180,7 +180,7 @@ class PaymentProcessor:
         report = reports.put_nowait
         # Each bank's payments proceed on their own, so a slow bank delays no others.
         jobs = [
-            self._pay_bank(bank, bank_payments, lookup_ms, report)
+            self._send_payments_to_bank(bank, bank_payments, lookup_ms, report)
             for bank, bank_payments in by_bank.items()
         ]
         jobs.append(self._report_unpaid(refusals, lookup_ms, report))
@@ -207,7 +207,9 @@ class PaymentProcessor:
         verdicts = await self._statuses.resolve_statuses(payments, used)
         now_ms = self._wallet.now_ms()
         return {
-            row.number: await self._value_dates.with_warning(message, verdicts[row.number], now_ms)
+            row.number: await self._value_dates.add_deadline_warning(
+                message, verdicts[row.number], now_ms
+            )
             for row, message in payments
         }
 
@@ -229,9 +231,9 @@ class PaymentProcessor:
         terms = await ledger.signing.compute_terms(message, get_currency(message), now_ms)
         if terms is not NOT_DUE:
             return True
-        return await self._may_be_known(message)
+        return await self._may_be_duplicate(message)
 
-    async def _may_be_known(self, message: Message) -> bool:
+    async def _may_be_duplicate(self, message: Message) -> bool:
         """Return whether a message is stored, or its attempt's id is stored or used.
 
         Attempts that missed an earlier date are skipped, so that a later attempt's date is checked
@@ -251,7 +253,7 @@ class PaymentProcessor:
                 raise OperationalError(f"cannot check a future-dated payment: {reason}")
             if earlier is None or not earlier.verdict.has_missed_date:
                 return row is not None or earlier is not None
-            missed_date = (await duplicate_check.missed_dates([id_])).get(id_)
+            missed_date = (await duplicate_check.fetch_missed_value_dates([id_])).get(id_)
             if missed_date is None or value_date(message) <= missed_date:
                 return True
         return True
@@ -273,7 +275,7 @@ class PaymentProcessor:
         unpayable = []
         resolved = await self._statuses.resolve_payments(unsigned)
         routes = (route for _, _, route, _ in resolved if isinstance(route, Route))
-        stopped = await self._ledger.restrictions.find_stopped(
+        stopped = await self._ledger.restrictions.find_restricted_payers(
             {route.customer for route in routes if route.customer}
         )
         for row, message, route, amount in resolved:
@@ -312,7 +314,7 @@ class PaymentProcessor:
         )
         report(await self._statuses.resolve_statuses([payment for payment, _ in final], used))
 
-    async def _pay_bank(
+    async def _send_payments_to_bank(
         self, bank: int, routed: Sequence[RoutedPayment], lookup_ms: int, report: Report
     ) -> None:
         """Screen, send, sign, store and submit new payments to one bank."""

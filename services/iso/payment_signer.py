@@ -83,12 +83,12 @@ class PaymentSigner:
         Raises:
             OperationalError: The protocol level or the calendar cannot be read.
         """
-        rules = await self.rules.for_signing(now_ms)
+        rules = await self.rules.get_signing_capabilities(now_ms)
         now = datetime.fromtimestamp(now_ms / 1_000, self.zone)
         hold_ms = self.hold_for_ms if rules.level >= HOLDS_LEVEL else None
         wait_ms = hold_ms or self.queue_for_ms
         if rules.may_queue:
-            queue = await self._queue_terms(message, asset, now, wait_ms)
+            queue = await self._resolve_queue_terms(message, asset, now, wait_ms)
         elif find_future_date_error(message, now):  # accepted while the account could still queue
             return NOT_DUE
         elif rules.is_role_unknown and rules.level >= BINDING_DAY_LEVEL:
@@ -104,7 +104,7 @@ class PaymentSigner:
             valid_for_ms = max(1, min(valid_for_ms, queue.next_opening_ms - now_ms - 1))
         return SigningTerms(now_ms, valid_for_ms, hold_ms is not None, queue)
 
-    async def _queue_terms(
+    async def _resolve_queue_terms(
         self, message: Message, asset: str, now: datetime, wait_ms: int
     ) -> QueueTerms | Verdict:
         """Return a payment's terms. A cached calendar can accept a payment, but not refuse it."""

@@ -207,7 +207,7 @@ def missed_date_id(payment_id: bytes) -> bytes:
     return _MISSED_DATE_ID.hash(payment_id)
 
 
-def missed_date_note(value_date: date) -> bytes:
+def encode_missed_date_note(value_date: date) -> bytes:
     """Encode a missed value date as the 32-byte note of a marker."""
     return (_MISSED_DATE + value_date.isoformat().encode()).ljust(32, b"\0")
 

@@ -110,7 +110,7 @@ class PaymentSubmitter:
             elif is_void:
                 now_ms = self.wallet.now_ms()
                 await self.database.write_durably(
-                    store.discard_signed, row.number, row.signed or b"", now_ms
+                    store.discard_signed_transaction, row.number, row.signed or b"", now_ms
                 )
                 text = (
                     "The ledger did not execute the payment. It will be signed and submitted again."
@@ -125,7 +125,7 @@ class PaymentSubmitter:
         too_late = gateway_rejection_status(
             TOO_LATE, "The payment did not reach the ledger in time."
         )
-        used = await self.refusals.refuse_unused(
+        used = await self.refusals.reject_unused_ids(
             {row.key: refusals.get(row.key, too_late) for row, _ in abandoned}
         )
         used |= await self.before.find_earlier_transactions([row.key for row, _ in duplicates])

@@ -11,7 +11,7 @@ from typing import Final
 from sqlalchemy import Connection, select, update
 
 from tallystick.services.iso import store
-from tallystick.services.iso.message_index import has_stale_tokens, renew_tokens
+from tallystick.services.iso.message_index import has_stale_tokens, recompute_search_tokens
 from tallystick.services.iso.stored_messages import (
     ANSWER_PURPOSE,
     PURPOSE,
@@ -82,7 +82,7 @@ GATEWAY_RECORDS: Final = RecordKind(
     "messages to the hub",
     _list_subject_records,
     _erase_subject_messages,
-    renew_tokens,
+    recompute_search_tokens,
     reassign=_reassign_messages,
     is_stale=has_stale_tokens,
 )

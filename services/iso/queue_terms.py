@@ -87,14 +87,14 @@ def compute_queue_terms(
     content = message.content
     zone = now.tzinfo
     day = value_date(message)
-    time_of_day = _start_clock(message)
+    time_of_day = _earliest_settlement_time(message)
     earliest_ms = to_unix_ms(day, time_of_day, zone) if time_of_day else 0
     is_instant = _has_execution_time(message)
     if is_instant and now_ms < earliest_ms < now_ms + WAIT_MS_MAX:
         day = datetime.fromtimestamp(earliest_ms / 1_000, zone).date()
     is_firm = not allow_past_dates and (day != NO_DATE or not isinstance(content, Initiation))
     current_day = calendar.day_at(now_ms)
-    business_day = _payable_day(calendar, day, now_ms)
+    business_day = _resolve_payable_day(calendar, day, now_ms)
     if business_day is not None:
         if time_of_day and not is_instant:
             earliest_ms = (
@@ -144,7 +144,7 @@ def till_time_ms(
 ) -> int:
     """Return the instant of a payment's `TillTm`, given as `clock`."""
     day = value_date(message)
-    dated = _listed_day(calendar, day)
+    dated = _find_business_day(calendar, day)
     within_ms = _find_instant_in_day(dated, clock, zone, dated.open_ms) if dated else None
     return within_ms or to_unix_ms(day, clock, zone)
 
@@ -155,7 +155,11 @@ def is_date_withdrawn(
     """Return whether a payment was queued for a date that the calendar has since removed."""
     day = value_date(message)
     replacement = calendar.day_at(earliest_ms)
-    if replacement is None or replacement.date < date_to_number(day) or _listed_day(calendar, day):
+    if (
+        replacement is None
+        or replacement.date < date_to_number(day)
+        or _find_business_day(calendar, day)
+    ):
         return False
     first = calendar.days[0]
     if first.date > date_to_number(day) and first.close_ms <= now_ms:
@@ -163,7 +167,7 @@ def is_date_withdrawn(
     return not _has_execution_time(message) or earliest_ms < replacement.open_ms
 
 
-def _start_clock(message: Message) -> str:
+def _earliest_settlement_time(message: Message) -> str:
     """Return the time of day from which a payment may settle, or "" if it states none."""
     ((_, start),) = list_execution_dates(message)
     return start.partition("T")[2]
@@ -171,14 +175,14 @@ def _start_clock(message: Message) -> str:
 
 def _has_execution_time(message: Message) -> bool:
     """Return whether a message is an order for a point in time, rather than for a value date."""
-    return isinstance(message.content, Initiation) and bool(_start_clock(message))
+    return isinstance(message.content, Initiation) and bool(_earliest_settlement_time(message))
 
 
-def _listed_day(calendar: CalendarRecord, day: date) -> BusinessDay | None:
+def _find_business_day(calendar: CalendarRecord, day: date) -> BusinessDay | None:
     return next((listed for listed in calendar.days if listed.date == date_to_number(day)), None)
 
 
-def _payable_day(calendar: CalendarRecord, day: date, now_ms: int) -> BusinessDay | None:
+def _resolve_payable_day(calendar: CalendarRecord, day: date, now_ms: int) -> BusinessDay | None:
     """Return the business day with this date if it is open, or opens next and soon enough."""
     dated = calendar.day_at(now_ms)
     if dated is not None and dated.date != date_to_number(day) and dated.open_ms <= now_ms:

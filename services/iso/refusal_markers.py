@@ -25,10 +25,10 @@ from tallystick.services.iso.payment_status import (
     RECALLED,
     Verdict,
     decode_missed_date,
+    encode_missed_date_note,
     encode_refusal_note,
     ledger_rejection_status,
     missed_date_id,
-    missed_date_note,
 )
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import build_marker
@@ -63,7 +63,9 @@ class RefusalRecorder:
         notes = {id_: encode_refusal_note(verdict) for id_, verdict in refusals.items()}
         return await self._submit_markers(notes, lookup_ms, refusals)
 
-    async def mark_unused(self, notes: Mapping[bytes, bytes]) -> dict[bytes, EarlierTransaction]:
+    async def reserve_unused_ids(
+        self, notes: Mapping[bytes, bytes]
+    ) -> dict[bytes, EarlierTransaction]:
         """Reserve each payment id that is still unused by submitting a placeholder transaction with
         the given note. Return the transaction that ended up using each id.
         """
@@ -78,8 +80,8 @@ class RefusalRecorder:
         Returns:
             The date that the ledger has for each payment id. Unconfirmed ones are omitted.
         """
-        notes = {missed_date_id(id_): missed_date_note(day) for id_, day in dates.items()}
-        markers = await self.mark_unused(notes)
+        notes = {missed_date_id(id_): encode_missed_date_note(day) for id_, day in dates.items()}
+        markers = await self.reserve_unused_ids(notes)
         return {
             id_: day
             for id_ in dates
@@ -110,7 +112,7 @@ class RefusalRecorder:
                 duplicate_ids.append(id_)
         return results | await self._duplicate_check.find_earlier_transactions(duplicate_ids)
 
-    async def refuse_unused(
+    async def reject_unused_ids(
         self, refusals: Mapping[bytes, Verdict]
     ) -> dict[bytes, EarlierTransaction]:
         """Record a rejection on the ledger for each payment id that is still unused. Return the
@@ -131,7 +133,7 @@ class RefusalRecorder:
         can settle just before its cancellation is executed.
         """
         wallet = self._wallet
-        earlier = (await self.refuse_unused({id_: RECALLED}))[id_]
+        earlier = (await self.reject_unused_ids({id_: RECALLED}))[id_]
         if earlier.verdict.is_waiting:
             with suppress(WalletError):  # the lookup below reports whether it is still pending
                 held: Outcome | None = earlier.interim
@@ -145,7 +147,7 @@ class RefusalRecorder:
             return earlier
         # If a missed date were recorded later, the cancelled payment would get another attempt.
         marker_id = missed_date_id(id_)
-        markers = await self.mark_unused({marker_id: encode_refusal_note(RECALLED)})
+        markers = await self.reserve_unused_ids({marker_id: encode_refusal_note(RECALLED)})
         date_marker = markers[marker_id]
         if date_marker.is_unknown:
             return date_marker

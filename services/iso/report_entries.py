@@ -32,7 +32,7 @@ from tallystick.services.books.queries.business_dates import (
 )
 from tallystick.services.books.queries.name_lookup import bank_name
 from tallystick.services.iso.account_ids import short_account_number
-from tallystick.services.iso.booked_balances import booked_minor
+from tallystick.services.iso.booked_balances import booked_balance_change_minor
 
 _NOTES: Final[dict[int | None, str]] = {SEIZE: "Seizure", REDEEM: "Redemption"}
 
@@ -124,7 +124,7 @@ class BookedEntry:
     entry: Entry
 
 
-def read_account_sides(
+def read_report_account_details(
     snapshot: ReadSnapshot, data_source: ReportDataSource, account_ids: Collection[bytes]
 ) -> Mapping[bytes, AccountSide]:
     """Return how each ledger account is identified in reports.
@@ -159,7 +159,11 @@ def build_booked_entries(
 
     `day` is the business date of all the lines, if the caller knows it.
     """
-    booked = [(line, amount_minor) for line in lines if (amount_minor := booked_minor(line))]
+    booked = [
+        (line, amount_minor)
+        for line in lines
+        if (amount_minor := booked_balance_change_minor(line))
+    ]
     calendar_assets = find_assets_with_calendar(snapshot) if booked and day is None else frozenset()
     blocks = {
         (history_line.asset.code, history_line.place.height)
@@ -186,7 +190,7 @@ def build_entries(
     """Return an entry for each line and its signed amount, with the details of its payment."""
     account_ids = {line.account for line, _ in amounts}
     counterparty_ids = {line.other.account for line, _ in amounts if line.other}
-    sides = read_account_sides(snapshot, data_source, account_ids | counterparty_ids)
+    sides = read_report_account_details(snapshot, data_source, account_ids | counterparty_ids)
     payments = {
         payment
         for line, amount_minor in amounts

@@ -11,11 +11,11 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.app.reader import open_reader
+from tallystick.services.books.app.reader import open_books_reader
 from tallystick.services.books.config import load_config
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.time_zones import load_time_zone
-from tallystick.services.books.queries.name_lookup import lookup_participant
+from tallystick.services.books.queries.name_lookup import lookup_account_bank
 from tallystick.services.iso.account_ids import parse_short_account_number
 from tallystick.services.iso.account_reports import Reporter
 from tallystick.services.iso.message_lookup import StoredMessages
@@ -37,7 +37,7 @@ async def write_reports(
         OSError: The folder cannot be written.
     """
     config = load_config(source)
-    books = open_reader(config, source)
+    books = open_books_reader(config, source)
     vault = open_vault(config, source)
     database, genesis = books.database, books.genesis
     try:
@@ -66,7 +66,7 @@ async def write_reports(
 def _resolve_account_and_bank(snapshot: ReadSnapshot, identifier: str) -> tuple[bytes, int]:
     """Resolve an account number or id to (account, bank), or raise `Refused` (NOT_FOUND)."""
     account = parse_short_account_number(snapshot, identifier.strip()) or parse_account(identifier)
-    bank = lookup_participant(snapshot, account)
+    bank = lookup_account_bank(snapshot, account)
     if bank is None:
         raise Refused(
             RejectReason.NOT_FOUND, f"Account {identifier} was not found in the books database."

@@ -19,7 +19,7 @@ from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.call_batcher import batch_lookups
+from tallystick.services.iso.call_batcher import make_batched_lookup
 from tallystick.services.iso.intake import INVALID_FILE, NOT_ACCEPTED_REASON, FileRejection
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.message_ids import response_message_id
@@ -72,8 +72,8 @@ class GatewayResponses:
         self._has_unpublished = False
         """True if an error may have left stored responses unpublished."""
         # Under overload, hundreds of requests stop waiting and read the store together.
-        self._look_up_open = batch_lookups(self._read_open_rows, store.KEYS_PER_QUERY_MAX)
-        self._look_up_responses = batch_lookups(self.load_responses, store.KEYS_PER_QUERY_MAX)
+        self._look_up_open = make_batched_lookup(self._read_open_rows, store.KEYS_PER_QUERY_MAX)
+        self._look_up_responses = make_batched_lookup(self.load_responses, store.KEYS_PER_QUERY_MAX)
 
     async def begin(self) -> None:
         """Recover the output folder at startup: publish the response files that the database has
@@ -149,7 +149,7 @@ class GatewayResponses:
             stored = await self._database.write_durably(
                 store.add_interim_responses, encrypted, supersede
             )
-            self._count_responses(stored)
+            self._record_response_metrics(stored)
             await self._publish_interim([(response.id, response.message) for response in stored])
 
     async def _publish_interim(self, answers: Sequence[tuple[str, int]]) -> None:
@@ -179,7 +179,7 @@ class GatewayResponses:
         self._notify_waiters(contents)
         return bool(stored_ids)
 
-    async def end_without_response(self, numbers: Sequence[int]) -> None:
+    async def complete_without_response(self, numbers: Sequence[int]) -> None:
         """Mark messages that get no response as complete."""
         if numbers:
             await self._database.write_durably(store.mark_complete, numbers)
@@ -191,7 +191,7 @@ class GatewayResponses:
             await asyncio.to_thread(self._folder.stage, files)
         encrypted = await asyncio.to_thread(self._encrypt_replies, replies)
         stored = await self._database.write_durably(store.add_final_responses, encrypted)
-        self._count_responses(stored)
+        self._record_response_metrics(stored)
         await self._publish_final([response.id for response in stored])
         if self._folder is not None and len(stored) < len(encrypted):
             staged_responses = await self._database.read(store.read_staged_responses)
@@ -254,7 +254,9 @@ class GatewayResponses:
         rows = await self._database.read(store.read_open_messages, numbers)
         return {row.number: row for row in rows}
 
-    async def wait_for_final(self, numbers: Sequence[int], timeout_s: float) -> list[bytes] | None:
+    async def wait_for_final_responses(
+        self, numbers: Sequence[int], timeout_s: float
+    ) -> list[bytes] | None:
         """Wait until all of these messages end, and return their stored final responses.
 
         Returns None after `timeout_s`, also if a message had ended before the call.
@@ -362,7 +364,7 @@ class GatewayResponses:
             for reply, data in zip(replies, sealed, strict=True)
         ]
 
-    def _count_responses(self, answers: Sequence[store.Answer]) -> None:
+    def _record_response_metrics(self, answers: Sequence[store.Answer]) -> None:
         for response in answers:
             self._metrics.responses.labels(response.status).inc()
 

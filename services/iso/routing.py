@@ -23,7 +23,7 @@ from tallystick.network.iso20022.values import (
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.queries.name_lookup import bank_name, parties_by_account
+from tallystick.services.books.queries.name_lookup import bank_name, load_parties_by_account
 from tallystick.services.iso.bank_codes import BankCodes, is_same_bank
 from tallystick.services.iso.data_subjects import bank_identifier
 from tallystick.services.iso.payment_lookup import find_settled_by_uetr
@@ -212,7 +212,7 @@ class DirectoryRouter:
         entries = find_entries(snapshot.connection, self._vault, self._bank, sorted(identifiers))
         payees = {mark: matches[0].payee for mark, matches in entries.items() if matches}
         accounts = {payee.account for payee in payees.values()}
-        parties = parties_by_account(snapshot, accounts) if accounts else {}
+        parties = load_parties_by_account(snapshot, accounts) if accounts else {}
         banks = {account: party.participant for account, party in parties.items()}
         return {
             mark: DirectoryMatch(

@@ -20,7 +20,7 @@ from tallystick.services.books.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
     count_unscreened,
-    outgoing_key,
+    outgoing_request_key,
 )
 from tallystick.services.books.database.connections import Database
 from tallystick.services.iso.named_parties import extract_parties
@@ -66,7 +66,7 @@ class MessageScreening:
         messages = []
         for row, message in payments:
             people = split_subject_ids(row.people)
-            key = outgoing_key(payer, row.key)
+            key = outgoing_request_key(payer, row.key)
             messages.append(MessageToScreen(message.canonical, people, key, payer, None, until_ms))
         keys = await self.request(messages)
         if len(keys) > UNWAITED_MAX:

@@ -43,8 +43,8 @@ from tallystick.services.books.database.connections import (
     write_when_reachable,
 )
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard import adopt_shard
-from tallystick.services.books.database.shard_access import check_service_bank
+from tallystick.services.books.database.shard import record_or_check_shard
+from tallystick.services.books.database.shard_access import check_bank_on_shard
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.iso import store_ownership
 from tallystick.services.iso.account_reports import Reporter
@@ -144,7 +144,7 @@ async def _serve(config: IsoConfig, source: Path, on_ready: Callable[[str], None
     """Run the gateway until it is cancelled or one of its tasks ends."""
     async with open_gateway(config, source) as gateway:
         address = ""
-        await gateway.monitor.check_at_start()
+        await gateway.monitor.check_startup_credentials()
         if config.listen:
             listen = HostPort.parse(config.listen)
             port = await gateway.server.start(listen.host, listen.port)
@@ -190,12 +190,12 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         genesis = wallet.network.genesis
         await write_when_reachable(database, prepare_store, vault, genesis)
         books = Books(database, genesis)
-        writer = _build_writer(config)
+        writer = _build_responding_bank(config)
         zone = load_time_zone(settings.time_zone)
         _check_periods(config, wallet)
         bank, holder = await stack.enter_async_context(_hold_lease(config, database, wallet))
-        await database.write_durably(adopt_shard, genesis, settings.banks)
-        await books.run_query_any_format(lambda snapshot: check_service_bank(snapshot, bank))
+        await database.write_durably(record_or_check_shard, genesis, settings.banks)
+        await books.run_query_on_any_schema(lambda snapshot: check_bank_on_shard(snapshot, bank))
         screening = MessageScreening(database, vault, bank, unix_ms)
         interbank = None
         if config.hand_over:
@@ -258,7 +258,7 @@ def _build_inquiry_handler(
     bank = reporter.bank
     writer = reporter.by
     zone = reporter.zone
-    ledger = _build_ledger(config, wallet, reporter, vault)
+    ledger = _build_ledger_components(config, wallet, reporter, vault)
     give_up_ms = config.give_up_s * 1_000
     routing = DirectoryRouter(books, vault, bank, unix_ms, writer.agent, config.bank_codes)
     processor = PaymentProcessor(
@@ -303,7 +303,7 @@ def _open_store(
     return vault, database
 
 
-def _build_writer(config: IsoConfig) -> RespondingBank:
+def _build_responding_bank(config: IsoConfig) -> RespondingBank:
     """Return the bank's identifiers for the messages that the gateway writes."""
     return RespondingBank(
         config.bic or None,
@@ -328,7 +328,9 @@ def _check_periods(config: IsoConfig, wallet: Wallet) -> None:
         )
 
 
-def _build_ledger(config: IsoConfig, wallet: Wallet, reporter: Reporter, vault: Vault) -> Ledger:
+def _build_ledger_components(
+    config: IsoConfig, wallet: Wallet, reporter: Reporter, vault: Vault
+) -> Ledger:
     """Create the components that check, sign and reject payments on the ledger."""
     valid_for_ms = config.valid_for_s * 1_000
     longest_ms = longest_hold_ms(wallet.terms.max_validity_ms)

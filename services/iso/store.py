@@ -3,7 +3,8 @@
 Functions take a connection as their first argument. Recovery depends on the last step before a
 crash:
 
-- After `add`, the messages are CHECKED and `drop_unreleased` deletes them. Their file is still in
+- After `add`, the messages are CHECKED and `delete_partial_file_messages` deletes them. Their file
+is still in
   its folder, or its sender has had no response.
 - After `release`, they are RELEASED and are paid. The file is read again, and each message still
   gets only one response.
@@ -120,7 +121,7 @@ def drop_file(connection: Connection, file: int) -> None:
     _delete_unreleased(connection, MESSAGES.c.file == file)
 
 
-def drop_unreleased(connection: Connection) -> None:
+def delete_partial_file_messages(connection: Connection) -> None:
     """Delete the messages of all files that a previous process did not finish reading."""
     _delete_unreleased(connection)
 
@@ -162,7 +163,9 @@ def store_signed(connection: Connection, signed: Mapping[int, bytes]) -> set[int
     return signed.keys() - unsigned
 
 
-def discard_signed(connection: Connection, number: int, signed: bytes, now_ms: int) -> None:
+def discard_signed_transaction(
+    connection: Connection, number: int, signed: bytes, now_ms: int
+) -> None:
     """Discard a payment's signed transaction once it provably cannot settle, so that the payment is
     signed again.
 
@@ -209,7 +212,7 @@ def add_final_responses(connection: Connection, answers: Sequence[Answer]) -> li
     open_numbers = _lock_rows_in_state(connection, numbers, State.RELEASED, State.SIGNED)
     added = [answer for answer in answers if answer.message in open_numbers]
     if added:
-        connection.execute(insert(ANSWERS), [_to_answer_row(answer) for answer in added])
+        connection.execute(insert(ANSWERS), [_to_response_row(answer) for answer in added])
         mark_complete(connection, list(open_numbers))
     return added
 
@@ -245,7 +248,7 @@ def add_interim_responses(
         for superseded in _iter_chunks(answer.message for answer in added):
             connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(superseded)))
     if added:
-        connection.execute(insert(ANSWERS), [_to_answer_row(answer) for answer in added])
+        connection.execute(insert(ANSWERS), [_to_response_row(answer) for answer in added])
     return added
 
 
@@ -366,7 +369,7 @@ def _to_message_row(row: Sequence[Any]) -> MessageRow:
     return MessageRow(number, key, name, State(state), people, ciphertext, signed, received_ms)
 
 
-def _to_answer_row(answer: Answer) -> dict[str, object]:
+def _to_response_row(answer: Answer) -> dict[str, object]:
     return {
         "id": answer.id,
         "message": answer.message,

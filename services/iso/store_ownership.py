@@ -52,7 +52,7 @@ def acquire(
     values = {**identity._asdict(), "holder": holder, "renewed_ms": now_ms}
     row = connection.execute(select(GATEWAY).with_for_update()).one_or_none()
     if row is None:
-        _check_earlier_payments(connection, identity, other_banks)
+        _check_no_foreign_payments(connection, identity, other_banks)
         connection.execute(insert(GATEWAY), {"number": 1, **values})
         return
     if row.bank != identity.bank:
@@ -80,7 +80,7 @@ def release(connection: Connection, holder: bytes) -> None:
     renew(connection, holder, 0)
 
 
-def _check_earlier_payments(
+def _check_no_foreign_payments(
     connection: Connection, identity: Identity, other_banks: Collection[bytes]
 ) -> None:
     """Raise `OperationalError` if a database from an earlier software version contains payments

@@ -36,7 +36,7 @@ class ValueDates:
     refusals: RefusalRecorder
     zone: tzinfo
 
-    async def revoke_withdrawn(
+    async def revoke_for_withdrawn_dates(
         self,
         payments: Sequence[PaymentWithRow],
         used: Mapping[bytes, EarlierTransaction],
@@ -60,7 +60,9 @@ class ValueDates:
             outcomes += await asyncio.gather(*map(self.refusals.cancel, batch))
         return dict(zip(ids, outcomes, strict=True))
 
-    async def with_warning(self, message: Message, verdict: Verdict, now_ms: int) -> Verdict:
+    async def add_deadline_warning(
+        self, message: Message, verdict: Verdict, now_ms: int
+    ) -> Verdict:
         """Add a warning to the status of a pending payment whose `TillTm` is near or has passed."""
         clock = till_time(message)
         if clock is None or not verdict.is_waiting:

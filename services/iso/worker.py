@@ -19,7 +19,7 @@ from tallystick.services.iso import store
 from tallystick.services.iso.call_batcher import CallBatcher
 from tallystick.services.iso.inquiries import InquiryResults
 from tallystick.services.iso.message_ids import is_payment_message, list_message_keys
-from tallystick.services.iso.payment_attempts import PaymentAttempts, needs_assignment
+from tallystick.services.iso.payment_attempts import PaymentAttempts, needs_attempt_assignment
 from tallystick.services.iso.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.payment_status import PENDING, Verdict
@@ -204,7 +204,7 @@ class GatewayWorker:
                 "messages cannot be decrypted and will get no response; resend them",
                 count=unreadable_count,
             )
-        await parts.answers.end_without_response(no_response)
+        await parts.answers.complete_without_response(no_response)
         if inquiries:  # first, so that a recall finds its payment unsigned
             await self._handle_inquiries(inquiries)
         if payments:
@@ -235,7 +235,7 @@ class GatewayWorker:
         results = await parts.inquiries.answer(inquiries)
         await parts.answers.send_final_replies(results.final)
         await parts.answers.send_interim_replies(results.interim)
-        await parts.answers.end_without_response(results.silent)
+        await parts.answers.complete_without_response(results.silent)
         now_ms = parts.now_ms()
         await parts.database.write(store.reschedule, results.later, now_ms + RECHECK_MS)
         interim_numbers = {reply.row.number for reply in results.interim}
@@ -253,7 +253,7 @@ class GatewayWorker:
                 latest_statuses |= verdicts
                 final_statuses = []
                 for number, verdict in verdicts.items():
-                    if needs_assignment(payments[number][1], verdict):
+                    if needs_attempt_assignment(payments[number][1], verdict):
                         unassigned.append(unfinished.pop(number))
                     elif verdict.is_final:
                         final_statuses.append((*unfinished.pop(number), verdict))

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from tallystick.services.personal_data.identifiers import NAME, name_identifier
 from tallystick.services.personal_data.payee_directory import Entry
-from tallystick.services.personal_data.person_keys import select_unique_marks
+from tallystick.services.personal_data.person_keys import select_unique_identifiers
 
 
 @dataclass(eq=False, slots=True)
@@ -29,18 +29,18 @@ def partition_identifiers(marks: Collection[str], entries: Sequence[Entry]) -> l
     The first part is that of the oldest entry. It also gets the identifiers that no entry names.
     """
     entries = sorted(
-        (payee_entry for payee_entry in entries if find_entry_marks(payee_entry, marks)),
+        (payee_entry for payee_entry in entries if find_entry_identifiers(payee_entry, marks)),
         key=lambda payee_entry: payee_entry.id,
     )
     part_by_mark = {
         identifier: PersonIdentity({identifier})
         for entry in entries
-        for identifier in find_entry_marks(entry, marks)
+        for identifier in find_entry_identifiers(entry, marks)
     }
     aliases = _group_name_aliases(marks, entries)
     for entry in sorted(entries, key=_entry_sort_key):
         name = name_identifier(entry.payee.name)
-        parts = [part_by_mark[identifier] for identifier in find_entry_marks(entry, marks)]
+        parts = [part_by_mark[identifier] for identifier in find_entry_identifiers(entry, marks)]
         if entry.ended_ms is not None:
             parts = [part for part in parts if not part.names or part.names & aliases[name]]
         joined = PersonIdentity({identifier for part in parts for identifier in part.identifiers})
@@ -57,15 +57,15 @@ def partition_identifiers(marks: Collection[str], entries: Sequence[Entry]) -> l
     return identities
 
 
-def find_entry_marks(entry: Entry, marks: Collection[str]) -> list[str]:
+def find_entry_identifiers(entry: Entry, marks: Collection[str]) -> list[str]:
     """Return a payee entry's unique identifiers, such as its IBAN, that are also in the given set.
     The primary identifier comes first.
     """
-    entry_marks = select_unique_marks(entry.payee.identifiers)
+    entry_marks = select_unique_identifiers(entry.payee.identifiers)
     return [identifier for identifier in entry_marks if identifier in marks]
 
 
-def find_owning_mark(entry: Entry, parts: Sequence[PersonIdentity]) -> str | None:
+def find_owner_identifier(entry: Entry, parts: Sequence[PersonIdentity]) -> str | None:
     """Find which person a payee entry belongs to. Return the entry's first identifier that is owned
     by a person with the same name, or None.
     """
@@ -73,7 +73,7 @@ def find_owning_mark(entry: Entry, parts: Sequence[PersonIdentity]) -> str | Non
     owned_marks = {
         identifier for part in parts if name in part.names for identifier in part.identifiers
     }
-    return next(iter(find_entry_marks(entry, owned_marks)), None)
+    return next(iter(find_entry_identifiers(entry, owned_marks)), None)
 
 
 def _group_name_aliases(marks: Collection[str], entries: Sequence[Entry]) -> dict[str, set[str]]:
@@ -84,7 +84,7 @@ def _group_name_aliases(marks: Collection[str], entries: Sequence[Entry]) -> dic
     aliases = {name: {name} for name in names}
     first_name: dict[tuple[str, ...], str] = {}
     for entry in entries:
-        entry_marks = tuple(find_entry_marks(entry, marks))
+        entry_marks = tuple(find_entry_identifiers(entry, marks))
         name = name_identifier(entry.payee.name)
         if len(entry_marks) > 1:
             merged = aliases[name] | aliases[first_name.setdefault(entry_marks, name)]

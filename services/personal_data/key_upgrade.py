@@ -90,7 +90,7 @@ def pair_with_store(connection: Connection, secret: bytes | None, location: str)
         unsaved_secrets = [bytes(store.secret) for store in stores if store.secret is not None]
         if unsaved_secrets:
             return unsaved_secrets[0]
-        return _add_store(connection, urandom(person_keys.ID_BYTES))
+        return _register_paired_store(connection, urandom(person_keys.ID_BYTES))
     if IdentifierCipher(secret).fingerprint not in {store.fingerprint for store in stores}:
         raise OperationalError(
             f"the key database at {location} belongs to another store (books database); restore "
@@ -130,7 +130,7 @@ def missing_database_message(location: str) -> str:
     )
 
 
-def _add_store(connection: Connection, secret: bytes) -> bytes:
+def _register_paired_store(connection: Connection, secret: bytes) -> bytes:
     in_use = all(connection.execute(select(table).limit(1)).first() for table in (STORES, PEOPLE))
     fingerprint = IdentifierCipher(secret).fingerprint
     row = {"fingerprint": fingerprint, "secret": secret, "replaces_another": in_use}
@@ -141,7 +141,7 @@ def _add_store(connection: Connection, secret: bytes) -> bytes:
 def _upgrade_from_format_1(connection: Connection, secret: bytes) -> None:
     cipher = IdentifierCipher(secret)
     for plain_table, table, build_row in (
-        (_PLAIN_MARKS, MARKS, person_keys.build_mark_row),
+        (_PLAIN_MARKS, MARKS, person_keys.build_identifier_row),
         (_PLAIN_NAMES, NAMES, person_keys.build_name_row),
     ):
         order = list(plain_table.primary_key)
@@ -164,7 +164,7 @@ def _upgrade_from_format_1(connection: Connection, secret: bytes) -> None:
                 connection.execute(update(HOLDS).where(is_own_hold).values(values))
     _FORMAT_1.drop_all(connection)
     connection.execute(update(KEY_DATABASE_INFO).values(name=b"", format=FORMAT))
-    _add_store(connection, secret)
+    _register_paired_store(connection, secret)
     _exclude_from_statistics(connection)
     person_keys.request_scrub(connection)
 

@@ -50,7 +50,7 @@ def plan_additions(
     for index, payee in enumerate(payees):
         name = name_identifier(payee.name)
         same_name = existing.get(name, {})
-        if payee in seen or any(_contains(entry, payee) for entry in same_name.values()):
+        if payee in seen or any(_entry_covers_payee(entry, payee) for entry in same_name.values()):
             continue
         seen.add(payee)
         plan.new.append(payee)
@@ -66,7 +66,7 @@ def plan_additions(
                 continue
             # An entry that only gains details is replaced without a conflict.
             completed_ids = {
-                id_ for id_, entry in entries.items() if _is_completed_by(entry, payee)
+                id_ for id_, entry in entries.items() if _payee_extends_entry(entry, payee)
             }
             conflicting = {
                 id_: entry
@@ -90,7 +90,7 @@ def _strip_details(payee: Payee) -> Payee:
     return replace(payee, customer_type="", birth_date="", country="")
 
 
-def _contains(entry: Payee, payee: Payee) -> bool:
+def _entry_covers_payee(entry: Payee, payee: Payee) -> bool:
     """Return whether an entry of the same name already has all of a payee's data."""
     is_same = _strip_details(payee) == _strip_details(entry) or (
         not payee.unique_identifiers and payee.account == entry.account
@@ -98,7 +98,7 @@ def _contains(entry: Payee, payee: Payee) -> bool:
     return is_same and payee.details.items() <= entry.details.items()
 
 
-def _is_completed_by(entry: Payee, payee: Payee) -> bool:
+def _payee_extends_entry(entry: Payee, payee: Payee) -> bool:
     """Return whether a payee is an entry with further details."""
     is_same = _strip_details(payee) == _strip_details(entry)
     return is_same and entry.details.items() <= payee.details.items()

@@ -135,13 +135,13 @@ def find_account(
     as `USABA/021000021`. An IBAN takes precedence over the other arguments, and never falls back to
     its bank's account. Returns None unless exactly one account matches.
     """
-    identifier = build_lookup_mark(iban, bic, number)
+    identifier = build_lookup_identifier(iban, bic, number)
     if identifier is None:
         return None
     return find_accounts(connection, vault, bank, [identifier]).get(identifier)
 
 
-def build_lookup_mark(iban: str | None, bic: str | None, number: str | None) -> str | None:
+def build_lookup_identifier(iban: str | None, bic: str | None, number: str | None) -> str | None:
     """Return the normalized directory lookup key for an IBAN, a BIC with an account number, or a
     BIC alone. Return None if there is neither an IBAN nor a BIC.
     """
@@ -314,7 +314,7 @@ def add_payees(
         return AddPayeesResult(
             len(new_payees), len(payees) - len(new_payees), len(plan.replaced_ids)
         )
-    _end_entries(connection, plan.replaced_ids, author, now_ms)
+    _deactivate_entries(connection, plan.replaced_ids, author, now_ms)
     person_ids = vault.get_or_create_persons(
         [_person_identifiers(new_payee, shared_accounts) for new_payee in new_payees]
     )
@@ -351,7 +351,7 @@ def remove_payee(
     )
     if connection.execute(query).first() is None:
         raise Refused(RejectReason.NOT_FOUND, "This payee is not in your directory.")
-    _end_entries(connection, {entry_id}, author, now_ms)
+    _deactivate_entries(connection, {entry_id}, author, now_ms)
 
 
 def fetch_entries(connection: Connection, vault: Vault, ids: Sequence[bytes]) -> list[Entry]:
@@ -417,7 +417,9 @@ def _decrypt_entries(vault: Vault, rows: Sequence[Row[Any]]) -> list[Entry]:
     ]
 
 
-def _end_entries(connection: Connection, ids: Iterable[bytes], author: str, now_ms: int) -> None:
+def _deactivate_entries(
+    connection: Connection, ids: Iterable[bytes], author: str, now_ms: int
+) -> None:
     for batch in batched(ids):
         connection.execute(
             update(PAYEES).where(PAYEES.c.id.in_(batch)).values(ended_by=author, ended_ms=now_ms)

@@ -14,7 +14,7 @@ from tallystick.network.card_numbers import holds_card_number
 from tallystick.network.iso20022.identifier_codes import (
     find_bic_error,
     find_iban_error,
-    parse_typed_bic,
+    parse_free_form_bic,
 )
 from tallystick.network.party_details import DETAIL_PARSERS, ORGANIZATION
 from tallystick.network.wire.errors import Refused
@@ -156,7 +156,7 @@ def parse_payee_query(text: str) -> PayeeQuery:
         if not error:
             marks.append(iban_identifier(iban))
     uppercase = text.upper()
-    is_bank = _BANK.fullmatch(uppercase) or parse_typed_bic(uppercase)
+    is_bank = _BANK.fullmatch(uppercase) or parse_free_form_bic(uppercase)
     if is_bank and not _find_bank_code_error(bank := normalize_bank_code(uppercase)):
         marks.append(bic_identifier(bank))
     if match := _AT_BANK.fullmatch(uppercase):
@@ -174,7 +174,7 @@ def compact_iban(text: str) -> str:
 @lru_cache(maxsize=1_024)
 def normalize_bank_code(text: str) -> str:
     """Normalize a bank code to upper case, and remove the head office suffix from a BIC."""
-    code = parse_typed_bic(plain(text)) or "".join(plain(text).upper().split())
+    code = parse_free_form_bic(plain(text)) or "".join(plain(text).upper().split())
     is_bic11 = len(code) == BIC_MAX and "/" not in code
     return code.removesuffix(HEAD_OFFICE) if is_bic11 else code
 

@@ -72,7 +72,9 @@ def _erase_records(connection: Connection, subject: DataSubject) -> int:
     return len(ids)
 
 
-def _renew_tokens(connection: Connection, vault: Vault, cursor: After | None) -> After | None:
+def _recompute_search_tokens(
+    connection: Connection, vault: Vault, cursor: After | None
+) -> After | None:
     rows = connection.execute(
         select(PAYEES.c.id, PAYEES.c.owner)
         .where(PAYEES.c.id > (b"" if cursor is None else cursor[0]))
@@ -104,5 +106,5 @@ def _has_stale_tokens(connection: Connection, vault: Vault) -> bool:
 
 
 PAYEE_RECORDS: Final = RecordKind(
-    "payees", _list_records, _erase_records, _renew_tokens, is_stale=_has_stale_tokens
+    "payees", _list_records, _erase_records, _recompute_search_tokens, is_stale=_has_stale_tokens
 )

@@ -126,7 +126,7 @@ def find_person_ids(
 
     The id is that of the set's primary identifier.
     """
-    unique_sets = [select_unique_marks(marks) for marks in mark_sets]
+    unique_sets = [select_unique_identifiers(marks) for marks in mark_sets]
     owners = _fetch_owners(
         connection, cipher, {identifier for own_marks in unique_sets for identifier in own_marks}
     )
@@ -159,7 +159,7 @@ def register_people(
     """Record that each set of identifiers belongs to one person, and return that person's id. Keys
     are created for new identifiers, and existing people are merged as needed.
     """
-    unique_sets = [select_unique_marks(marks) for marks in mark_sets]
+    unique_sets = [select_unique_identifiers(marks) for marks in mark_sets]
     owners = _fetch_owners(
         connection, cipher, {identifier for own_marks in unique_sets for identifier in own_marks}
     )
@@ -181,7 +181,7 @@ def register_people(
                 groups = groups or [person_id]
                 owners[identifier] = _Owner(person_id, groups[0])
                 person_rows.append({"id": person_id, "one": groups[0], "key": urandom(KEY_BYTES)})
-                mark_rows.append(build_mark_row(cipher, identifier, person_id))
+                mark_rows.append(build_identifier_row(cipher, identifier, person_id))
     _flush_rows(connection, person_rows, PEOPLE)
     _flush_rows(connection, mark_rows, MARKS)
     ids = [owners[own_marks[0]].id for own_marks in unique_sets]
@@ -196,7 +196,7 @@ def register_people(
     return ids
 
 
-def select_unique_marks(marks: Sequence[str]) -> list[str]:
+def select_unique_identifiers(marks: Sequence[str]) -> list[str]:
     """Return the identifiers that are unique to a person, the primary one first.
 
     An IBAN or an account number precedes a ledger account. A name counts only if it is alone.
@@ -207,7 +207,9 @@ def select_unique_marks(marks: Sequence[str]) -> list[str]:
     return sorted(own_marks, key=lambda identifier: (identifier.startswith(ACCOUNT), identifier))
 
 
-def build_mark_row(cipher: IdentifierCipher, identifier: str, person: bytes) -> dict[str, Any]:
+def build_identifier_row(
+    cipher: IdentifierCipher, identifier: str, person: bytes
+) -> dict[str, Any]:
     """Build the `MARKS` row for a unique identifier."""
     is_number = identifier.startswith(NUMBER_MARK)
     number = cipher.token("/" + identifier.rpartition("/")[2]) if is_number else None
@@ -223,7 +225,7 @@ def build_name_row(cipher: IdentifierCipher, identifier: str, person: bytes) -> 
     }
 
 
-def find_people_by_mark(
+def find_people_by_identifier(
     connection: Connection, cipher: IdentifierCipher, identifier: str
 ) -> list[bytes]:
     """Return the ids of the people who have this identifier. A name can match several people."""
@@ -235,7 +237,7 @@ def find_people_by_mark(
     return sorted(person_ids)
 
 
-def find_people_by_number(
+def find_people_by_account_number(
     connection: Connection, cipher: IdentifierCipher, number: str
 ) -> list[bytes]:
     """Return the ids of the people who have this account number at any bank."""
@@ -243,7 +245,7 @@ def find_people_by_number(
     return list(connection.scalars(query.where(MARKS.c.number == cipher.token("/" + number))))
 
 
-def fetch_marks_by_id(
+def fetch_identifiers_by_person(
     connection: Connection, cipher: IdentifierCipher, people: Iterable[bytes], table: Table = MARKS
 ) -> list[tuple[bytes, str]]:
     """Return the decrypted identifiers of these people as (person id, identifier) pairs.
@@ -257,7 +259,7 @@ def fetch_marks_by_id(
     ]
 
 
-def fetch_marks(
+def fetch_person_identifiers(
     connection: Connection, cipher: IdentifierCipher, people: Sequence[bytes]
 ) -> list[str]:
     """Return all identifiers of these people, including their names."""
@@ -266,7 +268,7 @@ def fetch_marks(
         {
             identifier
             for table in tables
-            for _, identifier in fetch_marks_by_id(connection, cipher, people, table)
+            for _, identifier in fetch_identifiers_by_person(connection, cipher, people, table)
         }
     )
 
@@ -329,7 +331,7 @@ def split_shared_keys(
 
     Only ids of format 1 have several identifiers. Such an id stays in the group, without any.
     """
-    marks = fetch_marks_by_id(connection, cipher, fetch_person_ids(connection, person))
+    marks = fetch_identifiers_by_person(connection, cipher, fetch_person_ids(connection, person))
     mark_counts = Counter(person_id for person_id, _ in marks)
     owners = {identifier: person_id for person_id, identifier in marks}
     for shared_id, identifier in marks:
@@ -363,7 +365,9 @@ def log_erasures(connection: Connection, cipher: IdentifierCipher, people: Seque
         accounts: dict[bytes, list[str]] = {
             person_id: [] for person_id in set(batch) - set(logged_ids)
         }
-        for person_id, identifier in fetch_marks_by_id(connection, cipher, list(accounts)):
+        for person_id, identifier in fetch_identifiers_by_person(
+            connection, cipher, list(accounts)
+        ):
             if identifier.startswith(ACCOUNT):
                 accounts[person_id].append(identifier)
         rows = [

@@ -127,7 +127,7 @@ def count_shared_records(
     )
 
 
-def log_erased(connection: Connection, people: Iterable[PersonId]) -> None:
+def record_erasure_and_unlink(connection: Connection, people: Iterable[PersonId]) -> None:
     """Record that these people's data has been erased, and delete the links between them and their
     records.
     """

@@ -136,7 +136,7 @@ class Vault:
         return store_secret
 
     @property
-    def mark_cipher(self) -> IdentifierCipher:
+    def cipher_for_identifiers(self) -> IdentifierCipher:
         """The cipher that encrypts personal identifiers, such as names and IBANs.
 
         The first access opens a transaction on the key database, so it must not happen inside one.
@@ -157,7 +157,7 @@ class Vault:
         database. The main database must already have saved the secret durably.
         """
         conditions = (
-            STORES.c.fingerprint == self.mark_cipher.fingerprint,
+            STORES.c.fingerprint == self.cipher_for_identifiers.fingerprint,
             STORES.c.secret.is_not(None),
         )
 
@@ -178,7 +178,7 @@ class Vault:
         """Return the person's id for each set of identifiers. This is the batch form of
         `get_or_create_person`.
         """
-        cipher = self.mark_cipher
+        cipher = self.cipher_for_identifiers
         existing_ids = self.keys.read(
             lambda connection: persons.find_person_ids(connection, cipher, mark_sets)
         )
@@ -209,11 +209,11 @@ class Vault:
 
     def find_people(self, identifier: str) -> list[PersonId]:
         """Return every person who has this identifier."""
-        cipher = self.mark_cipher
+        cipher = self.cipher_for_identifiers
         return [
             PersonId(id_)
             for id_ in self.keys.read(
-                lambda connection: persons.find_people_by_mark(connection, cipher, identifier)
+                lambda connection: persons.find_people_by_identifier(connection, cipher, identifier)
             )
         ]
 
@@ -224,7 +224,7 @@ class Vault:
         bank (`BIC/number`). `name:Erika Mustermann` matches only a person who is known by nothing
         but that name.
         """
-        cipher = self.mark_cipher
+        cipher = self.cipher_for_identifiers
 
         def read_matches(connection: Connection) -> list[PersonId]:
             if text.startswith(NAME):
@@ -236,10 +236,10 @@ class Vault:
             matches = {
                 id_
                 for identifier in marks
-                for id_ in persons.find_people_by_mark(connection, cipher, identifier)
+                for id_ in persons.find_people_by_identifier(connection, cipher, identifier)
             }
             if number := normalize_account_number(text):
-                matches.update(persons.find_people_by_number(connection, cipher, number))
+                matches.update(persons.find_people_by_account_number(connection, cipher, number))
             return sorted(map(PersonId, matches))
 
         return self.keys.read(read_matches)
@@ -248,11 +248,13 @@ class Vault:
         self, person: PersonId
     ) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
         """Return all ids and identifiers of a person. Both are empty after an erasure."""
-        cipher = self.mark_cipher
+        cipher = self.cipher_for_identifiers
 
         def read(connection: Connection) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
             ids = persons.fetch_person_ids(connection, person)
-            return tuple(map(PersonId, ids)), tuple(persons.fetch_marks(connection, cipher, ids))
+            return tuple(map(PersonId, ids)), tuple(
+                persons.fetch_person_identifiers(connection, cipher, ids)
+            )
 
         return self.keys.read(read)
 
@@ -263,8 +265,10 @@ class Vault:
         cache = self._get_cache().users
         names: dict[bytes, str] = {id_: cache[id_] for id_ in people if id_ in cache}
         if uncached := [id_ for id_ in people if id_ not in names]:
-            cipher = self.mark_cipher
-            marks = self.keys.read(lambda keys: persons.fetch_marks_by_id(keys, cipher, uncached))
+            cipher = self.cipher_for_identifiers
+            marks = self.keys.read(
+                lambda keys: persons.fetch_identifiers_by_person(keys, cipher, uncached)
+            )
             names |= {
                 id_: identifier.removeprefix(USER)
                 for id_, identifier in marks
@@ -276,7 +280,7 @@ class Vault:
 
     def set_legal_hold(self, person: PersonId, reason: str, now_ms: int) -> None:
         """Place a legal hold on a person, or release it if `reason` is empty."""
-        cipher = self.mark_cipher
+        cipher = self.cipher_for_identifiers
         self.keys.write(
             lambda connection: persons.set_legal_hold(connection, cipher, person, reason, now_ms)
         )
@@ -286,17 +290,19 @@ class Vault:
         ids, _ = self.get_ids_and_identifiers(person)
         query = select(HOLDS).where(HOLDS.c.person.in_(ids)).order_by(HOLDS.c.since_ms)
         row = self.keys.read(lambda connection: connection.execute(query).first())
-        return None if row is None else (self.mark_cipher.decrypt(row.sealed), row.since_ms)
+        return (
+            None if row is None else (self.cipher_for_identifiers.decrypt(row.sealed), row.since_ms)
+        )
 
-    def list_held_subjects(self) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
+    def list_subjects_on_legal_hold(self) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
         """Return the ids and identifiers of everyone who is under a legal hold."""
-        cipher, people = self.mark_cipher, persons.PEOPLE.c
+        cipher, people = self.cipher_for_identifiers, persons.PEOPLE.c
         held_ids = select(HOLDS.c.person).where(HOLDS.c.fingerprint == cipher.fingerprint)
         groups = select(people.one).where(people.id.in_(held_ids)).correlate(None)
 
         def read(connection: Connection) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
             ids = tuple(connection.scalars(select(people.id).where(people.one.in_(groups))))
-            return ids, tuple(persons.fetch_marks(connection, cipher, ids))
+            return ids, tuple(persons.fetch_person_identifiers(connection, cipher, ids))
 
         return self.keys.read(read)
 
@@ -314,7 +320,7 @@ class Vault:
 
         The caller must then call `scrub` to purge them from disk.
         """
-        cipher = self.mark_cipher
+        cipher = self.cipher_for_identifiers
         destroyed = self.keys.write(
             lambda connection: persons.erase_people(connection, cipher, ids)
         )
@@ -325,7 +331,7 @@ class Vault:
         """Return the erasure log, which maps the id of each erased person to their ledger
         accounts.
         """
-        cipher = self.mark_cipher
+        cipher = self.cipher_for_identifiers
         query = select(ERASURES).where(ERASURES.c.fingerprint == cipher.fingerprint)
         rows = self.keys.read(lambda connection: connection.execute(query).all())
         return {row.person: tuple(cipher.decrypt(row.sealed).split()) for row in rows}

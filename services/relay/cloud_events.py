@@ -54,7 +54,7 @@ ENTRY_FIELDS: Final = (
 """
 
 
-def _define_entry() -> Any:
+def _define_entry_struct() -> Any:
     """Return a struct with the `ENTRY_FIELDS` of the books API's history entry."""
     fields = {field.name: field for field in msgspec.structs.fields(Line)}
     first_optional = ENTRY_FIELDS.index("findings")
@@ -78,7 +78,7 @@ def _define_entry() -> Any:
 if TYPE_CHECKING:
     Entry = Line
 else:
-    Entry = _define_entry()
+    Entry = _define_entry_struct()
 
 
 class Event(msgspec.Struct, frozen=True):

@@ -30,7 +30,7 @@ from tallystick.services.books.database.cursor import (
 )
 from tallystick.services.books.database.markers import is_marker_row
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.shard_access import check_service_bank
+from tallystick.services.books.database.shard_access import check_bank_on_shard
 from tallystick.services.books.database.unknown_entries import (
     STATUS_NAMES,
     UnknownStatus,
@@ -48,8 +48,8 @@ from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
     bank_condition,
+    payment_side_index_range,
     settled_condition,
-    side_range,
 )
 from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.limit_findings import serialize_findings
@@ -113,7 +113,7 @@ def read_events_after(
     snapshot: ReadSnapshot, event_filter: EventFilter, after: LedgerPosition, payments_max: int
 ) -> EventBatch:
     """Return the events of up to `payments_max` payments after position `after`."""
-    check_service_bank(snapshot, event_filter.participant)
+    check_bank_on_shard(snapshot, event_filter.participant)
     payments = snapshot.tables.payments.c
     newest_position = last_block_position(snapshot.as_of.height)
     if newest_position <= after.position:
@@ -136,7 +136,7 @@ def read_events_after(
             account = payments.payer if leg == PAYER else payments.payee
             conditions.append(bank_condition(snapshot, account, event_filter.participant))
         in_range = payments.position.between(after.position + 1, end_position)
-        query = side_range(snapshot, leg, (in_range,), conditions).statement
+        query = payment_side_index_range(snapshot, leg, (in_range,), conditions).statement
         rows += snapshot.connection.execute(query.order_by(payments.position)).columns(*_COLUMNS)
     rows.sort(key=itemgetter(0, 1))  # by position, then leg
     time_ms = (

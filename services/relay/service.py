@@ -21,7 +21,7 @@ from tallystick.server.process.supervisor import (
     run_service,
     tune_garbage_collector,
 )
-from tallystick.services.books.app.reader import open_reader
+from tallystick.services.books.app.reader import open_books_reader
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.relay.books_source import BooksSource
 from tallystick.services.relay.checkpoint import RelayIdentity
@@ -60,7 +60,7 @@ async def _serve(
 ) -> int:
     """Run the relay and its status server, and return the exit code."""
     books_config = load_books(config.books)
-    reader = open_reader(books_config, config.books)
+    reader = open_books_reader(books_config, config.books)
     database = reader.database
     genesis = reader.genesis
     if config.participant is not None and not await reader.find_bank(config.participant):

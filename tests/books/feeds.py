@@ -22,7 +22,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.runtime.read_signer import ReadSigner
 from tallystick.services.books.database.connections import Database
-from tallystick.services.books.database.shard import adopt_shard
+from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.index.certified_block import VerifiedRange, blocks_from_page
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.block_follower import BlockFollower
@@ -40,7 +40,7 @@ def build_page(reader: LedgerReader, bank: int, first: int) -> FeedPage:
 
 
 def _run_builder(reader: LedgerReader, bank: int, first: int, last: int | None):
-    builder = reader.start_feed_page(bank, first, last)
+    builder = reader.create_feed_builder(bank, first, last)
     while not builder.add_cached_blocks():
         builder.add_stored_blocks()
     return builder
@@ -133,7 +133,7 @@ class FeedNetwork:
         """Run the bank's follower on a database."""
         genesis, selector = replace(self.ledger.genesis), NodeSelector(self.validators)
         await database.write(initialize_books, genesis)
-        await database.write(adopt_shard, genesis, [str(self.bank)])
+        await database.write(record_or_check_shard, genesis, [str(self.bank)])
         feed = BankFeed(genesis, self.bank, self, selector, database)
         follower = BlockFollower(genesis, selector, database, range_source=feed)
         task = asyncio.create_task(follower.run())

@@ -45,6 +45,6 @@ def write_format_1_keys(keys, secret: bytes, people, marks, names=(), holds=()) 
 
 def share_one_key(vault: Vault, *marks: str) -> None:
     """Give these marks a single id and key, as format 1 did for all marks of one data subject."""
-    person_id, cipher = vault.get_or_create_person(marks[0]), vault.mark_cipher
-    rows = [person_keys.build_mark_row(cipher, mark, person_id) for mark in marks[1:]]
+    person_id, cipher = vault.get_or_create_person(marks[0]), vault.cipher_for_identifiers
+    rows = [person_keys.build_identifier_row(cipher, mark, person_id) for mark in marks[1:]]
     vault.keys.write(lambda connection: connection.execute(insert(person_keys.MARKS), rows))

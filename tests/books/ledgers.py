@@ -54,7 +54,7 @@ from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.shard import adopt_shard
+from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.certified_block import Block
@@ -491,7 +491,7 @@ async def load_books(
     await database.write(migrate)
     await database.write(initialize_books, network.genesis)
     verifier = BlockRangeVerifier(network.genesis, 0, network.blocks[0].header.parent_link)
-    await database.write(adopt_shard, network.genesis, [*map(str, banks)])
+    await database.write(record_or_check_shard, network.genesis, [*map(str, banks)])
     indexed_blocks = await database.write(BlockWriter().write, network.blocks)
     await database.write(
         store_ranges,

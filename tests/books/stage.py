@@ -28,7 +28,7 @@ from tallystick.services.books.api.dependencies import BooksDependencies
 from tallystick.services.books.app.api import ERROR_STYLE, RETRY_ADVICE, make_books_app
 from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.shard import adopt_shard
+from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.incoming_findings import (
@@ -151,7 +151,7 @@ class BooksHarness:
     def __enter__(self) -> Self:
         self._thread.start()
         self.run(self.database.write(initialize_books, self.town.genesis))
-        self.run(self.database.write(adopt_shard, self.town.genesis, self.banks))
+        self.run(self.database.write(record_or_check_shard, self.town.genesis, self.banks))
         self.run(self.database.write(migrate))
         self.run(self.database.write(pair_with_key_database, self.vault))
         if self.town.blocks:

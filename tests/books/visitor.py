@@ -16,7 +16,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from tallystick.services.books.api.viewer_scopes import build_viewer
-from tallystick.services.books.app.pages import add_pages
+from tallystick.services.books.app.pages import register_pages
 from tallystick.services.books.payments.form import TransactionSubmitter
 from tallystick.services.books.web import OidcSignIn, TokenSignIn
 from tests.books.ledgers import FakeLedger
@@ -40,7 +40,7 @@ class PagesHarness(BooksHarness):
         tokens, now_ms = self.credentials.tokens, self.clock.now_ms
         issuers = OidcSignIn(self.credentials.issuers, tokens, build_viewer, now_ms)
         sign_in = TokenSignIn(tokens, build_viewer)
-        add_pages(self.app, self.books, sign_in, SECRET, zone, now_ms, submitter, issuers)
+        register_pages(self.app, self.books, sign_in, SECRET, zone, now_ms, submitter, issuers)
 
 
 @dataclass(frozen=True)

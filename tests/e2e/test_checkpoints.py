@@ -13,7 +13,7 @@ from tallystick.cli.operator_support.node_client import NodeClient
 from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
     Statement,
-    document_from_bytes,
+    checkpoint_from_bytes,
     verify_checkpoint,
     verify_signed_note,
 )
@@ -53,7 +53,7 @@ def wait_for_checkpoint(network: RunningNetwork, name: str, above: int) -> Check
     deadline = time.monotonic() + 120
     while time.monotonic() < deadline:
         try:
-            document = document_from_bytes(
+            document = checkpoint_from_bytes(
                 make_client(network, name).read("/v1/checkpoints/latest")
             )
         except OperationalError:

@@ -20,7 +20,7 @@ from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, derive_payment_id
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
 from tallystick.services.iso import store
-from tallystick.services.iso.payment_lookup import find_id_use, find_settled_payments
+from tallystick.services.iso.payment_lookup import find_outcome_for_used_id, find_settled_payments
 from tallystick.services.iso.refusal_markers import RefusalRecorder
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import RefundTooLarge
@@ -289,7 +289,9 @@ async def test_retried_return_reduces_refundable_amount(net, new_office, uetr):
             assert await hub.answers(payment_on(uetr, 0, RETURN)) == ["ACSC"]
             return_id = derive_payment_id(RETURN, uetr, 2)
             await wait_until_indexed(hub, return_id)
-            use = await hub.gateway.pending.books.run_query(find_id_use, bank.account, return_id)
+            use = await hub.gateway.pending.books.run_query(
+                find_outcome_for_used_id, bank.account, return_id
+            )
             outcome = await bank.resolve(bank.account, return_id)
             assert use.time_ms == outcome.receipt.block.header.time_ms
         with pytest.raises(RefundTooLarge):

@@ -372,7 +372,7 @@ async def test_unresponsive_bank_does_not_delay_other_payments(office, uetr):
         )
         _, other = await gateway.gateway.worker._read_due_messages()
         work_task = asyncio.create_task(gateway.process_messages())
-        assert await parts.answers.wait_for_final([other.number], 120)
+        assert await parts.answers.wait_for_final_responses([other.number], 120)
         answered.set()
         assert await work_task == ["ACSC", "ACSC"]
 

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 
 from tallystick import LocalSigner
 from tallystick.__main__ import app
-from tallystick.cli.bootstrap.tokens import create_issuer, issue_token, write_private
+from tallystick.cli.bootstrap.tokens import create_issuer, issue_token, write_private_file
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.server.auth.tokens import Scope
 from tallystick.testing import RunningNetwork, limit_logging_to_errors
@@ -39,7 +39,7 @@ def network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Running
     for bank in OTHER_BANKS:
         folder = network.folder / "nodes" / bank
         token = issue_token(create_issuer(folder), chain, bank, [Scope.OPERATE], None, expires_s)
-        write_private(folder / "operator.jwt", token.encode())
+        write_private_file(folder / "operator.jwt", token.encode())
         config = folder / "node.toml"
         config.write_text(config.read_text().replace("../../tokens/jwks.json", "jwks.json"))
     monkeypatch.chdir(network.folder)

@@ -16,7 +16,7 @@ from tallystick.__main__ import app
 from tallystick.cli.operator_support.books_session import run_with_books
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.compliance.alerts.store import AlertSource, NewAlert, raise_alerts
-from tallystick.services.books.compliance.cases.access_log_queries import verify_log
+from tallystick.services.books.compliance.cases.access_log_queries import verify_access_log_chain
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
@@ -117,7 +117,9 @@ def test_open_case_blocks_erasure_and_is_not_exported(
         alert = NewAlert(AlertSource.RULE, bank, "key", "Pass-through", 1, account)
         await books.database.write_durably(raise_alerts, [alert])
         async with asyncio.timeout(60):
-            while (await books.database.read(verify_log, books.keys, bank)).entries < 2:
+            while (
+                await books.database.read(verify_access_log_chain, books.keys, bank)
+            ).entries < 2:
                 await asyncio.sleep(0.2)
 
     run_with_books(Path(config), False, raise_alert)

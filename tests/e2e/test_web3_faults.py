@@ -15,12 +15,12 @@ from msgspec.structs import replace
 from web3 import Web3
 
 import tallystick.web3
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 from tallystick.server.auth.tls import create_server_context
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
-from tallystick.wallet.transport.tls import Credentials, pinned_context
+from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
 from tests.books.process import BooksProcess
 
 Fault = Literal["silence", "503"]
@@ -34,7 +34,7 @@ class FaultyProxy:
     def __init__(self, network: NetworkFile, folder: Path) -> None:
         self._nodes = {endpoint.name: endpoint for endpoint in network.endpoints}
         certificate, key = folder / "line.crt", folder / "line.key"
-        self._pin = create_identity("line", key, certificate, ("127.0.0.1",)).hex()
+        self._pin = create_tls_identity("line", key, certificate, ("127.0.0.1",)).hex()
         self._context = create_server_context(certificate, key, ())
         self.pending_faults: list[Fault] = []
         """The faults to inject, one per upcoming submission."""
@@ -82,7 +82,7 @@ class FaultyProxy:
                 for name in ("Authorization", "Content-Type")
                 if name in request.headers
             },
-            ssl=pinned_context(node.pin, Credentials(None, None, None)),
+            ssl=create_pinned_tls_context(node.pin, Credentials(None, None, None)),
         ) as response:
             body = await response.read()
         if request.method == "POST" and self.pending_faults:

@@ -74,7 +74,9 @@ def build_unsigned_transaction(scene: "LifecycleHarness", payment: Payment) -> T
         )
     payee, amount, asset = single_leg_args(payment)
     if order.kind == "redemption":
-        return instruction_builder.build_redeem(terms, amount=amount, asset=asset, **common)
+        return instruction_builder.build_redeem_transaction(
+            terms, amount=amount, asset=asset, **common
+        )
     if order.kind == "seizure":
         options = {"cosigner": scene.reviewer.account, "id": payment.id}
         planned = wallet.plan_seizure(payment.payer.id, payee, amount, asset, **options)
@@ -133,4 +135,6 @@ def build_resolution(
         "now_ms": now_ms(),
         "amount_minor": amount_minor,
     }
-    return instruction_builder.build_resolve(scene.reviewer.wallet.terms, pending, action, **common)
+    return instruction_builder.build_resolve_transaction(
+        scene.reviewer.wallet.terms, pending, action, **common
+    )

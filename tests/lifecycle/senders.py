@@ -218,7 +218,7 @@ class HttpSender(Sender):
         if payment.history.order.kind == "queue":
             self._submit_resolve(payment, payment.payer, ResolveAction.CANCEL)
             return
-        decision = hold_builder.build_decide(
+        decision = hold_builder.build_hold_decision(
             self.scene.get_wallet(payment.payer).wallet.terms,
             account=payment.payer.id,
             payment=payment.digest,
@@ -257,7 +257,7 @@ class HttpSender(Sender):
             sum(parsed_receipt.outcome.moved_minor),
         )
         requested_minor = (
-            sum(transaction.own_amounts)
+            sum(transaction.sender_leg_amounts)
             if isinstance(transaction, Instruction)
             else transaction.amount_minor
         )

@@ -39,7 +39,7 @@ def _accept_signatures_at(
         def verify_at_any_position(key: bytes, _: bytes, signature: bytes) -> bool:
             statement = claim.first if signature == claim.first.signature else claim.second
             return any(
-                verify(key, evidence.signed_bytes(variant, statement), signature)
+                verify(key, evidence.encode_evidence_statement(variant, statement), signature)
                 for variant in get_variants(claim)
             )
 

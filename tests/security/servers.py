@@ -16,7 +16,7 @@ from tallystick.server.http.https_server import ApiServer
 from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.app import web3_server as web3
 from tallystick.services.books.app.api import HANDLERS, make_books_app
-from tallystick.services.books.app.pages import add_pages
+from tallystick.services.books.app.pages import register_pages
 from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.app.web3_route import ETHEREUM, build_ethereum_handlers
 from tallystick.services.books.compliance.cases.filing import file_alerts
@@ -164,7 +164,9 @@ def _build_books_app(harness: BooksHarness) -> web.Application:
     handlers = {**HANDLERS, **build_ethereum_handlers(parts)}
     app = make_books_app(parts, harness.middleware_parts, (*ROUTES, ETHEREUM), handlers)
     sign_in = TokenSignIn(harness.credentials.tokens, build_viewer)
-    add_pages(app, harness.books, sign_in, SECRET, "UTC", harness.clock.now_ms, _FakeNodeClient())
+    register_pages(
+        app, harness.books, sign_in, SECRET, "UTC", harness.clock.now_ms, _FakeNodeClient()
+    )
     return app
 
 

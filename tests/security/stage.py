@@ -226,7 +226,7 @@ class FakeLedger:
     def require_history(self, valid_until_ms: int | None, /) -> None:
         """Do nothing, because no blocks are pruned."""
 
-    def locate_body(self, target_id: bytes, /) -> Place | None:
+    def locate_rejected_transaction(self, target_id: bytes, /) -> Place | None:
         for index, raw in enumerate(self.raws):
             if body_id(raw) == target_id:
                 return Place(1, index, NETWORK.digest(TRANSACTION.decode(raw)))

@@ -32,12 +32,12 @@ from tallystick.network.transport.peer_connections import ListenAddress, Peer, P
 from tallystick.network.transport.tls import (
     Identity,
     create_client_context,
-    create_identity,
+    create_tls_identity,
     spki_hash,
 )
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
-from tallystick.network.wire.frames import Channel, pack, pack_many, unpack_many
+from tallystick.network.wire.frames import Channel, pack, pack_frames, unpack_frames
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.runtime.clock import WallClock
 
@@ -94,7 +94,7 @@ class PeerCluster:
     def ensure_identity(self, node: int) -> Identity:
         files = Identity(self.folder / f"{node}.key", self.folder / f"{node}.crt")
         if not files.key.exists():
-            create_identity(f"node-{node}", files.key, files.certificate)
+            create_tls_identity(f"node-{node}", files.key, files.certificate)
             self.pin(node)
         return files
 
@@ -165,7 +165,7 @@ async def _assert_refused(
     """Assert that the connection fails, or closes before any of our frames is delivered."""
     try:
         socket = await dial
-        await socket.send_bytes(pack_many([encode_hello_frame(cluster.hello(1))]))
+        await socket.send_bytes(pack_frames([encode_hello_frame(cluster.hello(1))]))
         message = await socket.receive(timeout=120)
         assert message.type in (WSMsgType.CLOSE, WSMsgType.CLOSED, WSMsgType.ERROR)
     except (ClientError, OSError):
@@ -177,7 +177,7 @@ async def _assert_refused(
 async def _receive_frames(socket: WebSocket) -> list[bytes]:
     """Return the frames of the next message, or an empty list if the connection has closed."""
     message = await socket.receive(timeout=120)
-    return list(unpack_many(message.data)) if message.type is WSMsgType.BINARY else []
+    return list(unpack_frames(message.data)) if message.type is WSMsgType.BINARY else []
 
 
 async def _assert_closes(socket: WebSocket) -> None:
@@ -340,7 +340,7 @@ async def test_mismatched_hello_is_refused_with_reason(
     )
     session, dial = await cluster.dial_raw(1, 2)
     socket = await dial
-    await socket.send_bytes(pack_many([encode_hello_frame(hello)]))
+    await socket.send_bytes(pack_frames([encode_hello_frame(hello)]))
     assert decode_session_frame((await _receive_frames(socket))[0]) == cluster.hello(2)
     refusal = decode_session_frame((await _receive_frames(socket))[0])
     assert isinstance(refusal, Refusal)
@@ -355,7 +355,7 @@ async def _dial_and_handshake(
 ) -> tuple[ClientSession, WebSocket]:
     session, dial = await cluster.dial_raw(node, target)
     socket = await dial
-    await socket.send_bytes(pack_many([encode_hello_frame(cluster.hello(node))]))
+    await socket.send_bytes(pack_frames([encode_hello_frame(cluster.hello(node))]))
     assert decode_session_frame((await _receive_frames(socket))[0]) == cluster.hello(target)
     return session, socket
 
@@ -372,7 +372,7 @@ async def test_frame_before_hello_closes_connection(cluster: PeerCluster) -> Non
     _, sink = await cluster.start(2, (1,))
     session, dial = await cluster.dial_raw(1, 2)
     socket = await dial
-    await socket.send_bytes(pack_many([pack(Channel.CONSENSUS, b"vote")]))
+    await socket.send_bytes(pack_frames([pack(Channel.CONSENSUS, b"vote")]))
     await _receive_frames(socket)
     refusal = decode_session_frame((await _receive_frames(socket))[0])
     assert isinstance(refusal, Refusal)
@@ -386,9 +386,9 @@ async def test_frame_before_hello_closes_connection(cluster: PeerCluster) -> Non
     [
         b"",
         b"\x00\x00\x00\x09cut off",
-        pack_many([b"\x09unknown channel"]),
-        pack_many([b"\x00\xc1"]),
-        pack_many([bytes([Channel.CONSENSUS]) + bytes(bounds.CONSENSUS_MESSAGE_BYTES_MAX + 1)]),
+        pack_frames([b"\x09unknown channel"]),
+        pack_frames([b"\x00\xc1"]),
+        pack_frames([bytes([Channel.CONSENSUS]) + bytes(bounds.CONSENSUS_MESSAGE_BYTES_MAX + 1)]),
     ],
     ids=["empty", "cut", "channel", "session", "oversized"],
 )
@@ -400,7 +400,7 @@ async def test_peer_is_banned_after_too_many_invalid_messages(
     for _ in range(INVALID_MESSAGES_MAX):
         await socket.send_bytes(garbage)
     valid_frame = pack(Channel.CONSENSUS, b"still heard")
-    await socket.send_bytes(pack_many([valid_frame]))
+    await socket.send_bytes(pack_frames([valid_frame]))
     await sink.wait_until(lambda: sink.frames == [(1, valid_frame)])
     await socket.send_bytes(garbage)
     await _assert_closes(socket)
@@ -421,7 +421,7 @@ async def test_violation_reported_by_core_counts_as_invalid_message(cluster: Pee
     for _ in range(INVALID_MESSAGES_MAX):
         links.blame(NodeId(1))
     valid_frame = pack(Channel.CONSENSUS, b"still heard")
-    await socket.send_bytes(pack_many([valid_frame]))
+    await socket.send_bytes(pack_frames([valid_frame]))
     await sink.wait_until(lambda: sink.frames == [(1, valid_frame)])
     links.blame(NodeId(1))
     await _assert_closes(socket)
@@ -435,7 +435,7 @@ async def test_message_over_size_limit_closes_connection(
     _, sink = await cluster.start(2, (1,))
     session, socket = await _dial_and_handshake(cluster, 1, 2)
     largest = pack(Channel.CATCH_UP, bytes(bounds.FRAME_BYTES_MAX - 5))
-    message = pack_many([largest])
+    message = pack_frames([largest])
     assert len(message) == bounds.FRAME_BYTES_MAX
     await socket.send_bytes(message)
     await sink.wait_until(lambda: sink.frames == [(1, largest)])
@@ -627,12 +627,12 @@ async def test_port_in_use_gives_clear_error(cluster: PeerCluster) -> None:
 
 def test_key_file_is_private_and_never_overwritten(tmp_path: Path) -> None:
     key, certificate = tmp_path / "tls.key", tmp_path / "tls.crt"
-    key_hash = create_identity("bank-a", key, certificate)
+    key_hash = create_tls_identity("bank-a", key, certificate)
     assert key.stat().st_mode & 0o777 == 0o600
     assert spki_hash(certificate.read_bytes()) == key_hash
     original_key = key.read_bytes()
     with pytest.raises(OperationalError, match="refusing to overwrite"):
-        create_identity("bank-a", key, certificate)
+        create_tls_identity("bank-a", key, certificate)
     assert key.read_bytes() == original_key
 
 

@@ -127,7 +127,7 @@ def test_send_without_own_write_waits_for_earlier_writes(tmp_path: Path) -> None
             "promise bare to 1",
             "promise vote-3 to all",
         ]
-        assert shell.driver.batches_pending == 0
+        assert shell.driver.pending_batch_count == 0
 
     run_until_complete(scenario(), shell.loop)
 

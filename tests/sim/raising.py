@@ -9,7 +9,7 @@ from functools import partial
 from random import Random
 
 from tallystick.contracts.protocol_levels import LEVEL, LEVEL_KEY, LEVELS, LevelRecord, level_digest
-from tallystick.contracts.upgrade import ready_count_required
+from tallystick.contracts.upgrade import required_ready_validators
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.transactions import RaiseLevel, Ready
@@ -38,7 +38,9 @@ class ProtocolUpgrade:
         self.world, self.clients, self.purse, self.level = world, clients, purse, level
         self.rng = Random(f"raising/{world.plan.engine}/{world.plan.seed}")
         members = range(world.plan.members)
-        outdated_max = len(members) - ready_count_required(MemberSet.from_genesis(world.genesis))
+        outdated_max = len(members) - required_ready_validators(
+            MemberSet.from_genesis(world.genesis)
+        )
         self.outdated_nodes = set(self.rng.sample(members, self.rng.randint(0, outdated_max)))
         """The validators that run an older release. Only the first upgrade has any."""
         if level > FIRST_UPGRADE_LEVEL:

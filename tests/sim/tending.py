@@ -18,7 +18,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.pruning_boundary import first_complete_height
 from tallystick.node.core.replica import Replica
-from tallystick.node.core.sync.block_outlines import has_all_bodies
+from tallystick.node.core.sync.block_outlines import has_all_transactions
 from tallystick.node.maintenance.atomic_swap import StagingFolder
 from tallystick.node.maintenance.join.procedure import JoinResult, join_in_folder
 from tallystick.node.maintenance.peer_client import CatchUpClient, PeerBlockFetcher, PeerLinks
@@ -392,7 +392,7 @@ class MaintenanceDriver:
         ledger = Ledger(self.world.genesis, store)
         for height in range(first, ledger.height + 1):
             record = ledger.block(height)
-            is_complete = record is not None and has_all_bodies(record)
+            is_complete = record is not None and has_all_transactions(record)
             require(is_complete, "I3", f"{host.name} has lost the transactions of {height}")
 
     def _count_event(self, event: str) -> None:

@@ -9,7 +9,7 @@ import pytest
 from tallystick.contracts import fraud_score, holds
 from tallystick.contracts.roles import get_role_holder
 from tallystick.contracts.state import WorkingSet
-from tallystick.network.proofs.hold_records import ATTESTED_RECORD, attested_key
+from tallystick.network.proofs.hold_records import ATTESTED_RECORD, attestation_key
 from tests.sim.plan import SCORING_FROM, Engine
 from tests.sim.run import run_seed
 from tests.sim.test_seeds import describe_failures
@@ -48,7 +48,7 @@ def test_seeds_cover_all_cases_and_keep_invariants(
 def read_score_ignoring_expiry(working: WorkingSet, payment: bytes) -> int | None:
     """A planted bug that treats an expired attestation as valid until it is removed."""
     service = get_role_holder(working, "score") or b""
-    stored = working.record(attested_key(service, payment))
+    stored = working.record(attestation_key(service, payment))
     return None if stored is None else ATTESTED_RECORD.decode(stored).value
 
 

@@ -92,8 +92,8 @@ def recover_public_key(point: Point, s: int, z: int) -> Point | None:
 
 
 def spend_edge_cases() -> Iterator[SignatureCase]:
-    """Yield cases for `verify_spend`: r and s at their limits with malleated variants, then other
-    encodings and algorithms.
+    """Yield cases for `verify_spend_signature`: r and s at their limits with malleated variants,
+    then other encodings and algorithms.
     """
     points = {
         "r is tiny": first_point_from(1),

@@ -2,7 +2,7 @@
 `odd_signatures`.
 """
 
-from tallystick.network.wire.keys import is_low_s, is_valid_spend_key, verify_spend
+from tallystick.network.wire.keys import is_low_s, is_valid_spend_key, verify_spend_signature
 from tests.vectors.odd_signatures import spend_edge_cases
 
 
@@ -11,7 +11,7 @@ def test_edge_case_payer_signatures_verify_as_expected() -> None:
     mismatches = [
         case.what
         for case in cases
-        if verify_spend(case.key, case.message, case.signature) is not case.is_valid
+        if verify_spend_signature(case.key, case.message, case.signature) is not case.is_valid
     ]
     assert mismatches == []
     genuine = [case for case in cases if case.is_valid]
@@ -32,4 +32,4 @@ def test_signature_is_rejected_only_because_of_high_s() -> None:
         low_s_case = cases[case.what.removeprefix("high s: ")]
         assert not is_low_s(case.signature)
         assert low_s_case.signature[:32] == case.signature[:32]
-        assert verify_spend(low_s_case.key, low_s_case.message, low_s_case.signature)
+        assert verify_spend_signature(low_s_case.key, low_s_case.message, low_s_case.signature)

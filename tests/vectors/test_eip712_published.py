@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.wire.eip712 import compile_struct, encode_type, keccak
+from tallystick.network.wire.eip712 import build_struct_hasher, encode_type, keccak
 
 NOT_COMPILED = {
     "valid_eip712_example_ethers_does_not_accept_recursive_custom_types": "a type that contains itself",
@@ -60,7 +60,7 @@ def decode_values(value: Any, kind: str, types: Types) -> Any:
 
 
 def hash_struct(primary: str, value: Any, types: Types) -> bytes:
-    return compile_struct(primary, types, itemgetter)(decode_values(value, primary, types))
+    return build_struct_hasher(primary, types, itemgetter)(decode_values(value, primary, types))
 
 
 def test_compilable_messages_match_published_digests(

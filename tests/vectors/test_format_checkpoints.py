@@ -18,8 +18,8 @@ from py_ecc.bls.ciphersuites import G2ProofOfPossession
 
 import formats
 from tallystick.network.proofs.checkpoints import (
-    document_from_bytes,
-    document_to_bytes,
+    checkpoint_from_bytes,
+    checkpoint_to_bytes,
     verify_checkpoint,
     verify_signed_note,
 )
@@ -79,7 +79,7 @@ def test_py_ecc_verifies_published_checkpoints() -> None:
 @pytest.mark.parametrize("name", sorted(CHECKPOINT_VECTORS["refused"]))
 def test_both_verifiers_reject_invalid_checkpoints(name: str) -> None:
     case = CHECKPOINT_VECTORS["refused"][name]
-    document = document_from_bytes(case["file"].encode())
+    document = checkpoint_from_bytes(case["file"].encode())
     verification = verify_checkpoint(
         document, genesis_from_json(PUBLISHED["genesis"]["file"].encode())
     )
@@ -143,10 +143,10 @@ def test_tiles_are_independently_reproducible() -> None:
 def test_verifier_accepts_published_checkpoints_and_note() -> None:
     genesis = genesis_from_json(PUBLISHED["genesis"]["file"].encode())
     for file in (CHECKPOINT_VECTORS["file"], CHECKPOINT_VECTORS["file_epoch_1"]):
-        document = document_from_bytes(file.encode())
+        document = checkpoint_from_bytes(file.encode())
         verification = verify_checkpoint(document, genesis)
         assert (verification.ok, verification.height) == (True, 299)
-        assert document_to_bytes(document).decode() == file
+        assert checkpoint_to_bytes(document).decode() == file
     note = parse_note(CHECKPOINT_VECTORS["cosigned_note"].encode())
     assert verify_signed_note(note, genesis, MemberSet.from_genesis(genesis)) == [0, 1, 3]
     witness = parse_vkey(CHECKPOINT_VECTORS["witness_key"])

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from tallystick.network.proofs.json_format import absence_from_bytes, absence_to_bytes
-from tallystick.network.proofs.non_inclusion import ABSENCE, check_absence
+from tallystick.network.proofs.non_inclusion import ABSENCE, check_non_inclusion_proof
 from tallystick.network.proofs.state_proof import (
     NO_BLIND,
     StateProof,
@@ -52,7 +52,7 @@ FILES = {
 
 def check_proof_file(file: bytes, verifier: Verifier, is_absence: bool) -> Verdict:
     if is_absence:
-        return check_absence(verifier, absence_from_bytes(file))
+        return check_non_inclusion_proof(verifier, absence_from_bytes(file))
     return check_record(verifier, record_from_bytes(file))
 
 

@@ -21,7 +21,7 @@ from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.json_format import receipt_from_bytes, receipt_to_bytes
 from tallystick.network.proofs.verifier import verify_receipt
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.server.http.client_levels import read_stated_level
+from tallystick.server.http.client_levels import read_client_protocol_level
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.payment_request import PaymentRequest
 from vectors.examples import ExampleNetwork, example_payment
@@ -134,7 +134,7 @@ def test_requests_report_newest_level_in_node_and_browser(
         report = bank.list_outdated_clients(NEWEST)
     assert report.since_ms is not None
     assert report.clients == ()
-    assert read_stated_level(headers) == NEWEST
+    assert read_client_protocol_level(headers) == NEWEST
     # The CORS policy of earlier releases allows no other header.
     assert headers.keys() <= {"Accept", "Authorization", "Content-Type"}
 

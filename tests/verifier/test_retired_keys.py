@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tallystick import load_genesis
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import EpochStep
-from tallystick.network.proofs.trust import get_trust
+from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.network.proofs.verifier import verify_receipt
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.wallet.transport.trust_file import save_trust
@@ -29,7 +29,7 @@ def test_block_after_known_end_of_its_epoch_is_refused(
     certificate = make_certificate(last, FIRST.result, 0, 1, 3)
     (tmp_path / "genesis.json").write_bytes(genesis_to_json(GENESIS))
     genesis = load_genesis(tmp_path / "genesis.json")
-    get_trust(genesis).extend([EpochStep(last, FIRST.result, certificate, FIRST.members)])
+    get_shared_trust(genesis).extend([EpochStep(last, FIRST.result, certificate, FIRST.members)])
     save_trust(genesis)
 
     verdict = verify_receipt(receipt, load_genesis(tmp_path / "genesis.json"))

@@ -19,7 +19,7 @@ import pytest
 
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.genesis import genesis_from_json
-from tallystick.network.wire.keys import verify_spend, verify_vote
+from tallystick.network.wire.keys import verify_spend_signature, verify_vote
 from tallystick.network.wire.reason_codes import RejectReason
 from tests.unit.network.wire.test_keys import BORDER_CASES
 from tests.vectors.odd_signatures import vote_edge_cases
@@ -279,7 +279,7 @@ def test_verifiers_agree_on_edge_case_payer_signatures(other: JsVerifier) -> Non
         [key, digest[:-2], valid_signature],
     ]
     results = other.ask({"spend": case} for case in cases)
-    assert results == [verify_spend(*map(bytes.fromhex, case)) for case in cases]
+    assert results == [verify_spend_signature(*map(bytes.fromhex, case)) for case in cases]
     assert sum(results) == 2  # the original signature, which appears twice among the cases
 
 

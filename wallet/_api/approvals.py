@@ -99,7 +99,7 @@ class ApprovalsMixin(WalletBase):
             Denied: The token is invalid or does not permit this request.
             Unreachable: The books service did not respond.
         """
-        return await self._approvals.fetch_list(ended, limit)
+        return await self._approvals.fetch_approvals(ended, limit)
 
     async def fetch_approval(self, approval_id: str) -> ListedApproval:
         """Return one approval.
@@ -142,7 +142,9 @@ class ApprovalsMixin(WalletBase):
             (witness,) = decode(signed.raw).witnesses
             body = {"key": witness.key.hex(), "signature": witness.signature.hex()}
             try:
-                approval = await self._approvals.post_step(approval.id, "signatures", body)
+                approval = await self._approvals.post_signature_or_decline(
+                    approval.id, "signatures", body
+                )
             except DecisionUnknown as error:
                 raise OutcomeUnknown(error.message, approval.reference, hint=error.hint) from None
         return await self._submit_approval(approval, timeout_s)
@@ -163,7 +165,9 @@ class ApprovalsMixin(WalletBase):
             Denied: The token is invalid or does not permit this request.
             Unreachable: The books service could not be reached.
         """
-        return await self._approvals.post_step(approval.id, "decline", {"reason": reason})
+        return await self._approvals.post_signature_or_decline(
+            approval.id, "decline", {"reason": reason}
+        )
 
     def _approval_deadline_ms(self, transaction: Transaction, now_ms: int) -> int:
         request_until_ms = self._request_expiries.get(transaction.id)

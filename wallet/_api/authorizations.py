@@ -35,7 +35,7 @@ from tallystick.wallet.core.outcomes import (
     Reference,
     Settled,
     get_instruction,
-    mark_as_earlier,
+    mark_as_earlier_attempt,
 )
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import NotFound, NotSent, WalletError, raises_sdk_errors
@@ -87,7 +87,7 @@ class AuthorizationsMixin(WalletBase):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        await self._require_instructions("An authorization")
+        await self._require_instruction_support("An authorization")
         await self._ensure_asset_known(asset)
         payee = parse_account_id(creditor)
         now_ms = self._reference_time_ms()
@@ -102,7 +102,7 @@ class AuthorizationsMixin(WalletBase):
             capturer=payee if capturer is None else parse_account_id(capturer),
         )
         if until_ms <= now_ms:
-            return await self._earlier_outcome_after_deadline(draft, build.BAD_DEADLINE, timeout_s)
+            return await self._fetch_outcome_after_deadline(draft, build.BAD_DEADLINE, timeout_s)
         has_explicit_id = id is not None
         return await self._send_instruction(draft, has_explicit_id, timeout_s)
 
@@ -195,7 +195,7 @@ class AuthorizationsMixin(WalletBase):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        await self._require_instructions("An authorization")
+        await self._require_instruction_support("An authorization")
         target = (
             _parse_authorization_text(authorization)
             if isinstance(authorization, str)
@@ -246,7 +246,7 @@ class AuthorizationsMixin(WalletBase):
                 break
             earlier_outcome = outcome
         if earlier_outcome is not None:
-            return mark_as_earlier(earlier_outcome)
+            return mark_as_earlier_attempt(earlier_outcome)
         # The id also finds a concurrent void, which has removed the authorization from the list.
         pending_key = await self._find_key_for_request(request, void_id, timeout_s)
         return await self._resolve_pending(pending_key, ResolveAction.VOID, void_id, timeout_s)
@@ -268,7 +268,7 @@ class AuthorizationsMixin(WalletBase):
         self, authorization: Authorized, payment_id: PaymentId | str | None, timeout_s: float | None
     ) -> PendingKey:
         """Identify the authorization that a capture or void applies to."""
-        await self._require_instructions("An authorization")
+        await self._require_instruction_support("An authorization")
         if isinstance(authorization, str):
             key_or_request = _parse_authorization_text(authorization)
             if isinstance(key_or_request, PendingKey):
@@ -306,7 +306,7 @@ class AuthorizationsMixin(WalletBase):
                 self.account, parse_or_generate_id(payment_id), timeout_s
             )
             if isinstance(outcome, Proven):
-                resolved_key = await self._find_resolved_key(outcome, request)
+                resolved_key = await self._find_ended_authorization_key(outcome, request)
                 if resolved_key:
                     return resolved_key
         # An authorization that is captured between the two queries appears in the second.
@@ -327,7 +327,7 @@ class AuthorizationsMixin(WalletBase):
             )
         return extract_pending_key(open_authorizations[0].outcome)
 
-    async def _find_resolved_key(
+    async def _find_ended_authorization_key(
         self, outcome: Proven, request: PaymentRequest
     ) -> PendingKey | None:
         """Return the authorization that an earlier transaction ended, if it answers `request`."""

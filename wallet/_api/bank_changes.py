@@ -364,7 +364,7 @@ class BankChangesMixin(WalletBase):
 
     async def _fetch_bank_entries(self) -> tuple[BankEntry, ...]:
         """Return the entries of the proven `banks` record. Raises `NotSent` below `LEVEL`."""
-        await self._require_instructions("Changing a bank or an asset", LEVEL)
+        await self._require_instruction_support("Changing a bank or an asset", LEVEL)
         return decode_banks((await self._fetch_record("banks")).value)
 
     def _resolve_bank(self, name_or_id: str | int, entries: Sequence[BankEntry]) -> ParticipantId:

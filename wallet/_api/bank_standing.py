@@ -90,10 +90,10 @@ class BankStandingMixin(WalletBase):
         if isinstance(outcome, Rejected) and outcome.reason is RejectReason.DECLINED:
             with suppress(WalletError, TimeoutError):  # the outcome is final without its cause
                 async with asyncio.timeout(EXPLANATION_TIMEOUT_S):
-                    return await self._find_decline(outcome)
+                    return await self._find_bank_causing_decline(outcome)
         return None
 
-    async def _find_decline(self, outcome: Rejected) -> BankDecline | None:
+    async def _find_bank_causing_decline(self, outcome: Rejected) -> BankDecline | None:
         """Return the first bank, payers' before payees', whose status explains the decline."""
         height = outcome.receipt.outcome.height
         # The cache lets a batch of declined payments share one request.
@@ -126,11 +126,13 @@ class BankStandingMixin(WalletBase):
         return None
 
     async def _list_banks(self) -> tuple[BankEntry, ...]:
-        return list_bank_entries(self.network.genesis, await self._fetch_newer_record("banks"))
+        return list_bank_entries(
+            self.network.genesis, await self._fetch_record_if_supported("banks")
+        )
 
     async def _fetch_standing(self, entry: BankEntry) -> BankStanding:
         bank_id = ParticipantId(entry.id)
-        recovery = decode_recovery(await self._fetch_newer_record(f"recovery/{bank_id}"))
+        recovery = decode_recovery(await self._fetch_record_if_supported(f"recovery/{bank_id}"))
         time_ms = self.checker.time_ms
         endorser = recovery.get_endorser(time_ms)
         return BankStanding(
@@ -146,7 +148,7 @@ class BankStandingMixin(WalletBase):
             endorser=None if endorser is None else AccountId(endorser.account),
         )
 
-    async def _fetch_newer_record(self, name: str) -> bytes | None:
+    async def _fetch_record_if_supported(self, name: str) -> bytes | None:
         """Return a record's value, or None if it does not exist or the nodes predate it."""
         try:
             return (await self._fetch_record(name)).value

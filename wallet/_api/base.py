@@ -170,7 +170,7 @@ class WalletBase:
         except WalletError:
             self.terms = self.terms.with_assets([asset])
 
-    async def _require_instructions(self, feature: str, level: int = build.LEVEL) -> None:
+    async def _require_instruction_support(self, feature: str, level: int = build.LEVEL) -> None:
         """Raise `NotSent` if every responding node reports a protocol level below `level`.
 
         One node's word for a sufficient level is enough, because validators check it again.
@@ -198,7 +198,7 @@ class WalletBase:
 
     async def _require_asset(self, feature: str, asset: str) -> None:
         """Raise `NotSent` for an unknown asset, whose record would look like an empty one."""
-        await self._require_instructions(feature, queue_builder.LEVEL)
+        await self._require_instruction_support(feature, queue_builder.LEVEL)
         await self._ensure_asset_known(asset)
         with convert_refusals():
             self.terms.known_asset(asset)
@@ -226,7 +226,7 @@ class WalletBase:
             raise NotFound("No server has a receipt for this payment.")
         return indexed_outcome
 
-    async def _earlier_outcome_after_deadline(
+    async def _fetch_outcome_after_deadline(
         self, draft: Transaction, error_message: str, timeout_s: float | None
     ) -> Outcome:
         """Return the earlier outcome of a payment whose deadline has passed, and send nothing.

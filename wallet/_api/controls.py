@@ -84,7 +84,7 @@ class ControlsMixin(WalletBase):
         """
         await self._ensure_asset_known(asset)
         with convert_refusals():
-            draft = control_builder.build_restrict(
+            draft = control_builder.build_restrict_transaction(
                 self.terms,
                 account=self.account,
                 holder=parse_account_id(holder),
@@ -135,7 +135,7 @@ class ControlsMixin(WalletBase):
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         with convert_refusals():
-            draft = control_builder.build_restrict(
+            draft = control_builder.build_restrict_transaction(
                 self.terms,
                 account=self.account,
                 holder=parse_account_id(holder),
@@ -269,7 +269,7 @@ class ControlsMixin(WalletBase):
         """
         await self._ensure_asset_known(asset)
         with convert_refusals():
-            return control_builder.build_seize(
+            return control_builder.build_seize_transaction(
                 self.terms,
                 account=self.account,
                 holder=parse_account_id(holder),
@@ -337,7 +337,7 @@ class ControlsMixin(WalletBase):
         else:
             digest = self.digester.digest(target)
         with convert_refusals():
-            draft = hold_builder.build_attest(
+            draft = hold_builder.build_attest_transaction(
                 self.terms,
                 account=self.account,
                 payment=TxDigest(parse_hash(digest, "the digest")),

@@ -42,7 +42,7 @@ from tallystick.wallet.core.outcomes import (
     Rejected,
     Settled,
     get_instruction,
-    mark_as_earlier,
+    mark_as_earlier_attempt,
 )
 from tallystick.wallet.errors import Archived, NotFound, NotSent, OutcomeUnknown, Unreachable
 from tallystick.wallet.payment_requests.request_payer import (
@@ -105,13 +105,13 @@ class DealsMixin(WalletBase):
         for attempt in range(len(attempts), ATTEMPTS_MAX + 1):
             earlier_outcome = self._find_earlier_commitment(deal_terms, attempts, again, now_ms)
             if earlier_outcome is not None:
-                return mark_as_earlier(earlier_outcome)
+                return mark_as_earlier_attempt(earlier_outcome)
             if attempt == ATTEMPTS_MAX:
                 break
             if is_past_deadline:
                 detail = "the deal's deadline has passed; agree on a new one with the counterparty"
                 raise NotSent(RejectReason.SETTLE_BY_PASSED, detail)
-            outcome = await self._commit_once(deal_terms, attempt, now_ms, timeout_s)
+            outcome = await self._send_commit_attempt(deal_terms, attempt, now_ms, timeout_s)
             if not (isinstance(outcome, Rejected | Expired) and has_failed_earlier(outcome)):
                 return outcome
             attempts.append(outcome)
@@ -158,7 +158,7 @@ class DealsMixin(WalletBase):
             derived_id = cancellation_id(deal_terms, self.terms)
             earlier_outcome = await self.used_ids.outcome_ever(self.account, derived_id, timeout_s)
             if isinstance(earlier_outcome, Proven):
-                return mark_as_earlier(earlier_outcome)
+                return mark_as_earlier_attempt(earlier_outcome)
             matching_attempts = self._filter_same_terms(deal_terms, attempts)
             cancelled_attempts = [side for side in matching_attempts if _is_cancelled(side)]
             last_attempt = _last_attempt(cancelled_attempts or matching_attempts or attempts)
@@ -251,7 +251,7 @@ class DealsMixin(WalletBase):
             payers = " and ".join(payer.hex() for payer in deal.payers)
             detail = f"account {self.account.hex()} does not pay in this deal; {payers} do"
             raise NotSent(RejectReason.BAD_FIELD, detail)
-        await self._require_instructions("A deal")
+        await self._require_instruction_support("A deal")
         for asset in {leg.asset for leg in deal.legs}:
             await self._ensure_asset_known(asset)
         to_wire_legs(deal, self.terms)
@@ -269,7 +269,9 @@ class DealsMixin(WalletBase):
             payment_id = attempt_id(deal, attempt)
             outcome = await self.used_ids.outcome_ever(self.account, payment_id, timeout_s)
             if isinstance(outcome, NoOutcome):
-                if complete and not (outcome.ever or self._is_recent(_last_attempt(attempts))):
+                if complete and not (
+                    outcome.ever or self._is_within_id_retention(_last_attempt(attempts))
+                ):
                     message = "No reachable server can tell whether this deal was committed"
                     raise Unreachable(message, hint=HISTORY_UNAVAILABLE_HINT)
                 break
@@ -284,7 +286,7 @@ class DealsMixin(WalletBase):
                 break
         return attempts
 
-    def _is_recent(self, attempt: ReceiptOutcome | None) -> bool:
+    def _is_within_id_retention(self, attempt: ReceiptOutcome | None) -> bool:
         """Return whether even pruned nodes still know every id that was used after an attempt."""
         if attempt is None or attempt.receipt is None:
             return False
@@ -330,7 +332,7 @@ class DealsMixin(WalletBase):
         )
         raise NotSent(reason, detail, hint=get_advice(reason, None))
 
-    async def _commit_once(
+    async def _send_commit_attempt(
         self, deal: Deal, attempt: int, now_ms: int, timeout_s: float | None
     ) -> Outcome:
         """Send one attempt to commit to a deal, and return its outcome once it is ordered."""

@@ -20,7 +20,7 @@ from tallystick.network.proofs.governance_records import (
     RoleRecord,
     TierRecord,
     decode_limits,
-    required_author,
+    required_limits_endorser,
 )
 from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -59,7 +59,7 @@ from tallystick.wallet.errors import Archived, Denied, NotFound, NotSent, Unreac
 from tallystick.wallet.reads.controls import read_controls
 from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
 from tallystick.wallet.submission.retry import Wait
-from tallystick.wallet.transport.network_file import read_bounded
+from tallystick.wallet.transport.network_file import read_size_limited_file
 
 T = TypeVar("T")
 
@@ -133,7 +133,7 @@ class GovernanceMixin(WalletBase):
             )
         state = await self._fetch_governance_state(accounts)
         with convert_refusals():
-            parts = ChangePlanner(self.banks, self.terms, entries).build_parts(state)
+            parts = ChangePlanner(self.banks, self.terms, entries).build_change_items(state)
             if self.network.confidential:
                 check_tiers_stay_private(parts, state)
             sender = find_required_signer(parts, genesis, state, self.own_account)
@@ -258,7 +258,7 @@ class GovernanceMixin(WalletBase):
         if (await self.level()).level < two_approvals.LEVEL:
             return False
         signing_keys = [witness.key for witness in transaction.witnesses] or sender.keys
-        return not await two_approvals.are_keys_trusted(
+        return not await two_approvals.can_keys_approve_alone(
             transaction,
             signing_keys,
             is_root=sender.serial == 0,
@@ -306,7 +306,7 @@ class GovernanceMixin(WalletBase):
         if ready.enough:
             await wait_for_lagging_nodes(self.endpoints, ready.level - 1)
         with convert_refusals():
-            transaction = tx_builder.build_raise_level(
+            transaction = tx_builder.build_protocol_upgrade(
                 self.terms,
                 account=self.account,
                 ready=ready,
@@ -351,7 +351,7 @@ class GovernanceMixin(WalletBase):
         if author is None:
             return None
         outgoing_author = await self._fetch_record_value(f"{key_prefix}/{OUTGOING_AUTHOR}", ROLE)
-        return required_author(author, outgoing_author, self.checker.time_ms)
+        return required_limits_endorser(author, outgoing_author, self.checker.time_ms)
 
     async def _has_endorsed(self, endorser: bytes, transaction: Transaction) -> bool:
         if endorser == NO_ACCOUNT:
@@ -398,7 +398,7 @@ class GovernanceMixin(WalletBase):
         bank = (await self.balance()).participant if for_bank else None
         state = await self._fetch_policy_state(accounts, bank, keys)
         with convert_refusals():
-            parts = planner.build_parts(state)
+            parts = planner.build_change_items(state)
             limit_sets = planner.build_limit_sets(state)
             if for_bank:
                 parts = replace(parts, roles=planner.build_bank_roles(state))
@@ -485,4 +485,4 @@ class GovernanceMixin(WalletBase):
 def _load_change_entries(source: ChangeSource) -> tuple[Entry, ...]:
     if isinstance(source, Mapping):
         return parse_entries(source)
-    return read_entries(read_bounded(Path(source), FILE_BYTES_MAX + 1))
+    return read_entries(read_size_limited_file(Path(source), FILE_BYTES_MAX + 1))

@@ -258,7 +258,7 @@ class HoldsMixin(WalletBase):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        return await self._submit_ruling(payment, Ruling.LET_GO, id, timeout_s)
+        return await self._submit_hold_decision(payment, Ruling.LET_GO, id, timeout_s)
 
     async def deny(
         self,
@@ -291,7 +291,7 @@ class HoldsMixin(WalletBase):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        return await self._submit_ruling(payment, Ruling.DENY, id, timeout_s)
+        return await self._submit_hold_decision(payment, Ruling.DENY, id, timeout_s)
 
     async def cancel(
         self,
@@ -325,7 +325,7 @@ class HoldsMixin(WalletBase):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        return await self._submit_ruling(payment, Ruling.CANCEL, id, timeout_s)
+        return await self._submit_hold_decision(payment, Ruling.CANCEL, id, timeout_s)
 
     async def set_reviewers(
         self,
@@ -368,7 +368,7 @@ class HoldsMixin(WalletBase):
         for asset in dual_approval_above or {}:
             await self._ensure_asset_known(asset)
         with convert_refusals():
-            draft = waiting.build_appoint(
+            draft = waiting.build_reviewer_appointment(
                 self.terms,
                 account=self.account,
                 deciders=[parse_account_id(reviewer) for reviewer in reviewers],
@@ -441,7 +441,7 @@ class HoldsMixin(WalletBase):
         """
         self._check_open()
         with convert_refusals():
-            draft = waiting.build_attest(
+            draft = waiting.build_attest_transaction(
                 self.terms,
                 account=self.account,
                 payment=parse_digest(payment),
@@ -485,7 +485,7 @@ class HoldsMixin(WalletBase):
     end_of = wait_for_outcome
     let_go = release
 
-    async def _submit_ruling(
+    async def _submit_hold_decision(
         self,
         payment: Waiting,
         ruling: Ruling,
@@ -501,7 +501,7 @@ class HoldsMixin(WalletBase):
                 pending_key, _ACTIONS[ruling], parse_or_generate_id(payment_id), timeout_s
             )
         with convert_refusals():
-            draft = waiting.build_decide(
+            draft = waiting.build_hold_decision(
                 self.terms,
                 account=self.account,
                 payment=digest,

@@ -77,8 +77,8 @@ class InstructionsMixin(WalletBase):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        await self._require_instructions("A split payment")
-        return await self._pay_shares(split, asset, id, review_until, timeout_s=timeout_s)
+        await self._require_instruction_support("A split payment")
+        return await self._send_split_payment(split, asset, id, review_until, timeout_s=timeout_s)
 
     async def redeem(
         self,
@@ -108,9 +108,9 @@ class InstructionsMixin(WalletBase):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        await self._require_instructions("A redemption")
+        await self._require_instruction_support("A redemption")
         await self._ensure_asset_known(asset)
-        draft = build.build_redeem(
+        draft = build.build_redeem_transaction(
             self.terms,
             account=self.account,
             amount=amount,
@@ -122,7 +122,7 @@ class InstructionsMixin(WalletBase):
             draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
         )
 
-    async def _pay_shares(
+    async def _send_split_payment(
         self,
         split: Split,
         asset: str,
@@ -152,7 +152,7 @@ class InstructionsMixin(WalletBase):
             payload_root=payload_root,
         )
         if until_ms is not None and until_ms <= now_ms:
-            return await self._earlier_outcome_after_deadline(draft, build.BAD_DEADLINE, timeout_s)
+            return await self._fetch_outcome_after_deadline(draft, build.BAD_DEADLINE, timeout_s)
         return await self._send_instruction(draft, payment_id is not None, timeout_s, wait, keep)
 
     async def _send_instruction(
@@ -193,7 +193,7 @@ class InstructionsMixin(WalletBase):
         amount_minor = amount_minor or pending.amount_minor
         for attempt in range(ATTEMPTS_MAX):
             derived_id = build.derive_resolve_id(pending, action, amount_minor, attempt)
-            draft = build.build_resolve(
+            draft = build.build_resolve_transaction(
                 self.terms,
                 pending,
                 action,

@@ -159,12 +159,12 @@ class PaymentRequestsMixin(WalletBase):
                 reference=reference,
             )
             if capture != "automatic" or split is not None:
-                request = self._upgrade_request(
+                request = self._add_capture_or_split_terms(
                     request, _capture_window_s(capture, capture_within), split
                 )
             return self.register_request(request)
 
-    def _upgrade_request(
+    def _add_capture_or_split_terms(
         self, base_request: PaymentRequest, capture_s: int, split: Split | None
     ) -> PaymentRequest2:
         """Turn a plain request into one for an authorization, or for a signed split."""
@@ -287,7 +287,7 @@ class PaymentRequestsMixin(WalletBase):
         self._parse_and_check_request(payment_request)
         await self.badges.check(payment_request.badge, timeout_s)
         if isinstance(payment_request, PaymentRequest2) and payment_request.split:
-            await self._require_instructions("A split payment")
+            await self._require_instruction_support("A split payment")
             await check_split_signer(self.endpoints, self.checker, payment_request, timeout_s)
         return payment_request
 
@@ -549,7 +549,9 @@ class PaymentRequestsMixin(WalletBase):
     async def _check_payable(self, capture: str, split: Split | None) -> None:
         """Raise `NotSent` if the network's protocol level is too low to pay such a request."""
         if capture == "manual" or split is not None:
-            await self._require_instructions("Manual capture" if split is None else "A split")
+            await self._require_instruction_support(
+                "Manual capture" if split is None else "A split"
+            )
 
     def sign_payee_credential(
         self,

@@ -417,7 +417,7 @@ class QueriesMixin(WalletBase):
             Unreachable: No node responded.
         """
         self._check_open()
-        return build_network_level(await self.status(), await self._fetch_current_members())
+        return build_network_level(await self.status(), await self._fetch_current_validators())
 
     async def list_outdated_clients(self, level: int) -> OutdatedClients:
         """Return the recent clients of the nodes and books that may not understand a level.
@@ -459,7 +459,7 @@ class QueriesMixin(WalletBase):
         """
         self._check_open()
         responses, failure_reasons = await collect_readiness(self.endpoints, level)
-        members = await self._fetch_current_members()
+        members = await self._fetch_current_validators()
         terms = self.terms
         return verify_readiness(
             level,
@@ -473,7 +473,7 @@ class QueriesMixin(WalletBase):
 
     ready = collect_readiness
 
-    async def _fetch_current_members(self) -> MemberSet:
+    async def _fetch_current_validators(self) -> MemberSet:
         """Return the certified validator set of the current epoch."""
         await self.reader.record("members")
         return self.reader.members

@@ -98,7 +98,7 @@ class QueuesMixin(WalletBase):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        await self._require_instructions("A queued payment", LEVEL)
+        await self._require_instruction_support("A queued payment", LEVEL)
         await self._ensure_asset_known(asset)
         now_ms = self._reference_time_ms()
         earliest_ms = 0 if earliest is None else to_deadline_ms(earliest, now_ms)
@@ -128,7 +128,7 @@ class QueuesMixin(WalletBase):
         )
         if latest_ms <= now_ms:
             refusal = "the latest time has already passed; nothing was sent"
-            return await self._earlier_outcome_after_deadline(draft, refusal, timeout_s)
+            return await self._fetch_outcome_after_deadline(draft, refusal, timeout_s)
         return await self._send_instruction(draft, id is not None, timeout_s, wait, keep)
 
     async def queue(self, asset: str, *, bank: int | None = None) -> PaymentQueue:
@@ -213,7 +213,7 @@ class QueuesMixin(WalletBase):
             OutcomeUnknown: The change may still take effect. Repeat the call.
         """
         new_priority = parse_priority(priority)
-        return await self._manage_queue(
+        return await self._send_queue_change(
             payment, QueueAction.SET_PRIORITY, id, timeout_s, new_priority
         )
 
@@ -239,7 +239,7 @@ class QueuesMixin(WalletBase):
             NotFound: The payment is unknown.
             OutcomeUnknown: The change may still take effect. Repeat the call.
         """
-        return await self._manage_queue(payment, QueueAction.MOVE_TO_FRONT, id, timeout_s)
+        return await self._send_queue_change(payment, QueueAction.MOVE_TO_FRONT, id, timeout_s)
 
     async def move_to_end(
         self,
@@ -263,9 +263,9 @@ class QueuesMixin(WalletBase):
             NotFound: The payment is unknown.
             OutcomeUnknown: The change may still take effect. Repeat the call.
         """
-        return await self._manage_queue(payment, QueueAction.MOVE_TO_END, id, timeout_s)
+        return await self._send_queue_change(payment, QueueAction.MOVE_TO_END, id, timeout_s)
 
-    async def _manage_queue(
+    async def _send_queue_change(
         self,
         payment: Queued,
         action: QueueAction,

@@ -98,8 +98,8 @@ class ReservedFundsMixin(WalletBase):
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
-        await self._require_instructions("recalling a payment", RECALL_LEVEL)
-        draft = instruction_builder.build_resolve(
+        await self._require_instruction_support("recalling a payment", RECALL_LEVEL)
+        draft = instruction_builder.build_resolve_transaction(
             self.terms,
             _build_pending_key(payment),
             ResolveAction.DENY,

@@ -196,7 +196,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         record = await self._fetch_record(f"recovery/{bank_id}")
         proposal = decode_recovery(record.value).proposal
         if proposal is None:
-            completion = None if id is None else await self._find_completion(bank_id, id)
+            completion = None if id is None else await self._find_completed_recovery(bank_id, id)
             if completion is not None:
                 return completion
             detail = f"no recovery of the root keys of {bank} is open; nothing was sent"
@@ -210,7 +210,9 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         )
         return await self._submit_change(draft, id, timeout_s)
 
-    async def _find_completion(self, bank: int, payment_id: PaymentId | str) -> Settled | None:
+    async def _find_completed_recovery(
+        self, bank: int, payment_id: PaymentId | str
+    ) -> Settled | None:
         """Return the outcome of an earlier call with this id, which consumed the proposal."""
         governor = await self._fetch_governor()
         with suppress(NotFound, Archived):

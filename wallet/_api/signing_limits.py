@@ -5,7 +5,7 @@ The ledger's rule is in `tallystick.network.proofs.signing_limits`.
 
 from tallystick.network.proofs.signing_limits import (
     debit_totals,
-    decode_usages,
+    decode_limit_usages,
     find_signing_limit_error,
 )
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -57,7 +57,7 @@ class SigningLimitsMixin(WalletBase):
                 level is too low.
             Unreachable: No node responded.
         """
-        await self._require_instructions("A signing limit", LEVEL)
+        await self._require_instruction_support("A signing limit", LEVEL)
         for asset in limits:
             await self._ensure_asset_known(asset)
         with convert_refusals():
@@ -97,7 +97,7 @@ class SigningLimitsMixin(WalletBase):
             Unreachable: No node responded.
         """
         account_id = self.account if account is None else parse_account_id(account)
-        usages = decode_usages(await self._fetch_signing_limits(account_id))
+        usages = decode_limit_usages(await self._fetch_signing_limits(account_id))
         for asset in usages:
             await self._ensure_asset_known(asset)
         return tuple(build_allowance(usage, self.terms, self.now_ms()) for usage in usages.values())

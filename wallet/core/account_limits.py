@@ -98,13 +98,13 @@ class RuleUsage:
     @property
     def subject(self) -> str:
         """What the row measures, such as "amount sent per customer in 31 days"."""
-        from tallystick.contracts.aml.explanations import format_subject
+        from tallystick.contracts.aml.explanations import format_row_measure
 
         measure = _find_measure(self.measure)
         period = Period.__members__.get(self.period.upper())
         if measure is None or period is None:
             return f"{self.measure} per {self.period}"
-        return format_subject(measure, period, self.per_customer)
+        return format_row_measure(measure, period, self.per_customer)
 
 
 @dataclass(frozen=True, slots=True)

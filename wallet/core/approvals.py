@@ -16,7 +16,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.keys import normalize_low_s, verify_spend
+from tallystick.network.wire.keys import normalize_low_s, verify_spend_signature
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Transaction, Witness
 from tallystick.network.wire.transactions.codec import decode, encode
@@ -142,7 +142,7 @@ def add_signature(approval: Approval, key: bytes, signature: bytes) -> Approval:
             f"key {key.hex()} is not one of the keys that may approve this transaction",
         )
     signature = normalize_low_s(signature)
-    if not verify_spend(key, approval.digest, signature):
+    if not verify_spend_signature(key, approval.digest, signature):
         raise Refused(RejectReason.BAD_SIGNATURE, f"the signature of key {key.hex()} is invalid")
     signatures_by_key = dict(approval.signatures)
     signatures_by_key[key] = signature
@@ -195,7 +195,7 @@ def sign_and_verify(signer: Signer, digest: TxDigest, subject: Transaction) -> b
     such as a payee credential. Raises `NotSent` if the signature is invalid.
     """
     signature = normalize_low_s(signer.sign(digest, subject))
-    if not verify_spend(signer.key, digest, signature):
+    if not verify_spend_signature(signer.key, digest, signature):
         raise Refused(
             RejectReason.BAD_SIGNATURE,
             f"the signer returned an invalid signature for key {signer.key.hex()}; it must sign "
@@ -204,7 +204,7 @@ def sign_and_verify(signer: Signer, digest: TxDigest, subject: Transaction) -> b
     return signature
 
 
-def from_signed_transaction(transaction: Transaction, digester: Digester) -> Approval:
+def approval_from_signed(transaction: Transaction, digester: Digester) -> Approval:
     """Wrap an already signed transaction in a complete approval, so that it can be resubmitted from
     a file.
     """

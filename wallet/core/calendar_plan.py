@@ -177,7 +177,7 @@ def resolve_time_zone(name: str) -> "ZoneInfo":
         matches = [key for key in zone_keys if key.casefold().endswith(f"/{normalized_name}")]
     zones = [ZoneInfo(key) for key in matches]
     # Several matches are acceptable if they are aliases of one zone.
-    if len({_sample_offsets(zone) for zone in zones}) != 1:
+    if len({_sample_utc_offsets(zone) for zone in zones}) != 1:
         examples = " or ".join(matches or ("Europe/Berlin", "America/New_York"))
         raise _bad_field_error(
             f"{name!r} is not a known time zone; use an IANA name such as {examples}"
@@ -185,7 +185,7 @@ def resolve_time_zone(name: str) -> "ZoneInfo":
     return zones[0]
 
 
-def _sample_offsets(zone: "ZoneInfo") -> tuple[timedelta | None, ...]:
+def _sample_utc_offsets(zone: "ZoneInfo") -> tuple[timedelta | None, ...]:
     """Return a zone's offsets over one year, which are the same for all names of one place."""
     return tuple(datetime(2030, month, 15, tzinfo=zone).utcoffset() for month in range(1, 13))
 

@@ -188,8 +188,8 @@ def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
         if earlier_name in row and name in row:
             message = f"{earlier_name} is an earlier name of {name}: remove one of them"
             raise_line_error(lines.get(earlier_name, 0), message)
-    row = _rename_earlier_fields(row)
-    lines = _rename_earlier_fields(lines)
+    row = _rename_legacy_fields(row)
+    lines = _rename_legacy_fields(lines)
     entry = Entry(table, {name: _to_text(value) for name, value in row.items()}, lines)
     for name, value in row.items():
         if name not in FIELDS[table]:
@@ -210,7 +210,7 @@ def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
     return entry
 
 
-def _rename_earlier_fields(fields: Mapping[str, T]) -> Mapping[str, T]:
+def _rename_legacy_fields(fields: Mapping[str, T]) -> Mapping[str, T]:
     return {EARLIER_FIELD_NAMES.get(name, name): value for name, value in fields.items()}
 
 

@@ -77,10 +77,10 @@ def encode_score_rule(entry: Entry, current_limit: int | None) -> int:
         high_points = parse_basis_points(entry, "fraud_score")
     holds_high_score = current_rule.high_waits
     if "high_score" in values:
-        holds_high_score = _is_wait_action(entry, "high_score", alternative="note")
+        holds_high_score = _is_hold_action(entry, "high_score", alternative="note")
     holds_missing_score = current_rule.none_waits
     if "no_score" in values:
-        holds_missing_score = _is_wait_action(entry, "no_score", alternative="pass")
+        holds_missing_score = _is_hold_action(entry, "no_score", alternative="pass")
     timeout_ms = (
         _parse_score_timeout_ms(entry) if "score_within" in values else current_rule.within_ms
     )
@@ -104,7 +104,7 @@ def parse_basis_points(entry: Entry, name: str) -> int:
     return points
 
 
-def _is_wait_action(entry: Entry, name: str, alternative: str) -> bool:
+def _is_hold_action(entry: Entry, name: str, alternative: str) -> bool:
     """Parse a fraud score action from a change file, and return whether it is `wait`, which holds
     the payment for review.
 
@@ -171,7 +171,7 @@ class ChangePlanner:
         )
         return {*tiers, *holders} - {AccountId(NO_ACCOUNT)}
 
-    def build_parts(self, state: GovernanceState) -> ChangeParts:
+    def build_change_items(self, state: GovernanceState) -> ChangeParts:
         """Return the limits, tiers, assets and roles that the change file sets. Raises `Refused`
         with the line number and cause if an entry is invalid for this network.
         """

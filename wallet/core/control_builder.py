@@ -117,7 +117,7 @@ def build_link_customer(
 
 
 @raises_sdk_errors
-def build_restrict(
+def build_restrict_transaction(
     terms: Terms,
     *,
     account: AccountId,
@@ -155,7 +155,7 @@ def build_restrict(
 
 
 @raises_sdk_errors
-def build_seize(
+def build_seize_transaction(
     terms: Terms,
     *,
     account: AccountId,

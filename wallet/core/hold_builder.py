@@ -89,7 +89,7 @@ def build_payment(
 
 
 @raises_sdk_errors
-def build_decide(
+def build_hold_decision(
     terms: Terms,
     *,
     account: AccountId,
@@ -127,7 +127,7 @@ def build_decide(
 
 
 @raises_sdk_errors
-def build_appoint(
+def build_reviewer_appointment(
     terms: Terms,
     *,
     account: AccountId,
@@ -166,7 +166,7 @@ def build_appoint(
 
 
 @raises_sdk_errors
-def build_attest(
+def build_attest_transaction(
     terms: Terms,
     *,
     account: AccountId,

@@ -106,7 +106,7 @@ def build_instruction(
 
 
 @raises_sdk_errors
-def build_resolve(
+def build_resolve_transaction(
     terms: Terms,
     pending: PendingKey,
     action: ResolveAction,
@@ -140,7 +140,7 @@ def build_resolve(
 
 
 @raises_sdk_errors
-def build_redeem(
+def build_redeem_transaction(
     terms: Terms,
     *,
     account: AccountId,

@@ -21,9 +21,9 @@ from tallystick.network.proofs.payment_details import (
     Action,
     Payment,
     PaymentFields,
-    decode_action,
     decode_legs_by_side,
     decode_payment,
+    decode_pending_action,
     extract_legs,
 )
 from tallystick.network.proofs.payment_events import decode_payment_event
@@ -212,7 +212,7 @@ class Proven(Told, PaymentFields):
         """What the transaction does to a pending payment: "capture", "void", "release", "deny" or
         "cancel". None for other transactions.
         """
-        return decode_action(self._signed)
+        return decode_pending_action(self._signed)
 
     @property
     def _transaction(self) -> Transaction | None:
@@ -501,7 +501,7 @@ def get_instruction(outcome: Told) -> Instruction | None:
     return signed if isinstance(signed, Instruction) else None
 
 
-def mark_as_earlier(outcome: T) -> T:
+def mark_as_earlier_attempt(outcome: T) -> T:
     """Return a copy of an outcome flagged as the result of an earlier attempt, so that the caller
     knows that the current call paid nothing.
 
@@ -526,5 +526,5 @@ def headroom_minor(outcome: Outcome) -> int | None:
     return min((finding.headroom_minor for finding in outcome.findings), default=None)
 
 
-before = mark_as_earlier
+before = mark_as_earlier_attempt
 """The name under which earlier releases export it."""

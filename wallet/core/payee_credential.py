@@ -19,7 +19,7 @@ from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.keys import verify_spend
+from tallystick.network.wire.keys import verify_spend_signature
 from tallystick.network.wire.membership import Name
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import is_valid_name
@@ -155,7 +155,7 @@ def has_enough_signatures(badge: PayeeCredential, root: RootKeys, digester: Dige
         key
         for key in root.keys
         for signature in badge.signatures
-        if verify_spend(key, digest, signature)
+        if verify_spend_signature(key, digest, signature)
     }
     return len(signers) >= root.threshold
 

@@ -88,25 +88,25 @@ def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
         tables = read_tables(content, encoding)
         candidates = [(table, header) for table in tables if (header := _find_header(table))]
     except Refused as error:
-        return _build_invalid_file(error.detail)
+        return _build_file_error_result(error.detail)
     if not candidates:
         message = "no header row with the required columns name and account was found"
-        return _build_invalid_file(message)
+        return _build_file_error_result(message)
     table, header = candidates[0]
     if len(candidates) > 1 and table.is_grid:
         names = ", ".join(repr(sheet.name) for sheet, _ in candidates)
         message = f"{len(candidates)} sheets have payees, {names}: save each as a separate file"
-        return _build_invalid_file(message)
+        return _build_file_error_result(message)
     try:
         file = _read_rows(table, header)
     except Refused as error:
-        return _build_invalid_file(error.detail)
+        return _build_file_error_result(error.detail)
     if isinstance(table, TextTable) and table.is_encoding_assumed:
         return _check_name_encoding(file)
     return file
 
 
-def _build_invalid_file(message: str) -> PayeeFile:
+def _build_file_error_result(message: str) -> PayeeFile:
     """Return a result without payees, whose only error applies to the whole file."""
     return PayeeFile(errors=(LineError(0, "", 0, message),))
 

@@ -165,7 +165,7 @@ class Header:
         return any(name and name not in KNOWN for name in self.names)
 
     @cached_property
-    def cells_min(self) -> int:
+    def min_cell_count(self) -> int:
         """Minimum number of cells in a row."""
         return max(self.positions[name] for name in REQUIRED) + 1
 
@@ -287,7 +287,7 @@ def find_row_error(header: Header, cells: Sequence[str], *, is_grid: bool = Fals
     # that column.
     if count > width and (header.has_other_columns or has_extra_data):
         return f"{count_text}; a comma or semicolon inside a field needs quotes around it"
-    if count < header.cells_min and not is_grid:
+    if count < header.min_cell_count and not is_grid:
         return count_text
     if unnamed_cells:
         return (

@@ -28,7 +28,7 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.keys import verify_spend
+from tallystick.network.wire.keys import verify_spend_signature
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.network.wire.transactions import (
@@ -373,7 +373,8 @@ def find_terms_error(request: PaymentRequest2) -> str | None:
         return "the shares of the split do not add up to the requested amount"
     has_valid_lengths = len(request.key) == 33 and len(request.signature) == 64
     if not (
-        has_valid_lengths and verify_spend(request.key, request.split_digest, request.signature)
+        has_valid_lengths
+        and verify_spend_signature(request.key, request.split_digest, request.signature)
     ):
         return "the split was changed after the payee signed it; ask the payee for a new request"
     return None

@@ -11,7 +11,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.payment_columns import REQUIRED, Header, find_header, has_payments
 from tallystick.wallet.tabular.csv_reader import read_text_tables
-from tallystick.wallet.tabular.ods_reader import is_open_document, read_ods_sheets
+from tallystick.wallet.tabular.ods_reader import is_ods_archive, read_ods_sheets
 from tallystick.wallet.tabular.rows import Table
 from tallystick.wallet.tabular.xlsx_reader import OLE_SIGNATURE, ZIP_SIGNATURE, read_xlsx_sheets
 from tallystick.wallet.tabular.zip_parts import (
@@ -81,7 +81,7 @@ def _read_sheets(content: bytes) -> Sequence[Table]:
         archive = open_workbook_archive(content)
     except CORRUPT_FILE_ERRORS:
         raise invalid_workbook_error() from None
-    return read_ods_sheets(archive) if is_open_document(archive) else read_xlsx_sheets(archive)
+    return read_ods_sheets(archive) if is_ods_archive(archive) else read_xlsx_sheets(archive)
 
 
 def _find_sheet(sheet: str, tables: Sequence[Table]) -> Table:

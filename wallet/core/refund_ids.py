@@ -43,6 +43,6 @@ def unkeyed_label(position: str, name: str) -> bytes:
     return (_UNKEYED + refund_label(position, name, b""))[:LABEL_BYTES]
 
 
-def is_keyed(label: bytes) -> bool:
+def is_keyed_refund_label(label: bytes) -> bool:
     """Return whether a label is that of a named refund and was not made by `unkeyed_label`."""
     return any(label) and not label.startswith(_UNKEYED)

@@ -31,7 +31,7 @@ def retry_id_text(id_text: str, payment_id: PaymentId, attempt: int) -> str:
         return id_text
     text = plain(id_text)
     if (
-        not _is_reference(text, payment_id)
+        not _is_reference_for_id(text, payment_id)
         or len(f"{text}{_RETRY_SUFFIX}{ATTEMPTS_MAX}") > REFERENCE_LENGTH_MAX
     ):
         text = payment_id.hex()  # canonical form, since hex may be uppercase or start with 0x
@@ -64,7 +64,7 @@ def iter_retry_ids(id_text: str, payment_id: PaymentId) -> Iterator[PaymentId]:
     """
     attempts_done = 0
     match = _RETRY_ID_PATTERN.fullmatch(plain(id_text))
-    if match and _is_reference(match.group(), payment_id):
+    if match and _is_reference_for_id(match.group(), payment_id):
         # Continue from this retry's number, with the original payment's id.
         id_text = match[1].strip()
         attempts_done = int(match[2])
@@ -76,7 +76,7 @@ def iter_retry_ids(id_text: str, payment_id: PaymentId) -> Iterator[PaymentId]:
         yield parse_id(retry_id_text(id_text, payment_id, attempt))
 
 
-def _is_reference(text: str, payment_id: PaymentId) -> bool:
+def _is_reference_for_id(text: str, payment_id: PaymentId) -> bool:
     try:
         return id_from_reference(text) == payment_id
     except Refused:

@@ -15,7 +15,7 @@ LEVEL: Final = 7
 """The first protocol level at which an account cannot vouch for its own second key."""
 
 
-async def are_keys_trusted(
+async def can_keys_approve_alone(
     transaction: Seize | ExtendDay,
     keys: Collection[bytes],
     *,

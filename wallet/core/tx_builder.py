@@ -336,7 +336,7 @@ def build_activate_spare(
 
 
 @raises_sdk_errors
-def build_change_members(
+def build_validator_set_change(
     terms: Terms,
     *,
     account: AccountId,
@@ -383,7 +383,7 @@ def build_change(
 
 
 @raises_sdk_errors
-def build_raise_level(
+def build_protocol_upgrade(
     terms: Terms,
     *,
     account: AccountId,

@@ -130,7 +130,7 @@ class ApprovalsClient:
     def __init__(self, books: Endpoints, digester: Digester) -> None:
         self._books, self._digester = books, digester
 
-    async def fetch_list(self, ended: bool, limit: int) -> list[ListedApproval]:
+    async def fetch_approvals(self, ended: bool, limit: int) -> list[ListedApproval]:
         """Return up to `limit` approvals, newest first."""
         approvals: list[ListedApproval] = []
         query = {"ended": "true" if ended else "false"}
@@ -147,17 +147,19 @@ class ApprovalsClient:
         prefix = id_text.strip().lower().removeprefix("0x")
         path = f"/v1/approvals/{quote(prefix, safe='') or '-'}"
         approval = self._verify_approval(await self._request(path, _ApprovalResponse))
-        return _require_id(approval, prefix)
+        return _require_matching_id(approval, prefix)
 
     async def prepare(self, raw: bytes, payee_credential: str) -> ListedApproval:
         """List a transaction that has one signature."""
         body = {"transaction": raw.hex(), "payee_credential": payee_credential}
         return self._verify_approval(await self._request("/v1/approvals", _ApprovalResponse, body))
 
-    async def post_step(self, id_: str, step: str, body: Mapping[str, str]) -> ListedApproval:
+    async def post_signature_or_decline(
+        self, id_: str, step: str, body: Mapping[str, str]
+    ) -> ListedApproval:
         """Add a signature or a decline to an approval."""
         response = await self._request(f"/v1/approvals/{id_}/{step}", _ApprovalResponse, body)
-        return _require_id(self._verify_approval(response), id_)
+        return _require_matching_id(self._verify_approval(response), id_)
 
     def _verify_approval(self, response: _ApprovalResponse) -> ListedApproval:
         try:
@@ -195,7 +197,7 @@ class ApprovalsClient:
         raise Unreachable("the books service did not respond")
 
 
-def _require_id(approval: ListedApproval, prefix: str) -> ListedApproval:
+def _require_matching_id(approval: ListedApproval, prefix: str) -> ListedApproval:
     if not approval.id.startswith(prefix):
         raise Untrusted("the books service returned another approval than the requested one")
     return approval

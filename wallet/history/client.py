@@ -264,7 +264,7 @@ class BooksClient:
         credentials, patience = self._endpoints.credentials, self._endpoints.patience
         path = f"/v1/accounts/{account.hex()}/statement"
         return await download_statement(
-            await self._find_instances(account), credentials, patience, path, filters, file
+            await self._find_account_instances(account), credentials, patience, path, filters, file
         )
 
     def incoming(
@@ -280,7 +280,7 @@ class BooksClient:
         async def open_stream(cursor: str | None) -> AsyncGenerator[Entry]:
             credentials = self._endpoints.credentials
             timeouts = self._endpoints.patience
-            instances = await self._find_instances(account)
+            instances = await self._find_account_instances(account)
             event_stream = BooksEventStream(instances, credentials, timeouts)
             min_height = 0
             while True:
@@ -323,7 +323,9 @@ class BooksClient:
         timeouts = self._endpoints.patience
         # The books service would report an account that it has not indexed yet as foreign.
         await self._queries.wait_for_height(account, 0)
-        stream = BooksEventStream(await self._find_instances(account), credentials, timeouts)
+        stream = BooksEventStream(
+            await self._find_account_instances(account), credentials, timeouts
+        )
         events = stream_verified_events(stream, self._checker, account, start_cursor)
         async with aclosing(events):
             async for event in events:
@@ -348,7 +350,7 @@ class BooksClient:
     async def events(self, account: "AccountId", after: str | None) -> AsyncGenerator[Entry]:
         """Stream all of an account's entries, unverified: incoming and outgoing, settled or not."""
         event_stream = BooksEventStream(
-            await self._find_instances(account),
+            await self._find_account_instances(account),
             self._endpoints.credentials,
             self._endpoints.patience,
         )
@@ -360,7 +362,7 @@ class BooksClient:
                 if start_cursor is None or entry_sort_key(entry) > start_cursor:
                     yield self.orders.label_entry(entry)
 
-    async def _find_instances(self, account: "AccountId") -> tuple[EndpointEntry, ...]:
+    async def _find_account_instances(self, account: "AccountId") -> tuple[EndpointEntry, ...]:
         """Return the instances that have an account's history."""
         if isinstance(self._endpoints, ShardedEndpoints):
             return await self._endpoints.list_account_instances(account)

@@ -311,10 +311,10 @@ def line_to_entry(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
         side=line.side or "",
         is_marker=bool(line.is_marker),
     )
-    return entry if line.cursor is UNSET else with_sibling_cursor(entry)
+    return entry if line.cursor is UNSET else with_leg_cursor(entry)
 
 
-def with_sibling_cursor(entry: Entry) -> Entry:
+def with_leg_cursor(entry: Entry) -> Entry:
     """Give an entry its own position among the account's entries for the same payment."""
     entry = replace(entry, has_sibling_legs=True)
     return replace(entry, place=entry.cursor) if entry.received else entry

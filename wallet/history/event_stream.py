@@ -67,7 +67,7 @@ class BooksEventStream:
             endpoint = self._endpoints[failures % len(self._endpoints)]
             self._close_reason = "the server closed the stream"
             try:
-                async for document in self._read_connection(endpoint, path, types):
+                async for document in self._stream_connection_events(endpoint, path, types):
                     failures = 0
                     pause_s = self._timeouts.pause_s
                     last_event_s = loop.time()
@@ -86,7 +86,7 @@ class BooksEventStream:
             await asyncio.sleep(pause_s)
             pause_s = min(self._timeouts.pause_s_max, 2 * pause_s)
 
-    async def _read_connection(
+    async def _stream_connection_events(
         self, endpoint: EndpointEntry, path: str, types: Sequence[str] = LINE_EVENTS
     ) -> AsyncIterator[dict[str, Any] | None]:
         """Yield the events' data from one connection, and None for each heartbeat."""

@@ -49,7 +49,7 @@ from tallystick.wallet.history.entries import (
     line_to_entry,
     minor_to_decimal,
     parse_position,
-    with_sibling_cursor,
+    with_leg_cursor,
 )
 
 if TYPE_CHECKING:
@@ -96,7 +96,7 @@ def verify_history_line(checker: "Checker", account: "AccountId", line: LineAnsw
     account_legs = [
         leg for leg in entry.legs if leg.payer == sender and account in (leg.payer, leg.payee)
     ]
-    return with_sibling_cursor(entry) if len(account_legs) > 1 else entry
+    return with_leg_cursor(entry) if len(account_legs) > 1 else entry
 
 
 def _verify_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
@@ -111,7 +111,7 @@ def _verify_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> 
             "network is at protocol level 2 or later. Ask the network's governor to upgrade "
             "with `tallystick network level raise --latest`, or pass receipts=False.",
         )
-    if _is_later_version(line.receipt):
+    if _is_unsupported_receipt_format(line.receipt):
         return mark_as_unknown(line_to_entry(line))
     outcome = checker.receipt_of_place("the books service", line.receipt)
     receipt = require_present(outcome.receipt, "a proven history line has no receipt")
@@ -158,7 +158,7 @@ def _is_known_cause(receipt: Receipt) -> bool:
     return receipt.outcome.cause in (tuple(Cause) if is_instruction else _CAUSES)
 
 
-def _is_later_version(receipt: dict[str, Any]) -> bool:
+def _is_unsupported_receipt_format(receipt: dict[str, Any]) -> bool:
     """Return whether a receipt document claims a format that this release cannot verify."""
     versions = [
         document.get("version")

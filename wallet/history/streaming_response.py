@@ -12,7 +12,11 @@ from tallystick.wallet.errors import Unreachable
 from tallystick.wallet.transport.endpoints import HttpAnswer, Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry
 from tallystick.wallet.transport.responses import read_json
-from tallystick.wallet.transport.tls import Credentials, authorization_header, pinned_context
+from tallystick.wallet.transport.tls import (
+    Credentials,
+    authorization_header,
+    create_pinned_tls_context,
+)
 
 if TYPE_CHECKING:
     import aiohttp
@@ -51,7 +55,7 @@ async def open_stream(
                 endpoint.url.rstrip("/") + path,
                 headers={**headers, **bearer, **LEVEL_HEADERS},
                 allow_redirects=False,
-                ssl=pinned_context(endpoint.pins, credentials),
+                ssl=create_pinned_tls_context(endpoint.pins, credentials),
             ) as response,
         ):
             if response.status != 200:

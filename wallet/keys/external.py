@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 from tallystick.common.key_source import ExternalKey, parse_key_source
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.keys import normalize_low_s, verify_spend
+from tallystick.network.wire.keys import normalize_low_s, verify_spend_signature
 from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet.errors import BadKeystore, SignerUnavailable
 from tallystick.wallet.keys import keystore
@@ -109,7 +109,7 @@ class ExternalSigner:
         with suppress(ValueError, OverflowError):
             signature = b"".join(part.to_bytes(32, "big") for part in decode_dss_signature(encoded))
         signature = normalize_low_s(signature)
-        if not verify_spend(self.key, digest, signature):
+        if not verify_spend_signature(self.key, digest, signature):
             raise OperationalError(
                 f"{self._name} returned a signature that is not valid for its public key "
                 f"{self.key.hex()}: it signed with another key, or hashed the digest again"
@@ -150,7 +150,7 @@ def open_signer(
         return LocalSigner.from_keystore(source, ask_password())
     timeout_s = _read_default_timeout() if timeout_s is None else timeout_s
     try:
-        if source.is_in_token:
+        if source.is_pkcs11:
             from tallystick.network.pkcs11_session import TokenUri
             from tallystick.network.pkcs11_signing import SECP256K1, TokenSigningKey
 

@@ -155,10 +155,10 @@ def save(path: Path, document: Mapping[str, Any], *, force: bool = False) -> Non
     `force` is False.
     """
     content = msgspec.json.format(msgspec.json.encode(document), indent=2) + b"\n"
-    write_private(path, content, force=force)
+    write_private_file(path, content, force=force)
 
 
-def write_private(path: Path, content: bytes, *, force: bool = False) -> None:
+def write_private_file(path: Path, content: bytes, *, force: bool = False) -> None:
     """Write a file atomically with mode 0600. Raise `FileExistsError` if it exists and `force` is
     False.
     """

@@ -27,7 +27,7 @@ from tallystick.wallet.core.outcomes import Interim, Outcome, ReceiptOutcome, Re
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.refund_ids import (
     LABEL_BYTES,
-    is_keyed,
+    is_keyed_refund_label,
     refund_id,
     refund_label,
     unkeyed_label,
@@ -386,7 +386,7 @@ def _has_label(outcome: Settled | Interim, payment: Entry, name: str, labels: li
     if any(refund_reference == encode_refund_reference(height, index, label) for label in labels):
         return True
     lacks_secret = labels == [unkeyed_label(payment.payment_place, name)]
-    if lacks_secret and is_keyed(refund_reference[-LABEL_BYTES:]):
+    if lacks_secret and is_keyed_refund_label(refund_reference[-LABEL_BYTES:]):
         raise NotSent(RejectReason.BAD_FIELD, REQUEST_REQUIRED_MESSAGE)
     return False
 

@@ -35,7 +35,7 @@ from tallystick.wallet.core.outcomes import (
     ReceiptOutcome,
     Rejected,
     Settled,
-    mark_as_earlier,
+    mark_as_earlier_attempt,
 )
 from tallystick.wallet.core.payment_request import (
     CLOCK_SKEW_MS,
@@ -108,7 +108,7 @@ class PayingWallet(Protocol):
         self, error: OutcomeUnknown, intended_transaction: Transaction | None
     ) -> Interim: ...
     async def _ensure_asset_known(self, asset: str) -> None: ...
-    async def _require_instructions(self, what: str) -> None: ...
+    async def _require_instruction_support(self, what: str) -> None: ...
     def _reference_time_ms(self) -> int: ...
 
 
@@ -125,7 +125,7 @@ async def pay_request(
     """Implement `Wallet.pay_request`."""
     payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
     if payment_request.form > 1 or review_until is not None:
-        await wallet._require_instructions("This payment")
+        await wallet._require_instruction_support("This payment")
     earlier_outcome = await verify_unless_paid(wallet, payment_request, id_, timeout_s)
     if earlier_outcome is not None:
         return earlier_outcome
@@ -391,7 +391,7 @@ async def fetch_outcome_by_id(
         if outcome.ever:
             return None
         raise Unreachable(HISTORY_UNAVAILABLE, hint=HISTORY_UNAVAILABLE_HINT)
-    return mark_as_earlier(outcome)
+    return mark_as_earlier_attempt(outcome)
 
 
 def is_id_still_reserved(wallet: PayingWallet, since_ms: int, now_ms: int) -> bool:

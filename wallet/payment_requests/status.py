@@ -138,7 +138,11 @@ async def fetch_request_status(
         request_payments.entries, refund_totals, strict=True
     ):
         verdict = request.verdict(entry, paid_by)
-        if verdict and cancellation is not None and _is_too_late(entry, cancellation):
+        if (
+            verdict
+            and cancellation is not None
+            and _is_paid_after_cancellation(entry, cancellation)
+        ):
             verdict = RequestVerdict.TOO_LATE
         if verdict and not paid_by:
             paid_by = entry.place
@@ -157,7 +161,7 @@ async def fetch_request_status(
     )
 
 
-def _is_too_late(payment: Entry, cancellation: Receipt) -> bool:
+def _is_paid_after_cancellation(payment: Entry, cancellation: Receipt) -> bool:
     """Return whether a payment settled after the cancellation, and is not the payee's capture."""
     is_capture = payment.receipt is not None and payment.receipt.outcome.cause == Cause.POSTED
     cancelled_at = cancellation.outcome.height, cancellation.outcome.index

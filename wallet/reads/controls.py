@@ -89,7 +89,7 @@ async def read_controls(reader: Reader, checker: Checker, account: AccountId) ->
         proof, own_controls, customer = await checker.run(
             checker.verify_controls, endpoint.name, response.body, account
         )
-        records = await reader.confirm_records(endpoint, response, path, proof.records)
+        records = await reader.collect_record_cosignatures(endpoint, response, path, proof.records)
         if signed_records := [record for record in records if isinstance(record, SignedRecord)]:
             proof = build_signed_controls(signed_records)
         return AccountControls(

@@ -38,7 +38,7 @@ from tallystick.wallet.transport.responses import (
     read_account_response,
     read_json,
 )
-from tallystick.wallet.verification.cosigners import Superseded, confirm_records
+from tallystick.wallet.verification.cosigners import Superseded, collect_record_cosignatures
 from tallystick.wallet.verification.response_checks import Checker
 
 T = TypeVar("T")
@@ -187,7 +187,7 @@ class Reader:
             Archived: It may be in a pruned block, and the archive cannot tell.
         """
         try:
-            outcome = await self._resolve_at_nodes(account, id_, digest)
+            outcome = await self._fetch_outcome_from_nodes(account, id_, digest)
         except (Archived, Denied) as error:
             # Without the block, a node cannot know that the caller was a party, and so refuses.
             if isinstance(error, Denied) and error.reason is not RejectReason.FOREIGN_ACCOUNT:
@@ -231,7 +231,7 @@ class Reader:
             return None
         return outcome
 
-    async def _resolve_at_nodes(
+    async def _fetch_outcome_from_nodes(
         self, account: AccountId, id_: PaymentId, digest: bytes | None
     ) -> Outcome:
         """Ask the nodes for a transaction's receipt, or else for its pending state."""
@@ -304,7 +304,9 @@ class Reader:
             proven_account = await self._checker.run(
                 self._checker.account, endpoint.name, account_response, account
             )
-            await self.confirm_records(endpoint, response, path, proven_account.unconfirmed)
+            await self.collect_record_cosignatures(
+                endpoint, response, path, proven_account.unconfirmed
+            )
             record, header = proven_account.record, proven_account.header
             balances_minor = dict(record.balances)
             amount_texts = {
@@ -355,12 +357,12 @@ class Reader:
             raise error_from_http_response(response)
         checker, key = self._checker, parse_record_name(name)
         record = await checker.run(checker.record, endpoint.name, response.body, key)
-        (confirmed,) = await self.confirm_records(
+        (confirmed,) = await self.collect_record_cosignatures(
             endpoint, response, build_record_path(name), [record], for_file=for_file
         )
         return confirmed
 
-    async def confirm_records(
+    async def collect_record_cosignatures(
         self,
         endpoint: Endpoint,
         response: HttpAnswer,
@@ -369,8 +371,10 @@ class Reader:
         *,
         for_file: bool = False,
     ) -> Sequence[ProvenRecord]:
-        """Collect the co-signatures that signed records need (`cosigners.confirm_records`)."""
-        return await confirm_records(
+        """Collect the co-signatures that signed records need
+        (`cosigners.collect_record_cosignatures`).
+        """
+        return await collect_record_cosignatures(
             self._endpoints, self._checker, endpoint, response, path, records, for_file=for_file
         )
 
@@ -380,7 +384,7 @@ class Reader:
         """Return the first response that is at least as recent as every block the wallet has seen,
         or else the most recent one.
         """
-        return await self.query_newest(path, self._make_async(parse), get_height)
+        return await self.query_newest(path, self._wrap_with_epoch_fetch(parse), get_height)
 
     async def query_newest(
         self, path: str, parse: AsyncParser[T], get_height: Callable[[T], int]
@@ -507,7 +511,7 @@ class Reader:
 
         If none is accepted, raise an error that a node returned, or else `Unreachable`.
         """
-        return await self.query_nodes(path, self._make_async(read), timeout_s)
+        return await self.query_nodes(path, self._wrap_with_epoch_fetch(read), timeout_s)
 
     async def query_nodes(
         self, path: str, read: AsyncParser[T], timeout_s: float | None = None
@@ -539,7 +543,7 @@ class Reader:
                 return result
         raise best_error or Unreachable(f"No node responded: {last_failure}")
 
-    def _make_async(self, parse: Callable[[Endpoint, HttpAnswer], T]) -> AsyncParser[T]:
+    def _wrap_with_epoch_fetch(self, parse: Callable[[Endpoint, HttpAnswer], T]) -> AsyncParser[T]:
         """Wrap a parser so that the validator sets that it lacks are fetched."""
         return lambda endpoint, response: self._checker.run(parse, endpoint, response)
 

@@ -72,7 +72,7 @@ async def read_outdated_clients(
     servers = nodes.like(entries)
     try:
         queries = [
-            _query_clients(servers, server, is_observer=server.entry in network.observers)
+            _fetch_client_report(servers, server, is_observer=server.entry in network.observers)
             for server in servers.all
         ]
         responses = await asyncio.gather(*queries)
@@ -96,7 +96,7 @@ async def read_outdated_clients(
     return OutdatedClients(level, outdated_clients, since_ms, tuple(gaps))
 
 
-async def _query_clients(
+async def _fetch_client_report(
     servers: Endpoints, server: Endpoint, is_observer: bool
 ) -> _ClientsResponse | str:
     """Return a server's response, or the reason why there is none.

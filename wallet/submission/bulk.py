@@ -23,7 +23,7 @@ from tallystick.wallet.submission.merged_requests import ATTEMPT_MS_MAX
 from tallystick.wallet.submission.retry import (
     RetryingSubmission,
     SubmissionTracker,
-    mark_if_earlier,
+    mark_if_earlier_submission,
 )
 from tallystick.wallet.transport.endpoints import BULK, Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.request_ids import request_id, with_request_id
@@ -199,10 +199,10 @@ class BulkSubmission:
             limit = refusal.transactions_max
             if limit is not None and limit < len(chunk.positions):
                 endpoint.transactions_max = limit
-                self._record_at_capacity(chunk, refusal)
+                self._record_capacity_error(chunk, refusal)
                 return True
             if refusal.retryable:
-                self._record_at_capacity(chunk, refusal)
+                self._record_capacity_error(chunk, refusal)
                 self._endpoints.failed(endpoint, refusal.message, response.retry_after_s)
                 return True
             self._record_refusal(chunk.positions, response.key, refusal)
@@ -306,7 +306,9 @@ class BulkSubmission:
             endpoint.name, bundle, item, self._transactions[position]
         )
         if is_final(outcome):
-            self._finish_transaction(position, mark_if_earlier(outcome, self._height_before))
+            self._finish_transaction(
+                position, mark_if_earlier_submission(outcome, self._height_before)
+            )
         elif isinstance(outcome, Interim) and self._wait == "ordered":
             self._finish_transaction(position, Held(outcome))
 
@@ -349,7 +351,7 @@ class BulkSubmission:
         for position in chunk.positions:
             self._trackers[position].sent |= sent
 
-    def _record_at_capacity(self, chunk: _Chunk, error: NotAccepted) -> None:
+    def _record_capacity_error(self, chunk: _Chunk, error: NotAccepted) -> None:
         for position in chunk.positions:
             self._trackers[position].retryable_error = error
 

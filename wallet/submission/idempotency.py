@@ -23,7 +23,7 @@ from tallystick.wallet.core.outcomes import (
     Proven,
     ReceiptOutcome,
     Reference,
-    mark_as_earlier,
+    mark_as_earlier_attempt,
 )
 from tallystick.wallet.core.tx_builder import has_same_intent
 from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
@@ -161,4 +161,4 @@ def _as_earlier_outcome(earlier: ReceiptOutcome) -> FinalOutcome:
     """
     if isinstance(earlier, Interim):
         raise Held(earlier, "An earlier payment with this id is not final")
-    return mark_as_earlier(earlier)
+    return mark_as_earlier_attempt(earlier)

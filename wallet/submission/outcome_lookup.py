@@ -13,7 +13,10 @@ import time
 import msgspec
 from msgspec.structs import replace
 
-from tallystick.network.proofs.non_inclusion import SignedAbsenceProof, describe_absence
+from tallystick.network.proofs.non_inclusion import (
+    SignedAbsenceProof,
+    build_non_inclusion_statement,
+)
 from tallystick.network.proofs.signed_reads import SignedStatements
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
@@ -178,9 +181,9 @@ async def fetch_non_inclusion_proof(
         if error.reason is RejectReason.ALREADY_ORDERED:
             raise _parse_already_ordered(response) from None
         raise
-    proof = await checker.run(checker.parse_absence, endpoint.name, document)
+    proof = await checker.run(checker.parse_non_inclusion_proof, endpoint.name, document)
     if isinstance(proof, SignedAbsenceProof):
-        statement = describe_absence(transaction, reference.digest)
+        statement = build_non_inclusion_statement(transaction, reference.digest)
         signed_statements = SignedStatements((statement,), proof.epoch_step, proof.signatures)
         (signatures,) = await collect_cosignatures(
             endpoints,

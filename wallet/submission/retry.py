@@ -29,7 +29,7 @@ from tallystick.wallet.core.outcomes import (
     Received,
     Reference,
     is_final,
-    mark_as_earlier,
+    mark_as_earlier_attempt,
 )
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import (
@@ -89,7 +89,8 @@ class SubmissionTracker:
         self.untrusted_error: WalletError | None = None
         self.reported_late = False
         """Whether a node reported that the deadline has passed. This is not proof, because a
-        malicious node can keep the bytes and submit them later. See `prove_expired`.
+        malicious node can keep the bytes and submit them later. See
+        `resolve_outcome_after_deadline`.
         """
         self.interim_outcome: Interim | None = None
         """The interim outcome, if the transaction was ordered and is waiting for funds or a
@@ -206,7 +207,7 @@ class RetryingSubmission:
 
     async def _submit_or_recover(self) -> Outcome:
         try:
-            outcome = await self._retry_until_known()
+            outcome = await self._retry_until_outcome_known()
         except NotAccepted as refusal:
             if self._fresh:
                 raise
@@ -216,9 +217,9 @@ class RetryingSubmission:
             if earlier_outcome is None:
                 raise refusal.scoped_to_request() from None
             outcome = earlier_outcome
-        return mark_if_earlier(outcome, self._height_before)
+        return mark_if_earlier_submission(outcome, self._height_before)
 
-    async def _retry_until_known(self) -> Outcome:
+    async def _retry_until_outcome_known(self) -> Outcome:
         """Try the nodes in turn, with exponential backoff, until one provides the outcome."""
         timeouts = self._endpoints.patience
         pause_s = timeouts.pause_s
@@ -230,7 +231,9 @@ class RetryingSubmission:
                 self._raise_if_giving_up()
             is_past_deadline = self._now_ms() > self._signed.valid_until_ms and self._tracker.sent
             if is_past_deadline or self._tracker.reported_late:
-                final_outcome = await prove_expired(self._endpoints, self._checker, self._signed)
+                final_outcome = await resolve_outcome_after_deadline(
+                    self._endpoints, self._checker, self._signed
+                )
                 if final_outcome is not None:
                     return final_outcome
             self._raise_if_past_deadline()
@@ -434,15 +437,15 @@ class RetryingSubmission:
             )
 
 
-def mark_if_earlier(outcome: T, height_before: int) -> T:
+def mark_if_earlier_submission(outcome: T, height_before: int) -> T:
     """Flag an outcome as the result of an earlier submission if its block already existed when the
     current call started.
     """
     height = outcome.height if isinstance(outcome, Proven) else None
-    return outcome if height is None or height > height_before else mark_as_earlier(outcome)
+    return outcome if height is None or height > height_before else mark_as_earlier_attempt(outcome)
 
 
-async def prove_expired(
+async def resolve_outcome_after_deadline(
     endpoints: Endpoints, checker: Checker, signed: Signed
 ) -> FinalOutcome | None:
     """Determine the final outcome of a transaction whose deadline has passed, or return None if

@@ -84,7 +84,7 @@ def infer_decimal_separator(amounts: Iterable[tuple[int, str]]) -> DecimalSepara
     """
     separator = DecimalSeparator()
     for line, text in amounts:
-        mark = _find_decimal_mark(text)
+        mark = _find_decimal_separator(text)
         if mark == ".":
             return DecimalSeparator(mark, line, text)
         if mark and not separator.mark:
@@ -116,11 +116,11 @@ def normalize_amount(
     if match is None:
         return text
     prefix, number_text, suffix = match[1], match[2], match[3]
-    check_unit(text, (prefix + suffix).strip(), asset)
+    check_currency_matches_asset(text, (prefix + suffix).strip(), asset)
     number = number_text.strip(_GROUP_SEPARATORS)
     if number.isdigit():
         return number
-    mark = separator.mark or _guess_decimal_mark(number, decimals, prefers_point)
+    mark = separator.mark or _guess_decimal_separator(number, decimals, prefers_point)
     if not mark:
         whole, _, thousandths = number.replace(",", ".").partition(".")
         as_integer = f"{whole}{thousandths}"
@@ -131,7 +131,7 @@ def normalize_amount(
         )
         raise Refused(RejectReason.BAD_FIELD, message)
     whole, _, fraction = number.partition(mark)
-    if _is_grouped(whole, mark) and (fraction.isdigit() or mark not in number):
+    if _has_valid_digit_grouping(whole, mark) and (fraction.isdigit() or mark not in number):
         digits = "".join(filter(str.isdigit, whole))
         return f"{digits}.{fraction}" if fraction else digits
     if separator.mark:
@@ -144,7 +144,7 @@ def normalize_amount(
     return text
 
 
-def _guess_decimal_mark(number: str, decimals: int, prefers_point: bool) -> str:
+def _guess_decimal_separator(number: str, decimals: int, prefers_point: bool) -> str:
     """Return the decimal separator to assume if the file shows none, or "" if it is ambiguous."""
     if "," not in number and (prefers_point or "." not in number):
         return "."
@@ -153,7 +153,7 @@ def _guess_decimal_mark(number: str, decimals: int, prefers_point: bool) -> str:
     return ""
 
 
-def _find_decimal_mark(text: str) -> str:
+def _find_decimal_separator(text: str) -> str:
     """Return the decimal separator of an unambiguous amount, or an empty string if the amount is
     ambiguous or invalid.
     """
@@ -163,18 +163,18 @@ def _find_decimal_mark(text: str) -> str:
     commas = number.count(",")
     # A repeated mark separates thousands, so the other mark is the decimal separator.
     if points > 1 and not commas:
-        return "," if _is_grouped(number, ",") else ""
+        return "," if _has_valid_digit_grouping(number, ",") else ""
     if commas > 1 and not points:
-        return "." if _is_grouped(number, ".") else ""
+        return "." if _has_valid_digit_grouping(number, ".") else ""
     mark = "." if number.rfind(".") > number.rfind(",") else ","
     whole, _, fraction = number.rpartition(mark)
-    if not _is_grouped(whole, mark) or not fraction.isdigit():
+    if not _has_valid_digit_grouping(whole, mark) or not fraction.isdigit():
         return ""
     is_ambiguous = len(fraction) == 3 and len(whole) <= 3 and not whole.startswith("0")
     return "" if is_ambiguous else mark
 
 
-def _is_grouped(whole: str, mark: str) -> bool:
+def _has_valid_digit_grouping(whole: str, mark: str) -> bool:
     """Return whether `whole` is plain digits, or digits grouped in thousands or lakhs (12,34,567)
     with a single kind of separator.
     """
@@ -190,7 +190,7 @@ def _is_grouped(whole: str, mark: str) -> bool:
     return 1 <= len(first) <= 3 and len(last) == 3 and has_valid_widths
 
 
-def check_unit(text: str, unit: str, asset: str) -> None:
+def check_currency_matches_asset(text: str, unit: str, asset: str) -> None:
     """Raise `Refused` if the currency written next to an amount does not match the line's asset."""
     unit = unit.strip("-–— ")  # Swiss notation uses a dash for zero cents
     if (

@@ -10,7 +10,7 @@ from typing import Final
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.tabular.amount_parser import check_unit
+from tallystick.wallet.tabular.amount_parser import check_currency_matches_asset
 from tallystick.wallet.tabular.number_formats import DIGITS_MAX
 from tallystick.wallet.tabular.rows import Number
 
@@ -38,7 +38,7 @@ def read_cell_amount(number: Number, asset: str, decimals: int) -> str:
     if displayed.number is None:
         display_phrase = f"shows {displayed.text!r}" if displayed.text else "shows no number"
         raise _field_error(f"the cell {display_phrase} but contains {stored_text}: {hint}")
-    check_unit(displayed.text, displayed.adjacent_text, asset)
+    check_currency_matches_asset(displayed.text, displayed.adjacent_text, asset)
     if displayed.number == payable_amount:
         return f"{payable_amount:f}"
     if displayed.number == stored_amount:  # the cell displays more decimals than the asset has

@@ -126,7 +126,7 @@ class _SheetHandler:
         if name == "p":
             cell.texts += ["\n"] * (cell.paragraphs > 0)
             cell.paragraphs += 1
-            cell.struck = cell.struck or self._is_struck(
+            cell.struck = cell.struck or self._has_strikethrough_style(
                 "paragraph", attributes.get("style-name", "")
             )
         elif name == "s":
@@ -134,7 +134,9 @@ class _SheetHandler:
         elif name in ("tab", "line-break"):
             cell.texts.append("\t" if name == "tab" else "\n")
         elif name == "span":
-            cell.struck = cell.struck or self._is_struck("text", attributes.get("style-name", ""))
+            cell.struck = cell.struck or self._has_strikethrough_style(
+                "text", attributes.get("style-name", "")
+            )
 
     def text(self, text: str) -> None:
         if self._cell is not None and not self._ignored_depth and self._cell.paragraphs:
@@ -175,7 +177,7 @@ class _SheetHandler:
         struck_cells = frozenset(
             column
             for column, cell in self._cells
-            if texts[column] and self._is_cell_struck(cell, column)
+            if texts[column] and self._is_cell_struck_through(cell, column)
         )
         if any(map(str.strip, texts)):
             last_row_number = min(self._row_number + repeat_count, ROWS_MAX)
@@ -186,8 +188,10 @@ class _SheetHandler:
                 self.rows.append(row)
         self._row_number += repeat_count
 
-    def _is_cell_struck(self, cell: _Cell, column: int) -> bool:
-        return cell.struck or self._is_struck(_CELL_FAMILY, self._resolve_cell_style(cell, column))
+    def _is_cell_struck_through(self, cell: _Cell, column: int) -> bool:
+        return cell.struck or self._has_strikethrough_style(
+            _CELL_FAMILY, self._resolve_cell_style(cell, column)
+        )
 
     def _resolve_cell_style(self, cell: _Cell, column: int) -> str:
         """Return a cell's style name, falling back to the default of its row and then of its
@@ -200,7 +204,7 @@ class _SheetHandler:
             or column_style
         )
 
-    def _is_struck(self, family: str, name: str) -> bool:
+    def _has_strikethrough_style(self, family: str, name: str) -> bool:
         for _ in range(20):  # limits the inheritance depth
             style = self.styles.get((family, name), _Style())
             if style.struck is not None or not name:
@@ -235,7 +239,7 @@ class OdsSheet:
             raise invalid_workbook_error() from None
 
 
-def is_open_document(archive: ZipFile) -> bool:
+def is_ods_archive(archive: ZipFile) -> bool:
     """Return whether a zip file is an OpenDocument spreadsheet."""
     try:
         return archive.read("mimetype").startswith(MIME_TYPE)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.errors import BadFile
-from tallystick.wallet.transport.network_file import read_bounded
+from tallystick.wallet.transport.network_file import read_size_limited_file
 from tallystick.wallet.transport.secret_file import read_secret_text
 
 if TYPE_CHECKING:
@@ -97,7 +97,9 @@ class AppToken:
             "The file must set `issuer`, `client`, and either `secret` or `certificate` and `key`."
         )
         try:
-            settings = tomllib.loads(read_bounded(path, FILE_BYTES_MAX).decode("utf-8-sig"))
+            settings = tomllib.loads(
+                read_size_limited_file(path, FILE_BYTES_MAX).decode("utf-8-sig")
+            )
         except ValueError as error:
             raise BadFile(f"{path} is not valid TOML: {error}", hint=hint) from None
         for name, value in settings.items():

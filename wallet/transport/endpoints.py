@@ -21,7 +21,11 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.transport import request_ids
 from tallystick.wallet.transport.network_file import Balancer, EndpointEntry
-from tallystick.wallet.transport.tls import Credentials, authorization_header, pinned_context
+from tallystick.wallet.transport.tls import (
+    Credentials,
+    authorization_header,
+    create_pinned_tls_context,
+)
 
 if TYPE_CHECKING:
     import ssl
@@ -540,7 +544,7 @@ class Endpoints:
 
     def _get_ssl_context(self, endpoint: Endpoint) -> "ssl.SSLContext":
         if endpoint.context is None:
-            endpoint.context = pinned_context(endpoint.entry.pins, self.credentials)
+            endpoint.context = create_pinned_tls_context(endpoint.entry.pins, self.credentials)
         return endpoint.context
 
     def _get_session(self, endpoint: Endpoint) -> "aiohttp.ClientSession":

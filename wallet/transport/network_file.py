@@ -151,7 +151,7 @@ class NetworkFile(Struct, frozen=True):
         path = Path(path)
         if os.path.isdir(path):  # noqa: PTH112  # Path.is_dir raises where a folder above may not be entered
             path = path / "network.json"
-        content = to_utf8(read_bounded(path, FILE_BYTES_MAX))
+        content = to_utf8(read_size_limited_file(path, FILE_BYTES_MAX))
         try:
             document = msgspec.json.decode(content, type=_Document)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -278,7 +278,9 @@ def load_genesis(path: Path | str) -> Genesis:
     """
     path = Path(path)
     try:
-        genesis = genesis_from_json(to_utf8(read_bounded(path, bounds.GENESIS_FILE_BYTES_MAX)))
+        genesis = genesis_from_json(
+            to_utf8(read_size_limited_file(path, bounds.GENESIS_FILE_BYTES_MAX))
+        )
     except Refused as error:
         raise BadFile(f"{path} is not a genesis file: {error.detail}") from None
     if errors := validate_genesis(genesis):
@@ -287,7 +289,7 @@ def load_genesis(path: Path | str) -> Genesis:
     return genesis
 
 
-def read_bounded(path: Path, bytes_max: int) -> bytes:
+def read_size_limited_file(path: Path, bytes_max: int) -> bytes:
     """Read a file. Raise `BadFile` if it is unreadable or larger than `bytes_max`."""
     try:
         with path.open("rb") as file:

@@ -59,15 +59,17 @@ def authorization_header(token: str) -> dict[str, str]:
 
 
 class PinnedConnection(ssl.SSLObject):
-    """A TLS connection that accepts only a server with a pinned public key. `pinned_context`
-    creates it.
+    """A TLS connection that accepts only a server with a pinned public key.
+    `create_pinned_tls_context` creates it.
     """
 
     key_hash = b""
     """The hash of the server's key, available once the handshake is complete."""
 
 
-def pinned_context(key_hash: bytes | Collection[bytes], credentials: Credentials) -> ssl.SSLContext:
+def create_pinned_tls_context(
+    key_hash: bytes | Collection[bytes], credentials: Credentials
+) -> ssl.SSLContext:
     """Return a TLS client context that accepts only servers whose key has one of the given 32-byte
     hashes.
     """

@@ -19,7 +19,7 @@ from tallystick.network.proofs.json_format import (
     to_document,
 )
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep, Receipt
-from tallystick.network.proofs.trust import FILE_NAME, get_trust
+from tallystick.network.proofs.trust import FILE_NAME, get_shared_trust
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.wallet.errors import BadFile
@@ -42,7 +42,7 @@ def attach_trust_file(genesis: Genesis, genesis_path: Path) -> None:
 
     Raises `BadFile` if the file is unreadable, malformed or for another network.
     """
-    trust, path = get_trust(genesis), genesis_path.absolute().with_name(FILE_NAME)
+    trust, path = get_shared_trust(genesis), genesis_path.absolute().with_name(FILE_NAME)
     steps, trust.admissions = _read_trust_file(path, genesis)
     trust.restore(steps)
     trust.path = str(path)
@@ -54,7 +54,7 @@ def save_trust(genesis: Genesis) -> Path | None:
     Anything that another process has added to the file is kept. Returns None if `genesis` was not
     loaded from a file. Raises `BadFile` if the file cannot be written or contradicts what is known.
     """
-    trust = get_trust(genesis)
+    trust = get_shared_trust(genesis)
     if trust.path is None:
         return None
     path = Path(trust.path)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from tallystick.network.proofs.cosignatures import Cosignatures
 from tallystick.network.proofs.receipts import BlockProof
 from tallystick.network.proofs.signed_reads import SIGNED_STATEMENTS, SignedStatements
-from tallystick.network.proofs.state_records import ProvenRecord, SignedRecord, describe_record
+from tallystick.network.proofs.state_records import ProvenRecord, SignedRecord, record_to_statement
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.errors import NotFound, Unreachable, Untrusted, WalletError
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer, Silent
@@ -48,7 +48,7 @@ class Superseded(Unreachable):
     """The validators have moved past a read's block or epoch, so repeating the read can succeed."""
 
 
-async def confirm_records(
+async def collect_record_cosignatures(
     endpoints: Endpoints,
     checker: Checker,
     origin: Endpoint,
@@ -67,7 +67,7 @@ async def confirm_records(
     if not signed_records:
         return records
     statements = SignedStatements(
-        tuple(map(describe_record, signed_records)),
+        tuple(map(record_to_statement, signed_records)),
         signed_records[0].epoch_step,
         tuple(signature for record in signed_records for signature in record.signatures),
     )
@@ -169,7 +169,7 @@ class _SignatureCollector:
         is_hedging = False
         try:
             while len(self._agreeing_signers) < needed and (tasks or candidates):
-                if self._epoch != self._checker.members.epoch or self._find_contradiction():
+                if self._epoch != self._checker.members.epoch or self._find_contradicting_quorum():
                     return
                 while candidates and (
                     is_hedging or len(self._agreeing_signers) + len(tasks) < needed
@@ -215,7 +215,7 @@ class _SignatureCollector:
             endpoints.well(endpoint)
             endpoints.took(endpoint, COSIGN, started_s)
 
-    def _find_contradiction(self) -> _Signers | None:
+    def _find_contradicting_quorum(self) -> _Signers | None:
         """Return f+1 validators that agree with each other but not with the first one."""
         faults = self._checker.members.faults
         others = (group for group in self._groups.values() if group is not self._agreeing_signers)
@@ -225,7 +225,7 @@ class _SignatureCollector:
         """Return the signatures for each statement. Raises like `collect_cosignatures`."""
         if self._epoch != self._checker.members.epoch:
             raise Superseded("The validator set changed during the read.")
-        if (majority := self._find_contradiction()) is not None:
+        if (majority := self._find_contradicting_quorum()) is not None:
             raise Untrusted(self._report_false_statement(self._first_node, majority))
         if len(self._agreeing_signers) > self._checker.members.faults:
             for group in self._groups.values():

@@ -47,7 +47,7 @@ class EpochFetcher:
             if not verifier.missing_epoch:
                 raise
         if verifier.missing_epoch:
-            await self._fetch_steps(verifier.missing_epoch)
+            await self._fetch_missing_epochs(verifier.missing_epoch)
             result = check(*args, **kwargs)
         if verifier.trust.epoch > self._saved_epoch:
             self._saved_epoch = verifier.trust.epoch
@@ -55,7 +55,7 @@ class EpochFetcher:
                 await asyncio.to_thread(save_trust, verifier.genesis)
         return result
 
-    async def _fetch_steps(self, epoch: int) -> None:
+    async def _fetch_missing_epochs(self, epoch: int) -> None:
         trust = self._verifier.trust
         async with self._download_lock:
             if self._nodes is None or trust.epoch >= epoch:

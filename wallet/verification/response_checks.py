@@ -38,7 +38,7 @@ from tallystick.network.proofs.non_inclusion import (
     NonInclusionProof,
     SignedAbsenceProof,
     SignedNonInclusionProof,
-    check_absence,
+    check_non_inclusion_proof,
 )
 from tallystick.network.proofs.outcome_checks import resolves_pending_payment
 from tallystick.network.proofs.receipt_batches import (
@@ -104,7 +104,9 @@ class CheckedAccount:
     record: AccountRecord
     header: Header
     unconfirmed: tuple[ProvenRecord, ...] = ()
-    """A signed record that `cosigners.confirm_records` must accept before `record` is trusted."""
+    """A signed record that `cosigners.collect_record_cosignatures` must accept before `record`
+    is trusted.
+    """
 
 
 class Checker:
@@ -238,7 +240,7 @@ class Checker:
             self._require_verified(node, self._verifier.block(block))
         return block_proofs
 
-    def parse_absence(self, node: str, document: object) -> AbsenceProof:
+    def parse_non_inclusion_proof(self, node: str, document: object) -> AbsenceProof:
         """Parse a node's non-inclusion proof and verify only its block, or raise `Untrusted`."""
         parse: Callable[[], AbsenceProof] = (
             partial(from_document, SignedAbsenceProof, SIGNED_ABSENCE_PROOF, document)
@@ -253,10 +255,12 @@ class Checker:
         self, node: str, document: object, transaction: Transaction, ours: Reference
     ) -> Expired:
         """Verify a non-inclusion proof for the transaction and return `Expired`, or raise
-        `Untrusted`. `document` is the node's JSON, or the result of `parse_absence`.
+        `Untrusted`. `document` is the node's JSON, or the result of `parse_non_inclusion_proof`.
         """
         proof = (
-            document if isinstance(document, AbsenceProof) else self.parse_absence(node, document)
+            document
+            if isinstance(document, AbsenceProof)
+            else self.parse_non_inclusion_proof(node, document)
         )
         unsigned_bytes = encode(replace(transaction, witnesses=()))
         absence = (
@@ -264,7 +268,7 @@ class Checker:
             if isinstance(proof, SignedAbsenceProof)
             else NonInclusionProof(1, unsigned_bytes, ours.digest, proof)
         )
-        self._require_verified(node, check_absence(self._verifier, absence))
+        self._require_verified(node, check_non_inclusion_proof(self._verifier, absence))
         return Expired(
             ours,
             receipt=None,
@@ -338,7 +342,8 @@ class Checker:
         """Verify and return the state record at `key`, or the proof that it does not exist. Raise
         `Untrusted` if verification fails.
 
-        Of a signed record, only the block is verified. Pass it to `cosigners.confirm_records`.
+        Of a signed record, only the block is verified. Pass it to
+        `cosigners.collect_record_cosignatures`.
         """
         record = _parse_or_raise(node, "record", lambda: record_from_bytes(data))
         if record.key != key:
@@ -377,7 +382,7 @@ class Checker:
     ) -> tuple[ProvenControls, ControlsRecord, ControlsRecord | None]:
         """Verify and return the controls of an account and its customer, or raise `Untrusted`.
 
-        Signed records still need `cosigners.confirm_records`.
+        Signed records still need `cosigners.collect_record_cosignatures`.
         """
         proof = _parse_or_raise(node, "proof of controls", lambda: controls_from_bytes(data))
         record = _parse_or_raise(

@@ -84,7 +84,7 @@ class AddressVerifier:
             if loop.time() > deadline_s:
                 return False
             # The account's key may have been replaced since it was opened.
-            opened_query = opened_query or await self._fetch_opening_query(account)
+            opened_query = opened_query or await self._fetch_opening_position_query(account)
             await asyncio.sleep(self._wallet.endpoints.patience.pause_s)
 
     async def account_exists(self, account: bytes) -> bool:
@@ -116,7 +116,7 @@ class AddressVerifier:
     def _cache_address(self, account: bytes, address: bytes) -> None:
         self._verified.put((account, address), None)
 
-    async def _fetch_opening_query(self, account: bytes) -> str:
+    async def _fetch_opening_position_query(self, account: bytes) -> str:
         """Ask the books service where in the ledger an account was opened, and return that position
         as a URL query string for the nodes.
 

@@ -51,7 +51,7 @@ class EthereumBooks:
         deadline_s = time.monotonic() + self._endpoints.patience.unreachable_s
         while True:
             try:
-                return await self._post_to_first(path, body)
+                return await self._post_with_failover(path, body)
             except RpcError as error:
                 if error.code != UNAVAILABLE or time.monotonic() > deadline_s:
                     raise
@@ -62,7 +62,7 @@ class EthereumBooks:
             self._start_height = await self._fetch_height()
         return max(self._start_height, self._checker.height)
 
-    async def _post_to_first(self, path: str, body: bytes) -> Any:
+    async def _post_with_failover(self, path: str, body: bytes) -> Any:
         """Send a request to each instance in turn and return the first result."""
         failure: Exception | None = None
         for endpoint in self._endpoints.ordered():

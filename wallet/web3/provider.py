@@ -86,7 +86,9 @@ class Provider(JSONBaseProvider):
         """
         super().__init__()
         self._session = Session(network, signer, token, account)
-        self.assets: Mapping[str, str] = Contracts(self._session.assets, self._learn_assets)
+        self.assets: Mapping[str, str] = Contracts(
+            self._session.assets, self._refresh_assets_blocking
+        )
         """Maps asset codes to contract addresses. Assets added since genesis are fetched on
         demand.
         """
@@ -144,7 +146,7 @@ class Provider(JSONBaseProvider):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _learn_assets(self, is_required: bool) -> None:
+    def _refresh_assets_blocking(self, is_required: bool) -> None:
         self._run_blocking(self._session.refresh_assets(is_required))
 
     def _run_blocking(self, coroutine: Coroutine[Any, Any, T]) -> T:

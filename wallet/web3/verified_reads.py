@@ -236,7 +236,7 @@ class VerifiedReads:
                 parse_or_raise(parse, document), outcomes[position].receipt
             )
             for document, position in zip(documents, positions, strict=True)
-            if not _is_later_kind(outcomes[position])
+            if not _has_unknown_transaction_type(outcomes[position])
         ]
         owners = {pair for payment in payments for pair in payment.owners}
         await asyncio.gather(*(self._address_verifier.check(*owner) for owner in owners))
@@ -285,7 +285,7 @@ def _log_position(proven: Proven) -> tuple[int, int]:
     return proven.payment.height, proven.payment.log_index
 
 
-def _is_later_kind(outcome: "ReceiptOutcome") -> bool:
+def _has_unknown_transaction_type(outcome: "ReceiptOutcome") -> bool:
     return (
         outcome.receipt is not None and unknown_kind_number(outcome.receipt.transaction) is not None
     )

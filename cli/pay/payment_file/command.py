@@ -59,7 +59,7 @@ from tallystick.wallet.core.payment_file import FILE_BYTES_MAX, Line, PaymentFil
 from tallystick.wallet.core.retry_ids import line_as_sent
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import NotAccepted, OutcomeUnknown, WalletError
-from tallystick.wallet.transport.network_file import read_bounded
+from tallystick.wallet.transport.network_file import read_size_limited_file
 
 if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId, PaymentId
@@ -75,7 +75,7 @@ def pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
     """Run `pay --file` and exit with the code for the most severe outcome."""
     with report_errors(json):
         SENT_RECORD.rerun_hint = RESUME_HINT
-        content = read_bounded(job.file, FILE_BYTES_MAX)
+        content = read_size_limited_file(job.file, FILE_BYTES_MAX)
         wallet = options.create_wallet(key=True)
         loader = PaymentFileLoader(options, job, wallet, Journal.open(job.journal, wallet.digester))
         payments = loader.load(content, wallet.own_account)
@@ -115,7 +115,7 @@ def preview_file(options: WalletOptions, job: FileJob, json: bool) -> None:
     from tallystick.cli.pay.payment_file.dry_run import find_payer_without_key, show_preview
 
     with report_errors(json):
-        content = read_bounded(job.file, FILE_BYTES_MAX)
+        content = read_size_limited_file(job.file, FILE_BYTES_MAX)
         wallet = options.create_wallet(key=False)
         loader = PaymentFileLoader(options, job, wallet, Journal.open(job.journal, wallet.digester))
         payments = loader.load(content, find_payer_without_key(options, wallet))

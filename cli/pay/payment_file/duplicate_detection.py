@@ -34,7 +34,7 @@ from tallystick.wallet.core.reformatted_ids import (
 from tallystick.wallet.core.signed_transaction import Signed, decode_signed
 from tallystick.wallet.core.tx_builder import parse_id
 from tallystick.wallet.errors import BadFile
-from tallystick.wallet.transport.network_file import read_bounded
+from tallystick.wallet.transport.network_file import read_size_limited_file
 
 JOURNALS_MAX: Final = 200
 """Maximum number of journals searched from each source: the payment file's directory, and the list
@@ -149,14 +149,14 @@ class _EarlierPaymentIndex:
 
         Each earlier payment is returned at most once.
         """
-        for payment, id_text in self._iter_similar(line):
+        for payment, id_text in self._iter_similar_payments(line):
             if payment.key not in self._matched:
                 self._matched.add(payment.key)
                 return payment, id_text
         return None
 
-    def _iter_similar(self, line: Line) -> Iterator[tuple[_EarlierPayment, str]]:
-        intents = _possible_intents(line)
+    def _iter_similar_payments(self, line: Line) -> Iterator[tuple[_EarlierPayment, str]]:
+        intents = _candidate_payment_details(line)
         for intent, mark in product(intents, sorted(build_lookup_keys(line.id_text))):
             for payment in self._by_mark.get((intent, mark), ()):
                 if is_reformatted(payment.name, line.id_text):
@@ -198,7 +198,8 @@ def find_journal_matches(
                 by_id[entry.key].append(entry)
     for line in new_lines:
         candidates = (
-            by_id_and_intent.get((_line_key(line), intent)) for intent in _possible_intents(line)
+            by_id_and_intent.get((_line_key(line), intent))
+            for intent in _candidate_payment_details(line)
         )
         if match := next(filter(None, candidates), None):
             digest = digester.digest(match.payment)
@@ -251,7 +252,11 @@ def _read_journal_list(folder: Path) -> list[Path]:
     configuration directory.
     """
     try:
-        lines = read_bounded(folder / JOURNAL_LIST, FILE_BYTES_MAX).decode("utf-8").splitlines()
+        lines = (
+            read_size_limited_file(folder / JOURNAL_LIST, FILE_BYTES_MAX)
+            .decode("utf-8")
+            .splitlines()
+        )
     except (BadFile, ValueError):
         return []
     return [Path(line) for line in lines[-JOURNALS_MAX:]]
@@ -312,7 +317,7 @@ def _line_key(line: Line) -> Key:
     return line.account, line.id
 
 
-def _possible_intents(line: Line) -> tuple[Intent, Intent]:
+def _candidate_payment_details(line: Line) -> tuple[Intent, Intent]:
     """Return the two tuples of payment details under which a line may have been sent earlier.
 
     The first includes the line's settlement deadline. The second omits it, as a payment sent with

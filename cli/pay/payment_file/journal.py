@@ -23,7 +23,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.payment_file import FIELD_LENGTH_MAX, LINES_MAX
 from tallystick.wallet.core.signed_transaction import Signed, decode_signed
 from tallystick.wallet.errors import BadFile
-from tallystick.wallet.transport.network_file import read_bounded
+from tallystick.wallet.transport.network_file import read_size_limited_file
 
 ENTRY_BYTES_MAX = 2 * bounds.TRANSACTION_BYTES_MAX + 64
 FILE_BYTES_MAX = LINES_MAX * 1_024
@@ -172,5 +172,5 @@ def read_unverified_journal(path: Path) -> tuple[list[tuple[bytes, str]], dict[b
 
 def _read_complete_lines(path: Path) -> tuple[list[bytes], int]:
     """Return the file's complete lines, and the length in bytes of an incomplete last line."""
-    lines = read_bounded(path, FILE_BYTES_MAX).split(b"\n")
+    lines = read_size_limited_file(path, FILE_BYTES_MAX).split(b"\n")
     return lines, len(lines.pop())

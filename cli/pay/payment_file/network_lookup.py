@@ -26,7 +26,12 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.held_error import Held
-from tallystick.wallet.core.outcomes import Interim, ReceiptOutcome, Settled, mark_as_earlier
+from tallystick.wallet.core.outcomes import (
+    Interim,
+    ReceiptOutcome,
+    Settled,
+    mark_as_earlier_attempt,
+)
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.reformatted_ids import iter_former_spellings
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_as_sent, line_for_attempt
@@ -75,7 +80,7 @@ async def look_up_lines(
     for line in lines:
         if (first_outcome := outcomes.get(line_key(line))) is not None:
             outcome = _choose_outcome(wallet, line, first_outcome, retries.get(line_key(line)))
-            _classify_line(wallet, line, outcome, lookup)
+            _record_earlier_id_use(wallet, line, outcome, lookup)
     await _flag_reformatted_ids(wallet, new_lines, file_keys, lookup)
     return lookup
 
@@ -186,7 +191,7 @@ def _choose_outcome(
     return retry
 
 
-def _classify_line(
+def _record_earlier_id_use(
     wallet: "Wallet", line: Line, outcome: ReceiptOutcome, lookup: NetworkLookup
 ) -> None:
     """Record in `lookup` what an earlier use of a line's id means: an error or its outcome."""
@@ -280,7 +285,7 @@ def to_line_result(earlier: ReceiptOutcome) -> PaymentResult:
     """
     if isinstance(earlier, Interim):
         return Held(earlier, "Sent before under this id")
-    return mark_as_earlier(earlier)
+    return mark_as_earlier_attempt(earlier)
 
 
 def describe_id_conflict(wallet: "Wallet", line: Line, earlier: ReceiptOutcome) -> str:

@@ -47,7 +47,7 @@ from tallystick.wallet.tabular.spreadsheet_writer import (
     unescape_formulas,
 )
 from tallystick.wallet.tabular.xlsx_reader import ZIP_SIGNATURE
-from tallystick.wallet.transport.network_file import read_bounded
+from tallystick.wallet.transport.network_file import read_size_limited_file
 
 PaymentResult = FinalOutcome | WalletError
 
@@ -201,7 +201,7 @@ def read_result_rows(results_file: Path) -> list[dict[str, str]]:
     from its payment ids. Return an empty list if the file is unreadable.
     """
     try:
-        content = read_bounded(results_file, FILE_BYTES_MAX)
+        content = read_size_limited_file(results_file, FILE_BYTES_MAX)
         if content.startswith(ZIP_SIGNATURE):
             header, *records = (row.cells for table in read_tables(content) for row in table.rows())
             rows = [dict(zip(header, values, strict=False)) for values in records]

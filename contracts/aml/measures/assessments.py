@@ -13,7 +13,7 @@ from tallystick.network.proofs.governance_records import SCORE_MAX
 from tallystick.network.wire.transactions.controls import LimitRow
 
 
-def _observe_attested(
+def _observe_attested_value(
     field: str, inputs: Inputs, _row: LimitRow, for_network: bool, attempt: Attempt
 ) -> int | None:
     value: int | None = getattr(inputs.assessment(attempt.digest, for_network), field)
@@ -25,7 +25,7 @@ FRAUD_SCORE: Final = Measure(
     name="fraud_score",
     noun="fraud score",
     unit=Unit.BASIS_POINTS,
-    observe=partial(_observe_attested, "score"),
+    observe=partial(_observe_attested_value, "score"),
     threshold_max=SCORE_MAX,
     trips_at_threshold=True,
     attested=True,
@@ -35,7 +35,7 @@ SCREENING: Final = Measure(
     name="screening",
     noun="sanctions screening hit",
     unit=Unit.COUNT,
-    observe=partial(_observe_attested, "screening_hit"),
+    observe=partial(_observe_attested_value, "screening_hit"),
     actions=NO_HOLD,  # a payer could cancel a hold and keep the money
     threshold_max=0,
     attested=True,
@@ -46,7 +46,7 @@ MONITORING: Final = Measure(
     name="monitoring",
     noun="monitoring rule match",
     unit=Unit.COUNT,
-    observe=partial(_observe_attested, "monitoring_hold"),
+    observe=partial(_observe_attested_value, "monitoring_hold"),
     threshold_max=0,
     attested=True,
 )

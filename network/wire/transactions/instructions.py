@@ -79,7 +79,7 @@ class Instruction(Envelope, frozen=True, tag=18):
         return tuple(leg for leg in self.legs if leg.debtor == self.account)
 
     @property
-    def own_amounts(self) -> tuple[int, ...]:
+    def sender_leg_amounts(self) -> tuple[int, ...]:
         """The amount of each leg if the sender pays it, and 0 for the counterparty's legs."""
         return tuple(leg.amount_minor if leg.debtor == self.account else 0 for leg in self.legs)
 

@@ -131,7 +131,7 @@ class CertifiedState:
         self.records.update(first.records)
         self.windows.drop_closed_windows()
 
-    def load_map(self) -> None:
+    def load_state_tree(self) -> None:
         """Build the state Merkle tree from the accounts and other state entries in the database."""
         store = self._rows.store
         self.map.load(
@@ -236,5 +236,5 @@ def build_rows_and_leaves(
     for start_ms, entries in changes.replay_entries.items():
         record = changes.records[window_key(start_ms)]
         open_window = OPEN_WINDOW.decode(require_present(record, "the expiry window has no record"))
-        rows[schema.consumed_row_key(start_ms, open_window.blocks - 1)] = entries
+        rows[schema.window_row_key(start_ms, open_window.blocks - 1)] = entries
     return rows, leaves

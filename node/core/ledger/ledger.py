@@ -122,7 +122,7 @@ class Ledger:
         state root.
         """
         record = self.blocks.load(final_row)
-        self.state.load_map()
+        self.state.load_state_tree()
         if record is not None and self.state.root != record.result.state_root:
             raise OperationalError("the stored state does not match the certified state root")
         for expected_epoch, (_, value) in enumerate(self.store.scan(schema.EPOCH), start=1):
@@ -364,7 +364,7 @@ class Ledger:
             self._begin_epoch(next_members)
         return layer
 
-    def apply_up_to(self, certificate: Certificate) -> list[Layer]:
+    def finalize_up_to(self, certificate: Certificate) -> list[Layer]:
         """Finalize the block that a quorum certificate is for, along with its non-final ancestors,
         and return them oldest first.
         """

@@ -128,7 +128,7 @@ class AbsenceProver:
         """
         rows: list[bytes] = []
         while entries_left > 0:
-            row = self._ledger.rows.get(schema.consumed_row_key(start_ms, len(rows)))
+            row = self._ledger.rows.get(schema.window_row_key(start_ms, len(rows)))
             if row is None and (start_ms, len(rows)) < first_stored_window_row(self._ledger.store):
                 raise Refused(
                     RejectReason.BELOW_SNAPSHOT,

@@ -45,7 +45,7 @@ class PruningBoundary(Struct, array_like=True, frozen=True, forbid_unknown_field
     def link(self) -> Link:
         return compute_link(self.header, self.result)
 
-    def find_child_error(self, child: Header) -> str | None:
+    def find_next_block_error(self, child: Header) -> str | None:
         """Return the reason why `child` is not the block that follows the pruning boundary, or None
         if it is.
         """

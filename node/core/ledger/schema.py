@@ -95,7 +95,7 @@ def height_from_key(key: bytes) -> int:
     return int.from_bytes(key[1:9], "big")
 
 
-def consumed_row_key(start_ms: int, number: int) -> bytes:
+def window_row_key(start_ms: int, number: int) -> bytes:
     """Return the database key of one row in the list of transactions whose deadlines fall in a
     given time window.
 

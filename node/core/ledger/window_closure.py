@@ -188,7 +188,7 @@ class Windows:
         if rows_max is not None:
             row_count = min(row_count, entries.row_count + rows_max)
         while entries.row_count < row_count:
-            key = schema.consumed_row_key(start_ms, entries.row_count)
+            key = schema.window_row_key(start_ms, entries.row_count)
             row = require_present(
                 self._get_row(key), "a row of an expiry window is missing", start_ms=start_ms
             )

@@ -16,7 +16,7 @@ from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import BodyId, TxDigest
-from tallystick.network.wire.keys import is_low_s, is_valid_spend_key, verify_spend
+from tallystick.network.wire.keys import is_low_s, is_valid_spend_key, verify_spend_signature
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Witness
 from tallystick.network.wire.transactions.codec import body_id as id_of
@@ -52,11 +52,13 @@ class BodyChecker:
         """
         digests = self._digester.digest_transfers(raws)
         return [
-            self._check_body(raw, body_id, digest)
+            self._verify_raw_transaction(raw, body_id, digest)
             for raw, body_id, digest in zip(raws, ids, digests, strict=True)
         ]
 
-    def _check_body(self, raw: bytes, body_id: BodyId, digest: TxDigest | None) -> BodyVerdict:
+    def _verify_raw_transaction(
+        self, raw: bytes, body_id: BodyId, digest: TxDigest | None
+    ) -> BodyVerdict:
         """Verify one transaction's encoding, fields and signatures, and return either the decoded
         transaction or the reason why it is invalid.
 
@@ -75,14 +77,16 @@ class BodyChecker:
             return InvalidBody(body_id, RejectReason.BAD_FIELD, field_error)
         if digest is None:
             digest = self._digester.digest(transaction)
-        reason = _find_witness_error(transaction.witnesses, digest)
+        reason = _find_tx_signature_error(transaction.witnesses, digest)
         if reason is not None:
             return InvalidBody(body_id, reason)
         idempotency_key = transaction.account + transaction.id
         return CheckedBody(raw, transaction, body_id, digest, idempotency_key)
 
 
-def _find_witness_error(witnesses: tuple[Witness, ...], digest: TxDigest) -> RejectReason | None:
+def _find_tx_signature_error(
+    witnesses: tuple[Witness, ...], digest: TxDigest
+) -> RejectReason | None:
     """Return the first problem with a transaction's signatures, or None if all of them are
     valid.
     """
@@ -96,13 +100,13 @@ def _find_witness_error(witnesses: tuple[Witness, ...], digest: TxDigest) -> Rej
     for witness in witnesses:
         if witness.suite != SUITE_SECP256K1_EIP712:
             return RejectReason.UNKNOWN_SUITE
-        if not verify_spend(witness.key, digest, witness.signature):
+        if not verify_spend_signature(witness.key, digest, witness.signature):
             return _classify_bad_signature(witness)
     return None
 
 
 def _classify_bad_signature(witness: Witness) -> RejectReason:
-    """Return the reason why `verify_spend` rejected a signature."""
+    """Return the reason why `verify_spend_signature` rejected a signature."""
     if not is_valid_spend_key(witness.key):
         return RejectReason.BAD_KEY
     return (

@@ -100,7 +100,7 @@ class ClientIntake:
         for index, (raw, body_id) in enumerate(zip(raw_bodies, ids, strict=True)):
             if len(raw) > bounds.TRANSACTION_BYTES_MAX:
                 self._refuse(*positions[index], body_id, RejectReason.OVERSIZED)
-            elif body_id in pending_ids and self._can_wait_for(body_id, participant):
+            elif body_id in pending_ids and self._is_pending_for_bank(body_id, participant):
                 submissions.subscribe(body_id, *positions[index])
                 self._report_progress(body_id, *positions[index], now_ms)
             elif len(new_indexes) >= capacity:
@@ -113,10 +113,10 @@ class ClientIntake:
                 new_indexes.append(index)
         if new_indexes:
             origin = FromClient(tuple([positions[index] for index in new_indexes]), participant)
-            self._adjust_checking_count(participant, len(new_indexes))
+            self._adjust_unverified_count(participant, len(new_indexes))
             bodies = [raw_bodies[index] for index in new_indexes]
             new_ids = [ids[index] for index in new_indexes]
-            step.request_body_check(self.checks.begin(origin), tuple(bodies), tuple(new_ids))
+            step.request_transaction_check(self.checks.begin(origin), tuple(bodies), tuple(new_ids))
 
     def on_checked(
         self, origin: FromClient, results: tuple[BodyVerdict, ...], now_ms: int, step: Step
@@ -126,10 +126,10 @@ class ClientIntake:
         """
         batches = self.batches
         used_ids = batches.ledger.state.ids
-        self._adjust_checking_count(origin.participant, -len(results))
+        self._adjust_unverified_count(origin.participant, -len(results))
         keys = {result.key for result in results if isinstance(result, CheckedBody)}
         used_ids.watch(keys)
-        self._add_verified(origin, results, now_ms)
+        self._add_verified_transactions(origin, results, now_ms)
         used_ids.unwatch([key for key in keys if not batches.pool.has_key(key)])
         # If no other verification is in progress, nothing will join this batch soon.
         batches.flush(now_ms, step, force=not self._checking_count)
@@ -147,7 +147,7 @@ class ClientIntake:
                 )
         batches.submissions.reply_with_current_status(token)
 
-    def _add_verified(
+    def _add_verified_transactions(
         self, origin: FromClient, check_results: tuple[BodyVerdict, ...], now_ms: int
     ) -> None:
         """Add verified transactions to the mempool, and queue the new ones for forwarding."""
@@ -247,14 +247,14 @@ class ClientIntake:
         elif batch is None or not batch.acks_requested:
             forwarding.add({body_id: pending.body.raw}, now_ms, needs_ack=True)
 
-    def _can_wait_for(self, body_id: BodyId, participant: ParticipantId | None) -> bool:
+    def _is_pending_for_bank(self, body_id: BodyId, participant: ParticipantId | None) -> bool:
         """Return whether the transaction is pending and belongs to the client's bank."""
         pending = self.batches.pool.get(body_id)
         return pending is not None and not is_foreign_account(
             self.batches.ledger, pending.body.transaction.account, participant
         )
 
-    def _adjust_checking_count(self, participant: ParticipantId | None, delta: int) -> None:
+    def _adjust_unverified_count(self, participant: ParticipantId | None, delta: int) -> None:
         self._checking_count += delta
         if participant is not None:
             self._checking_by_bank[participant] = self._checking_by_bank.get(participant, 0) + delta

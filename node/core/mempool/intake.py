@@ -55,7 +55,9 @@ class DiskIntake:
         for key, value in list(self.batches.ledger.store.scan(schema.BATCH)):
             origin = FromDisk(key[len(schema.BATCH) :])
             raw_bodies = tuple(_BODIES.decode(value))
-            step.request_body_check(self.checks.begin(origin), raw_bodies, body_ids(raw_bodies))
+            step.request_transaction_check(
+                self.checks.begin(origin), raw_bodies, body_ids(raw_bodies)
+            )
 
     def on_checked(self, origin: FromDisk, results: tuple[BodyVerdict, ...], step: Step) -> None:
         """Add a restored batch's orderable transactions to the mempool, and delete its row if there

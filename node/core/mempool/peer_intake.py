@@ -222,7 +222,7 @@ class PeerIntake:
             self._checking.update(new_bodies)
             if forwarded_ids:
                 self._forwarded_by[sender] = self._forwarded_by.get(sender, 0) + len(new_bodies)
-            step.request_body_check(
+            step.request_transaction_check(
                 self.checks.begin(origin), tuple(new_bodies.values()), origin.checked_ids
             )
         elif sign and pool.filter_known(forwarded_ids).issuperset(forwarded_ids):

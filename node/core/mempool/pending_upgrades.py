@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from tallystick.consensus.engine_api import CensorshipDetected, Engine
-from tallystick.contracts.upgrade import ready_count_required
+from tallystick.contracts.upgrade import required_ready_validators
 from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.ids import BodyId, Link, NodeId
 from tallystick.network.wire.transactions import RaiseLevel, Transaction
@@ -44,7 +44,7 @@ def explain_readiness_error(ledger: Ledger, transaction: Transaction) -> str:
     members = ledger.members
     ready_ids = allowed_recipients(transaction) or ()
     missing_ids = [str(member_id) for member_id in members.ids if member_id not in ready_ids]
-    required_count = ready_count_required(members)
+    required_count = required_ready_validators(members)
     if len(members) - len(missing_ids) < required_count:
         return (
             f"{required_count} of {len(members)} members must be ready for the level, "
@@ -95,7 +95,7 @@ class PendingUpgrades:
                 proposable_count += 1
         return proposable_count, orderable_count, pool.arrival_count
 
-    def claim_upgrade(self, parent: Link, time_ms: int) -> CheckedBody | None:
+    def take_upgrade_to_propose(self, parent: Link, time_ms: int) -> CheckedBody | None:
         """Return the protocol upgrade to propose in our next block as leader, or None. Each upgrade
         is returned only once.
         """
@@ -160,11 +160,11 @@ class PendingUpgrades:
             is_exhausted = leader in tried_leaders or tried_leaders.issuperset(
                 allowed_recipients(body.transaction) or ()
             )
-            if not is_exhausted and self._would_succeed(body):
+            if not is_exhausted and self._would_upgrade_succeed(body):
                 return body
         return None
 
-    def _would_succeed(self, body: CheckedBody) -> bool:
+    def _would_upgrade_succeed(self, body: CheckedBody) -> bool:
         """Return whether the upgrade would succeed on the certified state. The result is cached per
         block, because verifying its signatures takes up to 8 ms.
         """

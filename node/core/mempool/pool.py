@@ -369,7 +369,7 @@ class Mempool:
         return {bank: (pending.body.body_id, pending.number) for bank, pending in oldest.items()}
 
     @property
-    def oldest_number(self) -> int:
+    def oldest_arrival_number(self) -> int:
         """The arrival number of the oldest pending transaction, or the next number to be assigned
         if the mempool is empty.
         """

@@ -83,7 +83,7 @@ def find_refusal_reason(
         # The retry of a payment that used up the 24-hour limit must be reported as a duplicate.
         is_retry = ledger.state.ids.find_digest(body.key) is not None
         block_ms = None if is_retry else clock.estimate_block_time(now_ms, ledger.time_ms)
-        if not _may_sign_alone(ledger, account, transaction, block_ms):
+        if not _is_within_signing_limits(ledger, account, transaction, block_ms):
             return RejectReason.WRONG_KEYS, UNKNOWN_BANK
     if type(transaction) not in _BASE_KINDS:
         # Block time lags behind the client's clock, so a transaction that is too early for the next
@@ -95,7 +95,7 @@ def find_refusal_reason(
     return None, account.participant
 
 
-def _may_sign_alone(
+def _is_within_signing_limits(
     ledger: Ledger, account: Account, transaction: Transaction, time_ms: int | None
 ) -> bool:
     """Return whether one of the account's keys signed a debit within its signing limits."""
@@ -162,7 +162,7 @@ def lookup_payer_bank(ledger: Ledger, body: CheckedBody) -> int:
     account = ledger.account(transaction.account)
     is_authorized = account is not None and (
         meets_threshold(account, transaction.witnesses)
-        or _may_sign_alone(ledger, account, transaction, None)
+        or _is_within_signing_limits(ledger, account, transaction, None)
     )
     return account.participant if account and is_authorized else UNKNOWN_BANK
 

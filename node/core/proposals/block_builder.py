@@ -43,7 +43,7 @@ class BlockBuilder:
         _, parent_time_ms = ledger.height_and_time(parent)
         time_ms = choose_block_timestamp(self.clock.to_wall_ms(now_ms), parent_time_ms)
         selected: list[CheckedBody] = []
-        upgrade = None if request.empty else self.upgrades.claim_upgrade(parent, time_ms)
+        upgrade = None if request.empty else self.upgrades.take_upgrade_to_propose(parent, time_ms)
         if upgrade is not None:
             selected = [upgrade]
         elif not request.empty:

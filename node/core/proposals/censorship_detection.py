@@ -82,7 +82,7 @@ class CensorshipDetector:
         Call this before the transactions leave the mempool. Return None if nothing is overdue, in
         which case a block costs only one comparison.
         """
-        if len(self._resend_marks) < 2 or self.pool.oldest_number > min(self._resend_marks):
+        if len(self._resend_marks) < 2 or self.pool.oldest_arrival_number > min(self._resend_marks):
             return None
         latest_arrivals: dict[int, int] = {}
         for body in bodies:
@@ -92,7 +92,7 @@ class CensorshipDetector:
                 latest_arrivals[bank] = max(latest_arrivals.get(bank, 0), entry.number)
         return latest_arrivals
 
-    def _total_head_cost(self, heads: dict[int, tuple[BodyId, int]]) -> int:
+    def _oldest_transactions_cost(self, heads: dict[int, tuple[BodyId, int]]) -> int:
         """Return the total execution cost of each bank's oldest transaction."""
         entries = [self.pool.get(body_id) for body_id, _ in heads.values()]
         return sum(work_of(entry.body.transaction) for entry in entries if entry is not None)
@@ -111,7 +111,10 @@ class CensorshipDetector:
         Return a bank that has been skipped too often, or None.
         """
         heads = self.pool.oldest_by_bank()
-        if len(heads) > self.transactions_max or 2 * self._total_head_cost(heads) > self.work_max:
+        if (
+            len(heads) > self.transactions_max
+            or 2 * self._oldest_transactions_cost(heads) > self.work_max
+        ):
             return None
         idle_banks = [bank for bank in self._banks if bank not in heads]
         for bank in idle_banks:

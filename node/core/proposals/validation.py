@@ -95,7 +95,7 @@ class ProposalValidator:
         return [result for result in results if result is not None]
 
     @property
-    def has_deferred(self) -> bool:
+    def has_deferred_proposals(self) -> bool:
         """True if any proposal's validation is deferred."""
         return bool(self._deferred)
 
@@ -168,14 +168,14 @@ class ProposalValidator:
         if block_hash in self.ledger.layers:
             validation_result, computed_hash = ValidationResult.AGREE, block_hash
         else:
-            result = self._compute_verdict(block_hash, deferred, now_ms, step)
+            result = self._compute_validation_result(block_hash, deferred, now_ms, step)
             if result is None:
                 return None
             validation_result, computed_hash = result
         del self._deferred[block_hash]
         return BlockValidated(deferred.request.view, block_hash, validation_result, computed_hash)
 
-    def _compute_verdict(
+    def _compute_validation_result(
         self, block_hash: Link, deferred: _DeferredValidation, now_ms: int, step: Step
     ) -> tuple[ValidationResult, Link] | None:
         """Return a proposal's validation result and block hash, or None if it has to wait."""
@@ -209,7 +209,7 @@ class ProposalValidator:
             first_seen_ms = self.clock.to_wall_ms(deferred.first_seen_ms)
             if is_timestamp_too_old(header.time_ms, first_seen_ms, view_age, parameters):
                 return ValidationResult.REFUSE, block_hash
-        bodies = self._collect_bodies(block_hash, deferred.ids, now_ms)
+        bodies = self._collect_block_transactions(block_hash, deferred.ids, now_ms)
         if bodies is None:
             return None
         error = ledger.block_fault(parent, header.time_ms, bodies)
@@ -251,7 +251,7 @@ class ProposalValidator:
             step.trace("poison-block", height=data.header.height, error=str(error))
             return None
 
-    def _collect_bodies(
+    def _collect_block_transactions(
         self, block_hash: Link, ids: list[BodyId], now_ms: int
     ) -> list[CheckedBody] | None:
         """Return a block's transactions from the mempool. If any are missing, schedule requests for
@@ -287,7 +287,7 @@ class ProposalValidator:
         parent = Link(data.header.parent_link)
         if not self.execute_with_ancestors(parent, now_ms, step):
             return False
-        bodies = self._collect_bodies(block_hash, data.body_ids(), now_ms)
+        bodies = self._collect_block_transactions(block_hash, data.body_ids(), now_ms)
         if bodies is None:
             return False
         layer = self._execute_block(parent, data, bodies, step)
@@ -305,7 +305,7 @@ class ProposalValidator:
             return None
         ids: list[BodyId] = []
         if now_ms >= self._next_request_ms:
-            ids = self._select_bodies_to_request(now_ms, is_in_transit)
+            ids = self._select_transactions_to_request(now_ms, is_in_transit)
         block_hashes = [
             block_hash for block_hash, due_ms in self.missing_blocks.items() if due_ms <= now_ms
         ]
@@ -317,7 +317,7 @@ class ProposalValidator:
         peer = peers[self._request_count % len(peers)]  # round-robin
         return peer, tuple(ids), tuple(block_hashes)
 
-    def _select_bodies_to_request(
+    def _select_transactions_to_request(
         self, now_ms: int, is_in_transit: Callable[[BodyId], bool]
     ) -> list[BodyId]:
         """Return the missing transactions that are due to be requested, as many as fit in one
@@ -349,7 +349,7 @@ class ProposalValidator:
         ]
         return min(deadlines, default=None)
 
-    def on_bodies_arrived(self, ids: list[BodyId]) -> None:
+    def on_transactions_arrived(self, ids: list[BodyId]) -> None:
         """Record that these transactions have entered the mempool."""
         if self.missing_bodies:
             for body_id in ids:

@@ -48,19 +48,19 @@ _encode = msgspec.msgpack.Encoder().encode
 _OMITTED_BODY = b""
 
 
-def has_all_bodies(record: BlockRecord) -> bool:
+def has_all_transactions(record: BlockRecord) -> bool:
     """Return whether the stored block includes all of its transactions."""
     return all(record.bodies)
 
 
 def get_body_ids(record: BlockRecord) -> list[bytes]:
     """Return the body ids of all of a block's transactions, including those that are not stored."""
-    if has_all_bodies(record):
+    if has_all_transactions(record):
         return [body_id(raw) for raw in record.bodies]
     return [OUTCOME.decode(encoded).body_id for encoded in transaction_outcomes(record)]
 
 
-def strip_block_bodies(record: BlockRecord) -> BlockRecord:
+def strip_block_transactions(record: BlockRecord) -> BlockRecord:
     """Return a copy of a stored block with its AML findings and most of its transactions removed.
 
     Only the transactions that did not use up an idempotency key are kept. The others become empty

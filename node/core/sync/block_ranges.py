@@ -81,7 +81,7 @@ def run_from(ledger: Ledger, first_height: int) -> bytes:
     return _encode((ledger.height, block_range))
 
 
-def encode_incoming_batches(ledger: Ledger, height: int, after: int) -> bytes:
+def encode_incoming_findings(ledger: Ledger, height: int, after: int) -> bytes:
     """Return an encoded list of encoded `IncomingBatch` values: that of block `height`, and its
     predecessors above block `after`.
 

@@ -33,7 +33,7 @@ from tallystick.node.core.messages import (
 )
 from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.sync import catch_up
-from tallystick.node.core.sync.block_outlines import has_all_bodies
+from tallystick.node.core.sync.block_outlines import has_all_transactions
 from tallystick.node.core.sync.catch_up import estimate_block_size
 from tallystick.node.core.sync.snapshot_server import SnapshotServer
 
@@ -106,7 +106,7 @@ def serve_block_range(ledger: Ledger, height: int) -> Blocks | BelowSnapshot:
     next_height = max(1, height)
     while next_height <= ledger.height and len(blocks) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
         record = ledger.block(next_height)
-        if record is None or not has_all_bodies(record):
+        if record is None or not has_all_transactions(record):
             break
         block = FinalBlock(record.header, record.result, record.bodies)
         response_size += estimate_block_size(block)

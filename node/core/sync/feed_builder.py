@@ -73,7 +73,7 @@ class FeedBuilder:
 
         Raises `Refused(BELOW_SNAPSHOT)` if this node lacks their data.
         """
-        if not self._index.check_incoming_log(self._next_height):
+        if not self._index.advance_findings_log_check(self._next_height):
             return
         cost = 0
         while cost < STEP_OUTCOMES and not self.add_cached_blocks():
@@ -107,7 +107,7 @@ class FeedBuilder:
         record = block.record
         entries = block.list_entries(self._bank)
         sizes = (len(record.bodies), len(record.outcomes)) if entries else (0, 0)
-        incoming = _select_incoming(block, self._bank)
+        incoming = _select_incoming_findings(block, self._bank)
         outline = record.header, record.result, sizes, entries, incoming, block.announced
         if entries and self._last_height is None:
             rows, gaps = _select_rows(block, entries)
@@ -136,7 +136,7 @@ class FeedBuilder:
             )
 
 
-def _select_incoming(indexed: IndexedBlock, bank: int) -> tuple[CreditFindings, ...]:
+def _select_incoming_findings(indexed: IndexedBlock, bank: int) -> tuple[CreditFindings, ...]:
     """Return a bank's findings on incoming payments. The log merges adjacent findings on a credit,
     so merge again: an unmerged pair would reveal another bank's finding between them.
     """

@@ -104,7 +104,7 @@ class FeedIndex:
             return
         record = require_present(layer.record, "attempted to index a block that is not final")
         changes = layer.changes
-        read_bank = self._read_bank
+        read_bank = self._read_account_bank
         changed_accounts = changes.accounts
 
         def get_bank(account_id: bytes) -> int:
@@ -139,7 +139,7 @@ class FeedIndex:
         recent_block = self._recent_blocks.get(height)
         return None if recent_block is None else recent_block.build_index()
 
-    def check_incoming_log(self, first_height: int) -> bool:
+    def advance_findings_log_check(self, first_height: int) -> bool:
         """Take one step towards proving that this node has every finding on incoming payments from
         block `first_height`. Return whether that is now known.
 
@@ -164,7 +164,7 @@ class FeedIndex:
         return False
 
     def load_block(self, height: int) -> IndexedBlock:
-        """Index a stored block, for which `check_incoming_log` has returned True.
+        """Index a stored block, for which `advance_findings_log_check` has returned True.
 
         Raises `Refused(BELOW_SNAPSHOT)` if this node lacks the block or one of its transactions.
         """
@@ -178,7 +178,7 @@ class FeedIndex:
         own_transactions = [decode_canonical(body) for body in record.bodies]
         reasons = [outcome.reason for outcome in outcomes]
         return self._index_block(
-            record, transactions, own_transactions, reasons, cache(self._read_bank)
+            record, transactions, own_transactions, reasons, cache(self._read_account_bank)
         )
 
     def _load_record(self, height: int) -> BlockRecord:
@@ -189,7 +189,7 @@ class FeedIndex:
             self._ledger.block(height), "a final block is missing from the database", height=height
         )
 
-    def _read_bank(self, account_id: bytes) -> int:
+    def _read_account_bank(self, account_id: bytes) -> int:
         account = self._ledger.account(account_id)
         return require_present(account, "an outcome's audience has no account").participant
 

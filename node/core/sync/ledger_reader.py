@@ -21,9 +21,9 @@ from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
     to_signed_note,
 )
-from tallystick.network.proofs.epoch_steps import EpochPage, list_page_epochs, list_proven_epochs
+from tallystick.network.proofs.epoch_steps import EpochPage, list_epochs_in_proof, list_page_epochs
 from tallystick.network.proofs.equivocation_file import EvidenceFile
-from tallystick.network.proofs.hold_records import select_waiting_codec, waiting_key
+from tallystick.network.proofs.hold_records import held_payment_key, select_held_payment_codec
 from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingRecord, pending_key
 from tallystick.network.proofs.quorum_certificates import Certificate
@@ -61,7 +61,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.non_inclusion import AbsenceProofBuilder, AbsenceProver
 from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.sync.block_outlines import get_body_ids
-from tallystick.node.core.sync.block_ranges import encode_incoming_batches, run_from
+from tallystick.node.core.sync.block_ranges import encode_incoming_findings, run_from
 from tallystick.node.core.sync.evidence_store import load_evidence
 from tallystick.node.core.sync.feed_builder import FeedBuilder
 from tallystick.node.core.sync.feed_index import FeedIndex
@@ -198,10 +198,10 @@ class LedgerReader:
         if record.instruction:
             return record
         # A payment that was carried over from an outline has no bytes, but the state has them.
-        held_record = self.record(waiting_key(payer.participant, record.digest))
+        held_record = self.record(held_payment_key(payer.participant, record.digest))
         if held_record is None:
             return record
-        payment = select_waiting_codec(held_record).decode_trusted(held_record).payment
+        payment = select_held_payment_codec(held_record).decode_trusted(held_record).payment
         return replace(record, instruction=payment)
 
     def prove_record(self, key: bytes, /) -> ProvenRecord:
@@ -272,7 +272,7 @@ class LedgerReader:
                 "this node does not have earlier blocks."
             )
 
-    def locate_body(self, body: bytes, /) -> Location | None:
+    def locate_rejected_transaction(self, body: bytes, /) -> Location | None:
         """Return the block height and index of a transaction that was rejected without using up its
         idempotency key, or None if there is no such transaction.
         """
@@ -375,7 +375,7 @@ class LedgerReader:
         """
         return run_from(self._ledger, first_height)
 
-    def start_feed_page(self, bank: int, first: int, last: int | None, /) -> FeedBuilder:
+    def create_feed_builder(self, bank: int, first: int, last: int | None, /) -> FeedBuilder:
         """Return a builder for a bank's feed from the final block `first`."""
         return FeedBuilder(self._ledger, self._feed_index, bank, first, last)
 
@@ -383,7 +383,7 @@ class LedgerReader:
         """Return the encoded findings on incoming payments of block `height`, and of the blocks
         between `after` and it, newest first.
         """
-        return encode_incoming_batches(self._ledger, height, after)
+        return encode_incoming_findings(self._ledger, height, after)
 
     def checkpoint(self, height: int | None, /) -> tuple[CheckpointDocument, SignedNote]:
         """Return the quorum-signed ledger checkpoint at the given height, or the latest one if no
@@ -490,7 +490,7 @@ class LedgerReader:
 
     def _get_epoch_steps(self, epoch: int) -> tuple[EpochStep, ...]:
         """Return the validator set changes that a proof from `epoch` carries."""
-        return tuple(map(self._get_epoch_step, list_proven_epochs(epoch)))
+        return tuple(map(self._get_epoch_step, list_epochs_in_proof(epoch)))
 
     def _pruned_error(self, message: str) -> Refused:
         return Refused(

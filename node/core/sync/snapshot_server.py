@@ -121,14 +121,14 @@ class SnapshotServer:
             return RetryLater(min(wait_ms, 60_000)) if early_count <= EARLY_MAX else None
         self._early_counts[peer] = 0
         if isinstance(request, HorizonRequest):
-            return _build_horizon_response(ledger)
+            return _build_boundary_response(ledger)
         if isinstance(request, EpochsRequest):
             epochs = list_page_epochs(request.first, ledger.members.epoch)
-            self._charge_budget(ROW_BYTES * len(epochs) * len(ledger.members), peer, now_ms)
+            self._charge_read_budget(ROW_BYTES * len(epochs) * len(ledger.members), peer, now_ms)
             return EpochsResponse(tuple(map(ledger.get_epoch_step, epochs)))
         if isinstance(request, OutlinesRequest):
             outlines, bytes_read = build_outlines_response(ledger, request, range_bytes_max)
-            self._charge_budget(bytes_read // BYTE_COST_DIVISOR, peer, now_ms)
+            self._charge_read_budget(bytes_read // BYTE_COST_DIVISOR, peer, now_ms)
             return outlines
         try:
             return self._serve_state_chunk(request, peer, ledger, now_ms)
@@ -147,7 +147,7 @@ class SnapshotServer:
         ]:
             del self._open_snapshots[peer]
 
-    def _charge_budget(self, bytes_read: int, peer: NodeId, now_ms: int) -> None:
+    def _charge_read_budget(self, bytes_read: int, peer: NodeId, now_ms: int) -> None:
         cost_ms = max(1, bytes_read // READ_BYTES_PER_MS)
         active_peers = sum(
             1 for at_ms in self._last_request_ms.values() if at_ms > now_ms - ACTIVE_MS
@@ -167,7 +167,7 @@ class SnapshotServer:
             return StateGone(request.height)
         snapshot.used_ms = now_ms
         if request.number == snapshot.last_chunk.number:
-            self._charge_budget(bounds.STATE_CHUNK_BYTES, peer, now_ms)
+            self._charge_read_budget(bounds.STATE_CHUNK_BYTES, peer, now_ms)
             return snapshot.last_chunk
         if request.number != snapshot.next_number:
             return StateGone(request.height)
@@ -188,7 +188,7 @@ class SnapshotServer:
             return RetryLater(wait_ms=1_000)
         # Use a list so that all scans start now, at the same height.
         rows = chain.from_iterable([ledger.store.scan(table) for table in STATE_TABLES])
-        self._charge_budget(bounds.STATE_CHUNK_BYTES, peer, now_ms)
+        self._charge_read_budget(bounds.STATE_CHUNK_BYTES, peer, now_ms)
         windows_boundary = ledger.store.get(schema.WINDOWS_FROM)
         windows = () if windows_boundary is None else ((schema.WINDOWS_FROM, windows_boundary),)
         first_chunk = StateChunk(ledger.height, 0, certificate, windows, last=False)
@@ -206,11 +206,11 @@ class SnapshotServer:
         is_last = size < bounds.STATE_CHUNK_BYTES and len(rows) < bounds.STATE_ROWS_MAX
         number, snapshot.next_number = snapshot.next_number, snapshot.next_number + 1
         snapshot.last_chunk = StateChunk(snapshot.height, number, None, tuple(rows), is_last)
-        self._charge_budget(ROW_BYTES * len(rows) + size // BYTE_COST_DIVISOR, peer, now_ms)
+        self._charge_read_budget(ROW_BYTES * len(rows) + size // BYTE_COST_DIVISOR, peer, now_ms)
         return snapshot.last_chunk
 
 
-def _build_horizon_response(ledger: Ledger) -> HorizonResponse:
+def _build_boundary_response(ledger: Ledger) -> HorizonResponse:
     boundary = ledger.blocks.pruning_boundary
     epochs = list_page_epochs(1, 0 if boundary is None else boundary.epoch)
     return HorizonResponse(boundary, tuple(map(ledger.get_epoch_step, epochs)))

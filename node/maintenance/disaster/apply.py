@@ -29,13 +29,13 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.durable_batches import encode_bodies
 from tallystick.node.core.ports import Pairs
 from tallystick.node.core.recovery import find_guard_error, find_ledger_generation
-from tallystick.node.core.signing_history import find_own_vote
+from tallystick.node.core.signing_history import find_own_vote_height
 from tallystick.node.maintenance.disaster.freeze import raise_generation
 from tallystick.node.maintenance.disaster.plan import (
     Plan,
-    compute_block_link,
-    rank_certificate,
-    rank_log,
+    certificate_sort_key,
+    compute_pending_block_hash,
+    raft_log_sort_key,
 )
 from tallystick.node.maintenance.ports import WritableGuard, WritableStore
 
@@ -86,13 +86,16 @@ def apply_plan(
             double_sign_guard.has_used_generation or epoch > plan.epoch
         ):
             return ApplyResult(is_revived=False, was_running=True, height=ledger.height)
-        if find_own_vote(ledger, node_id, first_view_in_generation(plan.generation)) is not None:
+        if (
+            find_own_vote_height(ledger, node_id, first_view_in_generation(plan.generation))
+            is not None
+        ):
             raise OperationalError(
                 f"this validator already votes in generation {plan.generation} on another machine. "
                 "Shut this machine down permanently"
             )
     else:
-        _check_revival(plan, ledger, records, node_id)
+        _check_restart_without_history(plan, ledger, records, node_id)
         sequence = max((record.sequence for record in records), default=0)
         empty_history = GuardRecord(sequence, epoch, 0, 0, (), None)
         double_sign_guard = DoubleSignGuard(epoch, GUARD_RECORD.encode(empty_history))
@@ -102,7 +105,9 @@ def apply_plan(
     return ApplyResult(is_revived=not has_history, was_running=False, height=ledger.height)
 
 
-def _check_revival(plan: Plan, ledger: Ledger, records: list[GuardRecord], node_id: NodeId) -> None:
+def _check_restart_without_history(
+    plan: Plan, ledger: Ledger, records: list[GuardRecord], node_id: NodeId
+) -> None:
     """Raise `OperationalError` unless a validator without its history can safely start again."""
     members = plan.members.members + (plan.next_members.members if plan.next_members else ())
     if all(member.id != node_id for member in members):
@@ -119,7 +124,7 @@ def _check_revival(plan: Plan, ledger: Ledger, records: list[GuardRecord], node_
         record.floor > first_view or any(slot.view >= first_view for slot in record.slots)
         for record in records
     )
-    if has_recorded_use or find_own_vote(ledger, node_id, first_view) is not None:
+    if has_recorded_use or find_own_vote_height(ledger, node_id, first_view) is not None:
         raise OperationalError(
             f"this validator has already voted in generation {plan.generation}, and has lost the "
             f"record of those votes. {_SPARE_ID_ADVICE}"
@@ -142,7 +147,7 @@ def _build_tip_rows(plan: Plan, ledger: Ledger) -> Pairs:
     for block in plan.blocks:
         if block.data.header.height <= ledger.height:
             continue
-        rows[schema.PENDING + compute_block_link(block)] = BLOCK_DATA.encode(block.data)
+        rows[schema.PENDING + compute_pending_block_hash(block)] = BLOCK_DATA.encode(block.data)
         ids = block.data.body_ids()
         for start in range(0, len(ids), bounds.BODIES_PER_FRAME_MAX):
             batch = slice(start, start + bounds.BODIES_PER_FRAME_MAX)
@@ -157,7 +162,7 @@ def _build_pbft_record(plan: Plan, stored: bytes | None) -> bytes:
     """Return an engine record with the higher of the tip's certificate and the validator's own."""
     own = None if stored is None else PBFT_RECORD.decode(stored).high
     certificates = [certificate for certificate in (own, plan.certificate) if certificate]
-    high = max(certificates, key=rank_certificate, default=None)
+    high = max(certificates, key=certificate_sort_key, default=None)
     return PBFT_RECORD.encode(PbftRecord(first_view_in_generation(plan.generation), high, None))
 
 
@@ -168,7 +173,9 @@ def _build_raft_record(plan: Plan, stored_record: bytes | None) -> bytes | None:
     """
     own_log = None if stored_record is None else RAFT_RECORD.decode(stored_record)
     log = plan.log
-    if log is None or (own_log is not None and rank_log(own_log) >= rank_log(log)):
+    if log is None or (
+        own_log is not None and raft_log_sort_key(own_log) >= raft_log_sort_key(log)
+    ):
         return stored_record
     # The plan contains only the blocks above its last final one. The validator fetches the others
     # before it votes.

@@ -22,7 +22,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.ports import Pairs, SelectKeys, VoteSigner
 from tallystick.node.core.recovery import find_guard_error, find_ledger_generation
-from tallystick.node.core.signing_history import find_own_vote
+from tallystick.node.core.signing_history import find_own_vote_height
 from tallystick.node.maintenance.disaster.report import (
     PendingBlock,
     Report,
@@ -99,7 +99,7 @@ def _check_signing_history(
         raise OperationalError(f"{error}. {_NOT_A_SURVIVOR}")
     if file_record is not None:
         return
-    if (height := find_own_vote(ledger, node_id)) is not None:
+    if (height := find_own_vote_height(ledger, node_id)) is not None:
         raise OperationalError(
             f"the double-sign guard is blank, but this validator voted for block {height:,}. "
             f"{_NOT_A_SURVIVOR}"

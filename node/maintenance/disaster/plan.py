@@ -68,8 +68,8 @@ class Plan:
         return Height(self.final_height + len(self.blocks))
 
     @property
-    def tip_link(self) -> Link:
-        return compute_block_link(self.blocks[-1]) if self.blocks else self.final_link
+    def tip_block_hash(self) -> Link:
+        return compute_pending_block_hash(self.blocks[-1]) if self.blocks else self.final_link
 
 
 def build_plan(
@@ -149,7 +149,7 @@ def select_highest_certificate(reports: Sequence[Report]) -> Certificate | None:
         for certificate in (report.high, report.final)
         if certificate is not None and certificate.epoch == report.epoch
     ]
-    return max(certificates, key=rank_certificate, default=None)
+    return max(certificates, key=certificate_sort_key, default=None)
 
 
 def select_longest_log(reports: Sequence[Report]) -> RaftRecord | None:
@@ -162,20 +162,20 @@ def select_longest_log(reports: Sequence[Report]) -> RaftRecord | None:
         for report in reports
         if (final := report.final) is not None and final.epoch == report.epoch
     ]
-    return max(logs, key=rank_log, default=None)
+    return max(logs, key=raft_log_sort_key, default=None)
 
 
-def rank_certificate(certificate: Certificate) -> tuple[int, int, bool]:
+def certificate_sort_key(certificate: Certificate) -> tuple[int, int, bool]:
     """Return the sort key of a PBFT certificate: its view, its height and whether it commits."""
     return (*certificate.rank, certificate.commits)
 
 
-def rank_log(log: RaftRecord) -> tuple[int, int]:
+def raft_log_sort_key(log: RaftRecord) -> tuple[int, int]:
     """Return the sort key of a Raft log: the term and the height of its last entry."""
     return log.rows[-1].term if log.rows else log.final_term, log.final_height + len(log.rows)
 
 
-def compute_block_link(block: PendingBlock) -> Link:
+def compute_pending_block_hash(block: PendingBlock) -> Link:
     return compute_link(block.data.header, block.data.result)
 
 
@@ -197,9 +197,11 @@ def _collect_blocks(
     block_hash = tip_hash
     while block_hash != final_hash:
         candidates = [
-            block.data for block in reported_blocks if compute_block_link(block) == block_hash
+            block.data
+            for block in reported_blocks
+            if compute_pending_block_hash(block) == block_hash
         ]
-        data = next((data for data in candidates if _has_all_bodies(data, bodies)), None)
+        data = next((data for data in candidates if _has_all_transactions(data, bodies)), None)
         if data is None or data.header.height <= final_height:
             raise OperationalError(
                 f"block {block_hash.hex()} may be final, but no report contains it with all its "
@@ -210,7 +212,7 @@ def _collect_blocks(
     return tuple(reversed(chain))
 
 
-def _has_all_bodies(data: BlockData, bodies: dict[BodyId, bytes]) -> bool:
+def _has_all_transactions(data: BlockData, bodies: dict[BodyId, bytes]) -> bool:
     """Return True if a block lists the transactions that its header commits to, and all of them are
     available. The block hash does not cover the list itself.
     """
@@ -390,7 +392,7 @@ def describe_plan(plan: Plan) -> list[str]:
     reporters = [member.name for member in members if member.id in plan.reporters]
     non_reporters = [member.name for member in members if member.id not in plan.reporters]
     required = count_required_reports(MemberSet.of(plan.members, plan.genesis.engine))
-    tip = f"block {plan.tip_height:,} ({plan.tip_link.hex()})"
+    tip = f"block {plan.tip_height:,} ({plan.tip_block_hash.hex()})"
     lines = [
         f"The network resumes from {tip}, in generation {plan.generation}.",
         f"Blocks up to {plan.final_height:,} are final in a survivor's ledger.",

@@ -20,7 +20,7 @@ from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Status
 from tallystick.network.wire.blocks import HEADER, RESULT
 from tallystick.network.wire.codec import Codec
-from tallystick.network.wire.json_codec import to_readable
+from tallystick.network.wire.json_codec import to_json_compatible
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import (
     Envelope,
@@ -283,7 +283,7 @@ def _encode_details(transaction: Transaction) -> str | None:
     """Return a transaction's own fields as JSON, or None if `payments` has the relevant ones."""
     if isinstance(transaction, Transfer | Payment):
         return None
-    fields = to_readable(transaction)
+    fields = to_json_compatible(transaction)
     details = {name: value for name, value in fields.items() if name not in _NOT_DETAILS}
     return msgspec.json.encode(details).decode()
 

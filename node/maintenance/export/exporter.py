@@ -26,9 +26,9 @@ from tallystick.node.maintenance.export.manifest import (
     Closing,
     Manifest,
     build_manifest,
-    folder_name,
-    has_views,
+    day_folder_name,
     list_exported_days,
+    matches_views_sql,
     read_manifest,
 )
 from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
@@ -37,7 +37,7 @@ from tallystick.node.maintenance.export.tables import (
     FORMAT,
     TABLES,
     VIEWS_FILE,
-    format_1_views_sql,
+    legacy_views_sql,
     utc_date,
     views_sql,
 )
@@ -103,10 +103,13 @@ class Exporter:
             for day in self.existing_manifests:
                 check_files_complete(self.folder, day)
             views_path = self.folder / VIEWS_FILE
-            if not views_path.exists() or has_views(self.folder, format_1_views_sql()):
+            if not views_path.exists() or matches_views_sql(self.folder, legacy_views_sql()):
                 replace_file(views_path, views_sql().encode(), mode=0o666)
             contiguous_days = self._list_contiguous_days()
-            if not contiguous_days or contiguous_days[-1].decode_closing().day <= self.through:
+            if (
+                not contiguous_days
+                or contiguous_days[-1].decode_closing_proof().day <= self.through
+            ):
                 self._export_days(self._resume_ledger(contiguous_days, stack))
 
     def _lock_folder(self, stack: ExitStack) -> None:
@@ -262,7 +265,7 @@ class Exporter:
         )
         write_synced(draft_folder / MANIFEST_FILE, manifest.to_json(), mode=0o666)
         sync_folder(draft_folder)
-        draft_folder.rename(self.folder / folder_name(manifest.day))
+        draft_folder.rename(self.folder / day_folder_name(manifest.day))
         sync_folder(self.folder)
         self.written.append(manifest)
         self.on_day(manifest)
@@ -271,7 +274,7 @@ class Exporter:
         ledger = working_ledger.ledger
         if (manifest.last_height, manifest.block_hash) != (ledger.height, ledger.link.hex()):
             message = (
-                f"{folder_name(manifest.day)} ends with a different block than the source has for "
+                f"{day_folder_name(manifest.day)} ends with a different block than the source has for "
                 "that day. Keep both as evidence, and run `tallystick audit verify`"
             )
             raise Mismatch(Kind.BAD_FILE, message, manifest.day)

@@ -69,7 +69,7 @@ class RowDigest:
     """Counts and hashes a table's rows, independently of their source and of the Parquet writer."""
 
     def __init__(self, table: Table) -> None:
-        self._length = table.certified_length
+        self._length = table.certified_column_count
         self.hash = sha256()
         self.count = 0
 
@@ -103,13 +103,13 @@ class Manifest(Struct, frozen=True, forbid_unknown_fields=True):
     closing: str
     """An encoded `Closing`."""
 
-    def decode_closing(self) -> Closing:
+    def decode_closing_proof(self) -> Closing:
         """Raises `Mismatch` if the closing proof is malformed."""
         try:
             closing = CLOSING.decode(bytes.fromhex(self.closing))
             utc_date(closing.blocks[0][0].time_ms)
         except (ValueError, OverflowError, Refused):
-            message = f"{folder_name(self.day)}/{MANIFEST_FILE} has a malformed closing proof"
+            message = f"{day_folder_name(self.day)}/{MANIFEST_FILE} has a malformed closing proof"
             raise Mismatch(Kind.BAD_FILE, message, self.day) from None
         return closing
 
@@ -121,7 +121,7 @@ class _FormatHeader(Struct):
     format: str
 
 
-def folder_name(day: date) -> str:
+def day_folder_name(day: date) -> str:
     """Return the name of a day's folder, which is a Hive partition."""
     return f"{_PREFIX}{day}"
 
@@ -156,7 +156,7 @@ def build_manifest(
     )
 
 
-def has_views(export: Path, sql: str) -> bool:
+def matches_views_sql(export: Path, sql: str) -> bool:
     """Return whether the export's `views.sql` has exactly this text. The file must exist."""
     path = export / VIEWS_FILE
     expected = sql.encode()
@@ -173,7 +173,7 @@ def list_exported_days(export: Path) -> list[date]:
             day = date.fromisoformat(path.name.removeprefix(_PREFIX))
         except ValueError:
             day = None
-        if day is None or path.name != folder_name(day):
+        if day is None or path.name != day_folder_name(day):
             raise Mismatch(Kind.BAD_FILE, f"{path.name!r} does not belong to the export")
         days.append(day)
     return days
@@ -184,7 +184,7 @@ def check_no_stray_tables(export: Path, days: Sequence[date]) -> None:
     pattern such as `**/payments.parquet` would also read. A running export's draft is allowed.
     """
     names = {table.file_name for table in TABLES}
-    allowed = {DRAFT_FOLDER, *(Path(folder_name(day)) for day in days)}
+    allowed = {DRAFT_FOLDER, *(Path(day_folder_name(day)) for day in days)}
     for parent, _, files in os.walk(export):
         folder = Path(parent).relative_to(export)
         for name in () if folder in allowed else sorted(files):
@@ -199,7 +199,7 @@ def read_manifest(export: Path, day: date, genesis: Genesis) -> Manifest:
     Raises `Mismatch` if it is unreadable, and `OperationalError` if it has another format or
     belongs to another network.
     """
-    name = f"{folder_name(day)}/{MANIFEST_FILE}"
+    name = f"{day_folder_name(day)}/{MANIFEST_FILE}"
     try:
         with (export / name).open("rb") as file:
             data = file.read(MANIFEST_BYTES_MAX)

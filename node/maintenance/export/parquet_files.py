@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from tallystick.common.atomic_files import sync_file
-from tallystick.node.maintenance.export.manifest import RowDigest, folder_name
+from tallystick.node.maintenance.export.manifest import RowDigest, day_folder_name
 from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
 from tallystick.node.maintenance.export.tables import (
     EPOCH,
@@ -108,7 +108,7 @@ def check_files_complete(export: Path, day: date) -> None:
     restore. This reads only the last bytes of each file, so it does not replace verification.
     """
     for table in TABLES:
-        name = f"{folder_name(day)}/{table.file_name}"
+        name = f"{day_folder_name(day)}/{table.file_name}"
         trailer = b""
         with suppress(FileNotFoundError), (export / name).open("rb") as file:
             size = file.seek(0, os.SEEK_END)
@@ -116,7 +116,7 @@ def check_files_complete(export: Path, day: date) -> None:
             trailer = file.read()
         if trailer != _MAGIC:
             message = (
-                f"{name} is missing or truncated. Restore it, or delete {folder_name(day)} and "
+                f"{name} is missing or truncated. Restore it, or delete {day_folder_name(day)} and "
                 "export again"
             )
             raise Mismatch(Kind.BAD_FILE, message, day, table.name)
@@ -126,7 +126,7 @@ class TableReader:
     """Reads one table of one day in order. Methods raise `Mismatch` at the first difference."""
 
     def __init__(self, export: Path, day: date, table: Table, version: str) -> None:
-        self._name = f"{folder_name(day)}/{table.file_name}"
+        self._name = f"{day_folder_name(day)}/{table.file_name}"
         self._day = day
         self._table = table
         self._batches = self._read_batches(export / self._name, version)
@@ -146,7 +146,7 @@ class TableReader:
                     raise self._bad_file_error(f"does not have the columns of {version}")
                 total = 0
                 for group in range(file.num_row_groups):
-                    for rows in self._read_group(file, group):
+                    for rows in self._read_row_group(file, group):
                         total += len(rows)
                         yield rows
                 if total != file.metadata.num_rows:
@@ -158,7 +158,7 @@ class TableReader:
         except (OSError, pa.ArrowException, UnicodeDecodeError) as error:
             raise self._bad_file_error(f"is not a readable Parquet file: {error}") from None
 
-    def _read_group(self, file: Any, group: int) -> Iterator[list[Row]]:
+    def _read_row_group(self, file: Any, group: int) -> Iterator[list[Row]]:
         """Yield a row group's rows, and check its metadata. A query engine skips row groups by
         their statistics and Bloom filters, so false ones would hide genuine rows.
         """

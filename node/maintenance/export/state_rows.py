@@ -36,7 +36,7 @@ from tallystick.network.proofs.governance_records import (
     decode_limits,
     limits_in_force,
 )
-from tallystick.network.proofs.hold_records import WAITING, select_waiting_codec
+from tallystick.network.proofs.hold_records import WAITING, select_held_payment_codec
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
@@ -87,7 +87,7 @@ class _StateReader:
                 self._asset_codes.append(key.removeprefix(asset_prefix).decode())
             elif key.startswith(WAITING):
                 value = self._require_record(key)
-                record = select_waiting_codec(value).decode_trusted(value)
+                record = select_held_payment_codec(value).decode_trusted(value)
                 payment = decode(record.payment) if record.format == 1 else None
                 if isinstance(payment, Payment):
                     self._legacy_holds[payment.account][payment.asset] += record.held_minor

@@ -40,7 +40,7 @@ class Table(NamedTuple):
         return f"{self.name}.parquet"
 
     @property
-    def certified_length(self) -> int:
+    def certified_column_count(self) -> int:
         """The number of leading columns that are the same in every export. Only a block's
         certificate is not, because each node stores the quorum of votes that it received.
         """
@@ -150,7 +150,7 @@ def views_sql(prefix: str = "") -> str:
     return "SET TimeZone = 'UTC';\n" + "".join(views)
 
 
-def format_1_views_sql() -> str:
+def legacy_views_sql() -> str:
     """Return the contents of `views.sql` in an export that has only had days of `FORMAT_1`."""
     return "".join(_build_view_sql(table, "", "*") for table in TABLES)
 

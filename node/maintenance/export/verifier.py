@@ -35,9 +35,9 @@ from tallystick.node.maintenance.export.manifest import (
     Manifest,
     build_manifest,
     check_no_stray_tables,
-    folder_name,
-    has_views,
+    day_folder_name,
     list_exported_days,
+    matches_views_sql,
     read_manifest,
 )
 from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
@@ -50,7 +50,7 @@ from tallystick.node.maintenance.export.tables import (
     TRANSACTIONS,
     VIEWS_FILE,
     Row,
-    format_1_views_sql,
+    legacy_views_sql,
     views_sql,
 )
 from tallystick.node.maintenance.export.working_ledger import WorkingLedger, temporary_store
@@ -99,21 +99,19 @@ class ExportVerifier:
                 deque(working_ledger.sweep_live_rows(), maxlen=0)  # exhaust it to delete old rows
                 self.verified.append(manifest)
                 self.on_day(manifest)
-        if self.through is not None and manifests[-1].decode_closing().day <= self.through:
+        if self.through is not None and manifests[-1].decode_closing_proof().day <= self.through:
             raise self._missing_days_error(self.through)
         if (self.folder / VIEWS_FILE).exists() and not any(
-            has_views(self.folder, sql) for sql in (views_sql(), format_1_views_sql())
+            matches_views_sql(self.folder, sql) for sql in (views_sql(), legacy_views_sql())
         ):
             raise Mismatch(Kind.BAD_FILE, f"{VIEWS_FILE} was changed")
 
     def _missing_days_error(self, last_day: date) -> Mismatch:
         if not self.verified:
             return Mismatch(Kind.MISSING_DAYS, f"the days up to {last_day} are missing", last_day)
-        first_day = self.verified[-1].decode_closing().day
+        first_day = self.verified[-1].decode_closing_proof().day
         if first_day > last_day:
-            message = (
-                f"{folder_name(first_day)}/{MANIFEST_FILE} does not start at the day's first block"
-            )
+            message = f"{day_folder_name(first_day)}/{MANIFEST_FILE} does not start at the day's first block"
             return Mismatch(Kind.BAD_FILE, message, first_day)
         if first_day == last_day:
             message = f"the day {first_day} is missing"
@@ -131,7 +129,7 @@ class _DayVerifier:
         self._manifest = manifest
         self._working_ledger = working
         self._day = manifest.day
-        self._folder = export / folder_name(self._day)
+        self._folder = export / day_folder_name(self._day)
         self._first_height = working.ledger.height + 1
         for name in sorted({entry.name for entry in self._folder.iterdir()} - _FILES):
             if name.endswith(".parquet"):
@@ -148,7 +146,7 @@ class _DayVerifier:
         self._transactions = self._readers[TRANSACTIONS.name]
 
     def _bad_file_error(self, problem: str) -> Mismatch:
-        return Mismatch(Kind.BAD_FILE, f"{folder_name(self._day)} {problem}", self._day)
+        return Mismatch(Kind.BAD_FILE, f"{day_folder_name(self._day)} {problem}", self._day)
 
     def verify_next_block(self) -> bool:
         """Verify the next block and its rows, or return False if the day has no more."""
@@ -163,7 +161,7 @@ class _DayVerifier:
         if row_height != height:
             raise self._blocks.misplaced_row_error(0, (height,))
         header, result, certificate = self._verify_block_row(row)
-        bodies = self._read_verified_bodies(header, count=transaction_count)
+        bodies = self._read_verified_transactions(header, count=transaction_count)
         record = BlockRecord(
             header, result, certificate or _placeholder_certificate(header, result), bodies, ()
         )
@@ -217,7 +215,7 @@ class _DayVerifier:
             ) from None
         return header, result, certificate
 
-    def _read_verified_bodies(self, header: Header, count: int) -> tuple[bytes, ...]:
+    def _read_verified_transactions(self, header: Header, count: int) -> tuple[bytes, ...]:
         """Return a block's transactions if they match its root. `count` is only a hint."""
         reader = self._transactions
         height = header.height
@@ -245,7 +243,7 @@ class _DayVerifier:
         """Verify that the day is complete, then its closing state, and then its manifest."""
         ledger = self._working_ledger.ledger
         manifest = self._manifest
-        proof = manifest.decode_closing()
+        proof = manifest.decode_closing_proof()
         proof_error = proof.find_error(
             ledger.link, ledger.members.epoch, self._working_ledger.epochs
         )
@@ -271,7 +269,7 @@ class _DayVerifier:
         for table in TABLES:
             path = self._folder / table.file_name
             if difference := find_duckdb_difference(duckdb, path, table, manifest.format):
-                message = f"{folder_name(self._day)}/{table.file_name} {difference}"
+                message = f"{day_folder_name(self._day)}/{table.file_name} {difference}"
                 raise Mismatch(Kind.BAD_FILE, message, self._day, table.name)
 
 

@@ -41,7 +41,7 @@ from tallystick.node.maintenance.replay.state_snapshots import (
     Head,
     LiveRowFilter,
     Snapshot,
-    build_head,
+    create_snapshot_head,
 )
 from tallystick.node.maintenance.store_factory import create_scratch_store
 from tallystick.node.maintenance.verify.reexecution import ReexecutionError, reexecute
@@ -153,7 +153,7 @@ class WorkingLedger:
         """Return the head for a snapshot of the current state."""
         self._flush()
         peaks = self.ledger.blocks.history.peaks(self.ledger.height + 1)
-        return build_head(
+        return create_snapshot_head(
             self._store, require_present(self._last_record, "no block was executed"), peaks
         )
 

@@ -117,7 +117,7 @@ class SnapshotFetcher:
                 if source is None:
                     source = await self._start_state_download(builder)
             except BoundaryTooRecent as error:
-                self._abandon_boundary(builder, error)
+                self._discard_download_and_source(builder, error)
                 continue
             if source is None:
                 return 0
@@ -214,7 +214,7 @@ class SnapshotFetcher:
 
         A faulty validator may report a pruning boundary that is too high or too low. The number of
         tolerated faults is unknown until the current validator set is known, so a boundary that
-        turns out to be too high is abandoned later (`_abandon_boundary`).
+        turns out to be too high is abandoned later (`_discard_download_and_source`).
         """
         candidates: list[tuple[int, NodeId, HorizonResponse]] = []
         for peer in await self.sources.list_validators():
@@ -244,7 +244,9 @@ class SnapshotFetcher:
             builder.set_starting_point(None)
         return False
 
-    def _abandon_boundary(self, builder: SnapshotBuilder, error: BoundaryTooRecent) -> None:
+    def _discard_download_and_source(
+        self, builder: SnapshotBuilder, error: BoundaryTooRecent
+    ) -> None:
         """Discard a download that started at too recent a block, and stop using the source that
         suggested this starting point.
         """
@@ -370,7 +372,7 @@ class SnapshotFetcher:
         """Return the validator that was serving an interrupted state download, if it is still
         connected.
         """
-        download = builder.state_progress
+        download = builder.state_download_progress
         if download is None:
             return None
         source = NodeId(download[0])
@@ -426,7 +428,7 @@ class SnapshotFetcher:
         restarted.
         """
         has_failed_once = False
-        while (download := builder.state_progress) is not None:
+        while (download := builder.state_download_progress) is not None:
             _, height, chunk_number = download
             response = await self._request_with_retry(source, StateRequest(height, chunk_number))
             if not isinstance(response, StateChunk):

@@ -52,7 +52,7 @@ from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, re
 from tallystick.node.maintenance.verify.findings import Depth, Findings
 from tallystick.node.maintenance.verify.row_checks import find_row_error
 from tallystick.node.maintenance.verify.validator_sets import Epochs
-from tallystick.node.maintenance.verify.window_checks import check_windows
+from tallystick.node.maintenance.verify.window_checks import check_expiry_windows
 from tallystick.node.storage.memory_store import MemoryStore
 
 ROWS_PER_TRANSACTION_MAX = 10
@@ -239,7 +239,7 @@ class SnapshotBuilder:
         self.verify_certificate(certificate)
         if self._pending_boundary is not None:
             boundary, _ = self._pending_boundary
-            error = boundary.find_child_error(blocks[0].header)
+            error = boundary.find_next_block_error(blocks[0].header)
             if error is not None:
                 raise _bad_proof_error(
                     "the snapshot's pruning boundary (the point before which blocks were deleted) "
@@ -319,7 +319,7 @@ class SnapshotBuilder:
     # State of the last block
 
     @property
-    def state_progress(self) -> tuple[int, int, int] | None:
+    def state_download_progress(self) -> tuple[int, int, int] | None:
         """The progress of the state download as (serving validator, block height, next chunk
         number), or None if no download is in progress.
         """
@@ -436,7 +436,7 @@ class SnapshotBuilder:
                     Depth.MERKLE, schema.WINDOWS_FROM, "omits expiry windows that are still open"
                 )
             entry_count = sum(1 for _ in self._target.scan(schema.CONSUMED))
-            check_windows(self._target, entry_count, findings)
+            check_expiry_windows(self._target, entry_count, findings)
         if findings.items:
             self.discard_state()
             raise _bad_proof_error(findings.items[0].describe())

@@ -37,7 +37,7 @@ from tallystick.node.core.ledger.pruning_boundary import (
 )
 from tallystick.node.core.messages import Blocks, BlocksRequest, CatchUpMessage, Outlines
 from tallystick.node.core.ports import Pairs, Store
-from tallystick.node.core.sync.block_outlines import build_outline, has_all_bodies
+from tallystick.node.core.sync.block_outlines import build_outline, has_all_transactions
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.archive import ArchivedBlocks
@@ -180,7 +180,7 @@ def fill_missing_transactions(
     for height in reversed(range(first_height, complete_from)):
         record = read_block(store, height)
         filled_record = _complete_block(record, find_records)
-        if not has_all_bodies(filled_record):
+        if not has_all_transactions(filled_record):
             incomplete_heights.append(height)
         if filled_record is record:
             continue
@@ -205,7 +205,7 @@ def _complete_block(record: BlockRecord, find_records: RecordFinder) -> BlockRec
     if _is_complete(record):
         return record
     for candidate in find_records(record.header.height):
-        if not has_all_bodies(record) and _matches_tx_root(candidate.bodies, record):
+        if not has_all_transactions(record) and _matches_tx_root(candidate.bodies, record):
             record = replace(record, bodies=candidate.bodies)
         ended_payments = get_ended_payments(candidate)
         if (
@@ -223,7 +223,7 @@ def _complete_block(record: BlockRecord, find_records: RecordFinder) -> BlockRec
 
 
 def _is_complete(record: BlockRecord) -> bool:
-    return has_all_bodies(record) and len(record.bodies + get_ended_payments(record)) == len(
+    return has_all_transactions(record) and len(record.bodies + get_ended_payments(record)) == len(
         record.outcomes
     )
 
@@ -263,7 +263,7 @@ async def fill_from_validators(
     last_height = complete_from - 1
     step = STEP_BLOCKS
     while last_height >= first_height:
-        if has_all_bodies(read_block(store, last_height)):
+        if has_all_transactions(read_block(store, last_height)):
             last_height -= 1
             continue
         start_height = max(first_height, last_height - step + 1)
@@ -327,7 +327,7 @@ async def _fill_from_any_validator(
         blocks = response.blocks[: last_height - start_height + 1]
         for height, block in enumerate(blocks, start_height):
             outline = read_block(store, height)
-            if not has_all_bodies(outline):
+            if not has_all_transactions(outline):
                 if not _matches_tx_root(block.bodies, outline):
                     break
                 key, value = _build_full_block_row(outline, block.bodies)

@@ -189,7 +189,7 @@ def plan_window_deletions(store: Store, genesis: Genesis) -> list[Pairs]:
     while start_ms + window_ms <= end_ms and len(batches) < WINDOW_STEPS:
         batch: Pairs = {}
         for _ in range(STEP_ROWS):
-            key = schema.consumed_row_key(start_ms, row_number)
+            key = schema.window_row_key(start_ms, row_number)
             if store.get(key) is not None:
                 batch[key] = None
                 row_number += 1

@@ -36,7 +36,7 @@ from tallystick.node.core.sync.block_outlines import (
     build_outline,
     build_outline_rows,
     check_outline,
-    has_all_bodies,
+    has_all_transactions,
 )
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES, Row
 from tallystick.node.maintenance.ports import WritableStore
@@ -87,7 +87,7 @@ def restore_blocks(
     first_height = first_stored_height(store)
     archived_blocks = ArchivedBlocks(archive)
     incomplete_heights = fill_missing_transactions(store, archived_blocks.find_records, progress)
-    restore_windows(store, genesis)
+    restore_expiry_windows(store, genesis)
     read_errors |= (
         find_unreadable_files(archive, first_height, read_errors) | archived_blocks.read_errors
     )
@@ -194,7 +194,9 @@ def build_restore_rows(
     except Refused as refusal:
         raise OperationalError(f"{path}: {refusal.detail}") from None
     pairs = {key: row for key, row in pairs.items() if not _is_id_reused(store, key, first_height)}
-    outline_heights = [record.header.height for record in records if not has_all_bodies(record)]
+    outline_heights = [
+        record.header.height for record in records if not has_all_transactions(record)
+    ]
     if outline_heights:
         complete_from = int.from_bytes(store.get(schema.COMPLETE_FROM) or b"", "big")
         if complete_from <= max(outline_heights):
@@ -286,7 +288,7 @@ def _is_id_reused(store: Store, key: bytes, first: int) -> bool:
 # Expiry windows
 
 
-def restore_windows(store: WritableStore, genesis: Genesis) -> None:
+def restore_expiry_windows(store: WritableStore, genesis: Genesis) -> None:
     """Rebuild the pruned replay protection entries from the restored blocks.
 
     An expiry window is rebuilt only if all of its blocks have been restored. The entries take
@@ -299,7 +301,7 @@ def restore_windows(store: WritableStore, genesis: Genesis) -> None:
     window_ms = genesis.parameters.window_ms
     if deleted_count:
         end_ms += window_ms  # include the partly deleted window
-    if _lacks_deadlines(store, end_ms):
+    if _has_outline_blocks_before(store, end_ms):
         return
     controls_row = store.get(schema.RECORD + CONTROLS_FROM_KEY)
     controls_from = None if controls_row is None else CONTROLS_FROM.decode(controls_row).height
@@ -312,7 +314,7 @@ def restore_windows(store: WritableStore, genesis: Genesis) -> None:
             if from_ms <= start_ms < end_ms:
                 row_number = row_counts.get(start_ms, 0)
                 row_counts[start_ms] = row_number + 1
-                batch[schema.consumed_row_key(start_ms, row_number)] = entries
+                batch[schema.window_row_key(start_ms, row_number)] = entries
                 batch_bytes += len(entries)
         if batch_bytes >= SEGMENT_BYTES:
             store.write([batch])
@@ -322,7 +324,7 @@ def restore_windows(store: WritableStore, genesis: Genesis) -> None:
     store.write([batch])
 
 
-def _lacks_deadlines(store: Store, end_ms: int) -> bool:
+def _has_outline_blocks_before(store: Store, end_ms: int) -> bool:
     """Return whether any block older than `end_ms` is stored without its transactions. Replay
     protection entries cannot be rebuilt without the transactions' deadlines.
     """
@@ -330,7 +332,7 @@ def _lacks_deadlines(store: Store, end_ms: int) -> bool:
         record = read_block(store, height)
         if record.header.time_ms >= end_ms:
             return False
-        if not has_all_bodies(record):
+        if not has_all_transactions(record):
             return True
     return False
 

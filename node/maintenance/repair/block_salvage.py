@@ -17,7 +17,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.pruning_boundary import HORIZON, PruningBoundary, advance_boundary
 from tallystick.node.core.ports import Store
-from tallystick.node.core.sync.block_outlines import has_all_bodies
+from tallystick.node.core.sync.block_outlines import has_all_transactions
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES, Row
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.verify.checked_reads import (
@@ -103,4 +103,4 @@ def _read_full_block(source: Store, height: int) -> BlockRecord | None:
         record = read_block(source, height)
     except CorruptRowError:
         return None
-    return record if has_all_bodies(record) else None
+    return record if has_all_transactions(record) else None

@@ -21,7 +21,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.pruning_boundary import first_complete_height, first_stored_height
 from tallystick.node.core.ledger.state_loader import check_network
 from tallystick.node.core.ports import Store
-from tallystick.node.core.sync.block_outlines import has_all_bodies
+from tallystick.node.core.sync.block_outlines import has_all_transactions
 from tallystick.node.maintenance.atomic_swap import StagingFolder
 from tallystick.node.maintenance.data_folder import DataFolder
 from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher, SnapshotSources
@@ -32,7 +32,7 @@ from tallystick.node.maintenance.prune.block_completion import (
     fill_from_validators,
     fill_missing_transactions,
 )
-from tallystick.node.maintenance.prune.unarchive import restore_windows
+from tallystick.node.maintenance.prune.unarchive import restore_expiry_windows
 from tallystick.node.maintenance.repair.block_salvage import archive_intact_blocks
 from tallystick.node.maintenance.repair.rebuild import FetchPeerBlocks, LedgerRebuilder
 from tallystick.node.maintenance.repair.safety_state import (
@@ -165,7 +165,7 @@ async def repair_locked_folder(
             findings = report.findings
             if not (findings or rebuild):
                 staging.delete()
-                return _describe_intact_ledger(report, _find_outline_heights(source))
+                return _build_intact_ledger_result(report, _find_outline_heights(source))
             min_height = find_highest_height(source, report.height)
             if node.is_validator and node.genesis.engine == "raft":
                 min_height = max(min_height, _read_raft_final_height(source))
@@ -177,7 +177,7 @@ async def repair_locked_folder(
 
         local_blocks = LocalBlocks(source, _open_archived_blocks(node))
         fetched_heights: list[int] = []
-        if sources is not None and (snapshot or _lacks_blocks(source)):
+        if sources is not None and (snapshot or _may_lack_early_blocks(source)):
             fetched_heights = await _initialize_from_snapshot(
                 staging, local_blocks, node, sources, progress, check_vote
             )
@@ -187,8 +187,8 @@ async def repair_locked_folder(
                 node.genesis, source, target, fetch_blocks, check_vote, local_blocks
             )
             ledger = await rebuilder.run(min_height, progress)
-            _copy_commitments(commitments, min_height, ledger, target)
-            _verify_rebuilt(target, node, progress, check_vote)
+            _copy_safety_state(commitments, min_height, ledger, target)
+            _verify_rebuilt_ledger(target, node, progress, check_vote)
             outline_heights = _find_outline_heights(target)
             unarchived_heights = _salvage_old_blocks(source, target, node.archive)
         finally:
@@ -212,7 +212,7 @@ async def repair_locked_folder(
     )
 
 
-def _describe_intact_ledger(report: Report, outline_heights: tuple[int, ...]) -> RepairResult:
+def _build_intact_ledger_result(report: Report, outline_heights: tuple[int, ...]) -> RepairResult:
     return RepairResult(
         findings=(),
         height=report.height,
@@ -302,7 +302,7 @@ async def _download_snapshot(fetcher: SnapshotFetcher) -> list[int]:
         fetched_heights: list[int] = []
         if fill_missing_transactions(target, local_blocks.find_records, fetcher.progress):
             fetched_heights = await fill_from_validators(target, fetcher.sources, fetcher.progress)
-        restore_windows(target, fetcher.genesis)
+        restore_expiry_windows(target, fetcher.genesis)
     except (Refused, CorruptRowError) as error:
         raise OperationalError(
             f"previously downloaded data is damaged ({error}): remove the `repair` folder next "
@@ -313,7 +313,9 @@ async def _download_snapshot(fetcher: SnapshotFetcher) -> list[int]:
 
 def _find_outline_heights(target: Store) -> tuple[int, ...]:
     heights = range(first_stored_height(target), first_complete_height(target))
-    return tuple([height for height in heights if not has_all_bodies(read_block(target, height))])
+    return tuple(
+        [height for height in heights if not has_all_transactions(read_block(target, height))]
+    )
 
 
 def _salvage_old_blocks(
@@ -335,7 +337,7 @@ def _salvage_old_blocks(
         if height in archived_heights:
             continue
         with suppress(CorruptRowError):
-            if has_all_bodies(read_block(source, height)):
+            if has_all_transactions(read_block(source, height)):
                 unarchived_heights.append(height)
     return tuple(unarchived_heights)
 
@@ -353,7 +355,7 @@ def _read_raft_final_height(source: Store) -> int:
         return 0
 
 
-def _lacks_blocks(source: Store | None) -> bool:
+def _may_lack_early_blocks(source: Store | None) -> bool:
     """Return whether the damaged ledger was pruned or joined from a snapshot, in which case its
     early blocks may be unavailable.
     """
@@ -365,7 +367,7 @@ def _lacks_blocks(source: Store | None) -> bool:
         return True
 
 
-def _copy_commitments(
+def _copy_safety_state(
     commitments: Commitments, min_height: int, ledger: Ledger, target: WritableStore
 ) -> None:
     """Copy the node's record of its votes, and the payments that it stores for other nodes, into
@@ -384,7 +386,7 @@ def _copy_commitments(
         target.write([dict(rows[start : start + COMMITMENT_ROWS_PER_WRITE])])
 
 
-def _verify_rebuilt(
+def _verify_rebuilt_ledger(
     target: WritableStore, node: RepairTarget, progress: Progress, check_vote: Verify
 ) -> None:
     report = verify(target, node.genesis, Depth.MERKLE, progress, check_vote=check_vote)

@@ -22,7 +22,7 @@ from tallystick.node.core.ledger.pruning_boundary import first_complete_height
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.messages import Blocks, FinalBlock
 from tallystick.node.core.ports import Store
-from tallystick.node.core.sync.block_outlines import has_all_bodies
+from tallystick.node.core.sync.block_outlines import has_all_transactions
 from tallystick.node.core.sync.catch_up import RANGE_BYTES_MAX, CatchUp
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.block_completion import LocalBlocks
@@ -129,7 +129,7 @@ def read_local_block_range(local_blocks: LocalBlocks, first_height: int) -> Bloc
     size = 0
     while len(blocks) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
         height = first_height + len(blocks)
-        record = next(filter(has_all_bodies, local_blocks.find_records(height)), None)
+        record = next(filter(has_all_transactions, local_blocks.find_records(height)), None)
         if record is None:
             break  # damaged or only an outline, so fetch it from a peer
         # Estimate the encoded size, with a fixed overhead per block and per transaction.

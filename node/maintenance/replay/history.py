@@ -19,7 +19,7 @@ from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.pruning_boundary import first_stored_height
 from tallystick.node.core.ledger.state_loader import check_network
 from tallystick.node.core.ports import Store
-from tallystick.node.core.sync.block_outlines import has_all_bodies
+from tallystick.node.core.sync.block_outlines import has_all_transactions
 from tallystick.node.maintenance.prune.archive import Archive, ArchiveFile
 from tallystick.node.maintenance.replay.problems import Problem, ProblemKind, ReplayError
 from tallystick.node.maintenance.replay.state_snapshots import Snapshot, State, StoredState
@@ -245,7 +245,7 @@ class _BlockReader:
                 message = f"block {height} is unreadable: {error}"
                 problems.append(Problem(ProblemKind.BAD_BLOCK, height, message, source.name))
                 continue
-            if has_all_bodies(record):
+            if has_all_transactions(record):
                 return StoredBlock(source.name, row, record), problems
             message = (
                 f"block {height} lacks transactions, as on a node that joined from a snapshot: "

@@ -113,7 +113,7 @@ class ParallelReplay:
                 await asyncio.gather(
                     *(self._execute_segment(pool, segment) for segment in pending_segments)
                 )
-                self._record_wrong_states(plan)
+                self._record_invalid_states(plan)
                 previous_plan = plan
                 plan = self._plan_segments()
                 if plan == previous_plan:
@@ -174,7 +174,7 @@ class ParallelReplay:
         }
         return sorted(segments, key=lambda segment: ranks[segment], reverse=True)
 
-    def _record_wrong_states(self, plan: list[Segment]) -> None:
+    def _record_invalid_states(self, plan: list[Segment]) -> None:
         """Record the states that this round has shown to be wrong.
 
         A segment that started from a wrong state proves nothing about later states, which are

@@ -41,14 +41,17 @@ from tallystick.node.maintenance.backup_segments import SEGMENT, Row
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.replay.certified_blocks import CertifiedChain
 from tallystick.node.maintenance.replay.problems import Problem, ProblemKind, ReplayError
-from tallystick.node.maintenance.replay.state_checks import describe_differences, verify_head
+from tallystick.node.maintenance.replay.state_checks import (
+    describe_differences,
+    verify_snapshot_head,
+)
 from tallystick.node.maintenance.replay.state_snapshots import (
     MARK_KEY,
     TABLES,
     Head,
     LiveRowFilter,
     batch_rows,
-    build_head,
+    create_snapshot_head,
 )
 from tallystick.node.maintenance.store_factory import create_scratch_store
 from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, decode_block_record
@@ -56,7 +59,7 @@ from tallystick.node.maintenance.verify.findings import Findings
 from tallystick.node.maintenance.verify.reexecution import ReexecutionError, reexecute
 from tallystick.node.maintenance.verify.row_checks import find_row_error
 from tallystick.node.maintenance.verify.validator_sets import Epochs
-from tallystick.node.maintenance.verify.window_checks import check_windows
+from tallystick.node.maintenance.verify.window_checks import check_expiry_windows
 
 DIFFERENCES_MAX: Final = 20
 """Maximum number of wrong rows that are named for one state."""
@@ -134,7 +137,7 @@ class SegmentExecutor:
             self._epochs = Epochs(self._genesis, self._check_vote)
             return None
         try:
-            self._epochs = verify_head(self._genesis, head, height, self._check_vote)
+            self._epochs = verify_snapshot_head(self._genesis, head, height, self._check_vote)
         except CorruptRowError as error:
             return str(error)
         self._live_filter = LiveRowFilter.for_block_time(
@@ -183,7 +186,7 @@ class SegmentExecutor:
         if self._head is not None:
             first_window_row = schema.pack_window_row(ledger.state.windows.oldest_ms, 0)
             self._store.write([{schema.WINDOWS_FROM: first_window_row}])
-            check_windows(self._store, 0, findings)
+            check_expiry_windows(self._store, 0, findings)
         return findings.items[0].describe() if findings.items else None
 
     # Blocks
@@ -260,7 +263,9 @@ class SegmentExecutor:
         mark = self._store.get(MARK_KEY)
         self._live_filter = LiveRowFilter.for_block_time(ledger.time_ms, parameters, mark)
         self._rows = iter_live_rows(self._store, self._live_filter)
-        return build_head(self._store, record, ledger.blocks.history.peaks(ledger.height + 1))
+        return create_snapshot_head(
+            self._store, record, ledger.blocks.history.peaks(ledger.height + 1)
+        )
 
     def next_rows(self) -> list[Row]:
         """Return more rows of the current state, or none at its end."""
@@ -275,7 +280,7 @@ class SegmentExecutor:
         if head.horizon != self.head().horizon:
             return "its block or history tree differs from the result of re-execution"
         try:
-            verify_head(self._genesis, head, self._ledger.height, self._check_vote)
+            verify_snapshot_head(self._genesis, head, self._ledger.height, self._check_vote)
         except CorruptRowError as error:
             return str(error)
         return None

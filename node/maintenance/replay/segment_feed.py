@@ -80,11 +80,11 @@ class SegmentFeed:
             result.position = position = await self._execute_blocks()
             for state in claims if position.problem is None else ():
                 if await self._compare_state(state, False):
-                    self._record_wrong_state(state, await self._compare_state(state, True))
+                    self._record_invalid_state(state, await self._compare_state(state, True))
         await self.worker.call("close")
         return result
 
-    def _record_wrong_state(self, state: State, errors: Sequence[str]) -> None:
+    def _record_invalid_state(self, state: State, errors: Sequence[str]) -> None:
         """Record that a state is unusable. One that was deleted meanwhile is not a problem."""
         prefix = f"the state after block {state.height} is wrong: "
         self._result.wrong_states[state] = [
@@ -92,7 +92,7 @@ class SegmentFeed:
             for detail in (errors if state.exists else ())
         ]
 
-    async def _call_and_check(self, method: str, *arguments: object) -> None:
+    async def _call_worker_or_raise(self, method: str, *arguments: object) -> None:
         if (error_message := await self.worker.call(method, *arguments)) is not None:
             raise _InvalidState(error_message)
 
@@ -100,24 +100,24 @@ class SegmentFeed:
         """Load the segment's starting state into the worker. Return False if it is invalid."""
         state = self.segment.start
         if state is None:
-            await self._call_and_check("begin", None, 0)
-            await self._call_and_check("open")
+            await self._call_worker_or_raise("begin", None, 0)
+            await self._call_worker_or_raise("open")
             return True
         try:
-            await self._call_and_check("begin", _read_state(state.head), state.height)
+            await self._call_worker_or_raise("begin", _read_state(state.head), state.height)
             for chunk in _iter_state_chunks(state):
-                await self._call_and_check("load", chunk)
-            await self._call_and_check("open")
+                await self._call_worker_or_raise("load", chunk)
+            await self._call_worker_or_raise("open")
         except _InvalidState as error:
-            self._record_wrong_state(state, [str(error)])
+            self._record_invalid_state(state, [str(error)])
             return False
         return True
 
     async def _compare_state(self, state: State, detailed: bool) -> list[str]:
         try:
-            await self._call_and_check("begin_comparison", _read_state(state.head), detailed)
+            await self._call_worker_or_raise("begin_comparison", _read_state(state.head), detailed)
             for chunk in _iter_state_chunks(state):
-                await self._call_and_check("compare", chunk)
+                await self._call_worker_or_raise("compare", chunk)
         except _InvalidState as error:
             return [str(error)]
         differences: list[str] = await self.worker.call("end_comparison")

@@ -28,7 +28,7 @@ from tallystick.node.maintenance.replay.state_snapshots import (
     LiveRowFilter,
     SnapshotWriter,
     batch_rows,
-    build_head,
+    create_snapshot_head,
     list_snapshots,
 )
 from tallystick.node.maintenance.store_factory import Keys
@@ -111,11 +111,13 @@ class SnapshotService:
             if record is None:
                 return None
             height = record.header.height
-            head = build_head(self._store, record, self._ledger.blocks.history.peaks(height + 1))
+            head = create_snapshot_head(
+                self._store, record, self._ledger.blocks.history.peaks(height + 1)
+            )
             await asyncio.to_thread(writer.finish, head)
         finally:
             await asyncio.to_thread(writer.discard)
-        await asyncio.to_thread(thin_snapshots, self._policy.folder, self._policy.bytes_max)
+        await asyncio.to_thread(prune_snapshots_to_fit, self._policy.folder, self._policy.bytes_max)
         return record.header
 
     def _copy_state(self, writer: SnapshotWriter) -> BlockRecord | None:
@@ -157,7 +159,7 @@ class SnapshotService:
             start_cpu_s = time.thread_time()
 
 
-def thin_snapshots(folder: Path, bytes_max: int) -> None:
+def prune_snapshots_to_fit(folder: Path, bytes_max: int) -> None:
     """Delete snapshots until they fit in `bytes_max`, always keeping the newest.
 
     The one with the closest neighbors goes first, so that the rest stay spread over the history.

@@ -16,7 +16,7 @@ from tallystick.node.maintenance.verify.reexecution import iter_differing_rows
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 
 
-def verify_head(genesis: Genesis, head: Head, height: int, check_vote: Verify) -> Epochs:
+def verify_snapshot_head(genesis: Genesis, head: Head, height: int, check_vote: Verify) -> Epochs:
     """Verify from genesis that `head` is a certified block at `height`, and return the validator
     sets. Raises `CorruptRowError` otherwise.
     """

@@ -65,7 +65,7 @@ class _HeadFile(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 _HEAD_CODEC: Final = Codec(_HeadFile, bytes_max=SEGMENT.bytes_max)
 
 
-def build_head(store: Store, record: BlockRecord, peaks: bytes) -> Head:
+def create_snapshot_head(store: Store, record: BlockRecord, peaks: bytes) -> Head:
     """Return the head for the state after a block, given the peaks of the history tree."""
     boundary = PruningBoundary(record.header, record.result, peaks)
     keys = [schema.height_key(schema.EPOCH, epoch + 1) for epoch in range(boundary.epoch)]
@@ -150,7 +150,7 @@ class StoredState:
             if not history.begin <= self.height + 1 <= history.size:
                 raise OperationalError(f"the stored block hashes do not reach block {self.height}")
             peaks = history.peaks(self.height + 1)
-            return build_head(self.store, read_block(self.store, self.height), peaks)
+            return create_snapshot_head(self.store, read_block(self.store, self.height), peaks)
         except (CorruptRowError, Refused) as error:
             raise OperationalError(f"its last block or a validator set: {error}") from None
 

@@ -37,7 +37,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.pruning_boundary import PruningBoundary
 from tallystick.node.core.ledger.state_loader import iter_state_leaves
 from tallystick.node.core.ports import Store
-from tallystick.node.core.sync.block_outlines import has_all_bodies
+from tallystick.node.core.sync.block_outlines import has_all_transactions
 from tallystick.node.maintenance.verify.checked_reads import (
     CorruptRowError,
     decode_account_row,
@@ -292,7 +292,7 @@ class ChainVerifier:
             if index < len(ids):
                 self._verify_transaction_index(record, index, outcome)
             else:
-                self._verify_ended_index(record, index, outcome)
+                self._verify_final_outcome_index(record, index, outcome)
 
     def _collect_body_ids(self, height: int, record: BlockRecord) -> list[bytes]:
         """Return the hashes of the block's transactions. If a transaction is not stored, its hash
@@ -300,7 +300,7 @@ class ChainVerifier:
 
         Missing transactions are allowed only below the snapshot from which the node joined.
         """
-        if has_all_bodies(record):
+        if has_all_transactions(record):
             return [body_id(raw) for raw in record.bodies]
         if height >= self.complete_from:
             self._report_block_error(height, "some of its transactions are missing", Depth.MERKLE)
@@ -355,7 +355,9 @@ class ChainVerifier:
                 Depth.MERKLE, key, f"does not match the position of transaction {index}", height
             )
 
-    def _verify_ended_index(self, record: BlockRecord, index: int, outcome: Outcome) -> None:
+    def _verify_final_outcome_index(
+        self, record: BlockRecord, index: int, outcome: Outcome
+    ) -> None:
         """Verify the index entry that points to the final outcome of a payment that was held for
         manual review.
         """

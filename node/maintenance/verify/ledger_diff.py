@@ -27,7 +27,7 @@ from tallystick.node.core.ledger.pruning_boundary import first_complete_height
 from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.ports import Store
-from tallystick.node.core.sync.block_outlines import get_body_ids, has_all_bodies
+from tallystick.node.core.sync.block_outlines import get_body_ids, has_all_transactions
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.verify.checked_reads import (
     CorruptRowError,
@@ -131,7 +131,7 @@ class StoredLedger:
         except CorruptRowError as error:
             raise OperationalError(f"{self.name}: block {height} {error}") from None
         ids = tuple(get_body_ids(record))
-        bodies = record.bodies if has_all_bodies(record) else None
+        bodies = record.bodies if has_all_transactions(record) else None
         return ComparedBlock(
             record.header, record.result, record.certificate, ids, bodies, record.outcomes
         )
@@ -219,7 +219,7 @@ def compare(
             f"the ledgers diverge at or below block {low}, and at least one has pruned those blocks",
         )
     if ledger_a.link(common_height) == ledger_b.link(common_height):
-        return _compare_same_chain(ledger_a, ledger_b, common_height)
+        return _compare_stored_rows(ledger_a, ledger_b, common_height)
     high = common_height  # equal at low, different at high
     while high - low > 1:
         middle = (low + high) // 2
@@ -231,7 +231,7 @@ def compare(
     return _diagnose_divergence(ledger_a, ledger_b, high, genesis, progress, open_scratch)
 
 
-def _compare_same_chain(
+def _compare_stored_rows(
     ledger_a: ComparedLedger, ledger_b: ComparedLedger, common_height: int
 ) -> Difference:
     """Compare the stored rows of two ledgers whose block hashes agree."""

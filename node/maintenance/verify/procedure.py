@@ -33,7 +33,7 @@ from tallystick.node.maintenance.verify.findings import (
 from tallystick.node.maintenance.verify.reexecution import Replay, compare_rows
 from tallystick.node.maintenance.verify.row_checks import check_rows
 from tallystick.node.maintenance.verify.validator_sets import Epochs
-from tallystick.node.maintenance.verify.window_checks import check_windows
+from tallystick.node.maintenance.verify.window_checks import check_expiry_windows
 from tallystick.node.storage.memory_store import MemoryStore
 
 
@@ -88,7 +88,7 @@ def verify(
                 schema.REJECTED, chain_verifier.rejected_count, counts.by_table, findings
             )
             _check_row_count(schema.ENDED, chain_verifier.ended_count, counts.by_table, findings)
-        check_windows(store, counts.by_table[schema.CONSUMED], findings)
+        check_expiry_windows(store, counts.by_table[schema.CONSUMED], findings)
     if depth >= Depth.EXECUTE:
         _verify_by_reexecution(store, genesis, height, findings, progress, scratch)
     return Report(

@@ -166,7 +166,7 @@ def _check_position_row(key: bytes, value: bytes, engine: EngineName) -> RowErro
     return None if (len(key), len(value)) == (33, 20) else "has the wrong length for its table"
 
 
-def _check_carried_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
+def _check_carried_payment_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     raw = PENDING_RECORD.decode(value).instruction
     if len(key) != 53:
         return "has the wrong length for its table"
@@ -187,7 +187,7 @@ def _check_block_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     return None if height == schema.height_from_key(key) else f"contains block {height} instead"
 
 
-def _check_link_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
+def _check_block_hash_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     return None if (len(key), len(value)) == (9, 32) else "has the wrong length for its table"
 
 
@@ -238,10 +238,10 @@ _CHECKS: dict[bytes, Callable[[bytes, bytes, EngineName], RowError]] = {
     schema.TAKEN: _check_used_id_row,
     schema.REJECTED: _check_position_row,
     schema.ENDED: _check_position_row,
-    schema.CARRIED: _check_carried_row,
+    schema.CARRIED: _check_carried_payment_row,
     schema.CONSUMED: _check_window_row,
     schema.BLOCK: _check_block_row,
-    schema.LINK: _check_link_row,
+    schema.LINK: _check_block_hash_row,
     schema.EPOCH: _check_epoch_row,
     schema.PENDING: _check_pending_block_row,
     schema.BATCH: _check_batch_row,

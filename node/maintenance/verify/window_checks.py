@@ -25,7 +25,7 @@ from tallystick.node.maintenance.verify.findings import Depth, Findings
 _RECORDS = schema.RECORD + b"window/"
 
 
-def check_windows(store: Store, row_count: int, findings: Findings) -> None:
+def check_expiry_windows(store: Store, row_count: int, findings: Findings) -> None:
     """Verify all stored replay protection entries against their hashes in the ledger state.
 
     Pruned expiry windows are skipped. If none has been pruned, rows that belong to no window are
@@ -71,7 +71,7 @@ def _check_window(store: Store, key: bytes, value: bytes, findings: Findings) ->
 def _read_window_entries(store: Store, start_ms: int, count: int) -> WindowEntries:
     entries = WindowEntries()
     while entries.count < count:
-        row = read(store, schema.consumed_row_key(start_ms, entries.row_count))
+        row = read(store, schema.window_row_key(start_ms, entries.row_count))
         if not row or len(row) % ENTRY_BYTES:
             raise CorruptRowError(
                 "the stored list of transactions that protects against replays is damaged: "

@@ -8,7 +8,11 @@ import structlog
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.officer import get_user_name
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.access_log import Access, AccessAction, append_access
+from tallystick.services.books.database.store.access_log import (
+    Access,
+    AccessAction,
+    append_access_log_entry,
+)
 from tallystick.services.books.database.store.case_tables import OPERATOR
 from tallystick.services.books.database.store.fraud_dispositions import viewer_institution
 from tallystick.services.books.database.visibility import Viewer
@@ -39,7 +43,7 @@ class AccessRecorder:
             pseudonymize_subject, self._books.keys, get_user_name(viewer)
         )
         access = Access(_get_institution(viewer), now_ms, author, action, subject, digest)
-        await self._books.database.write_durably(append_access, access)
+        await self._books.database.write_durably(append_access_log_entry, access)
 
     async def record_view(self, viewer: Viewer, path: str, query: str, now_ms: int) -> None:
         """Record a view unless it repeats a recent one. Raises `OperationalError` on failure.

@@ -65,12 +65,12 @@ async def run_query(
     """
     deps = request.app[BOOKS]
     required_height = parse_min_height(request)
-    with retry_unknown_if_behind(deps, required_height):
+    with treat_unknown_as_not_ready(deps, required_height):
         return await deps.block_watcher.run_query_at_height(required_height, query, *args, **kwargs)
 
 
 @contextmanager
-def retry_unknown_if_behind(deps: BooksDependencies, required_height: int) -> Iterator[None]:
+def treat_unknown_as_not_ready(deps: BooksDependencies, required_height: int) -> Iterator[None]:
     """Report an unknown account as a retryable error (NOT_READY) while indexing lags behind the
     ledger, because a block that is not indexed yet may have opened the account.
 

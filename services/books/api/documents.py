@@ -14,12 +14,14 @@ from tallystick.network.proofs.history_entries import (
     OutcomeFields,
     Party,
     PlaceText,
-    one_of,
+    openapi_enum,
 )
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.services.books.database.view_models import AsOf
 
-KindName: TypeAlias = Annotated[str, one_of(*map(str.lower, ALL_KIND_NAMES.values()), "unknown")]
+KindName: TypeAlias = Annotated[
+    str, openapi_enum(*map(str.lower, ALL_KIND_NAMES.values()), "unknown")
+]
 
 
 class Payment(OutcomeFields, frozen=True, kw_only=True):

@@ -12,7 +12,7 @@ from aiohttp import ETag, hdrs, web
 from msgspec import UNSET, Struct, structs
 from pydantic import BaseModel
 
-from tallystick.services.books.api.serializers import json_text
+from tallystick.services.books.api.serializers import encode_compact_json
 from tallystick.services.books.api.serializers import serialize_as_of as as_of_document
 from tallystick.services.books.database.view_models import AsOf
 
@@ -29,7 +29,7 @@ def etag_response(request: web.Request, model: BaseModel | Struct, as_of: AsOf) 
     if isinstance(model, BaseModel):
         text = model.model_dump_json(exclude={"as_of"})
     else:
-        text = json_text(structs.replace(model, as_of=UNSET))
+        text = encode_compact_json(structs.replace(model, as_of=UNSET))
     tag = ETag(sha256(text.encode()).hexdigest()[:32], is_weak=True)
     client_tags = request.if_none_match or ()
     if any(client_tag.value in (tag.value, "*") for client_tag in client_tags):

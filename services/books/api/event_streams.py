@@ -29,7 +29,7 @@ from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.server.ratelimit.quotas import ConcurrencyLimit
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import DATABASE_RETRY_S, BlockWatcher, Waiter
-from tallystick.services.books.api.dependencies import BOOKS, retry_unknown_if_behind
+from tallystick.services.books.api.dependencies import BOOKS, treat_unknown_as_not_ready
 from tallystick.services.books.api.events import (
     EncodedEventPage,
     StreamSubscription,
@@ -127,7 +127,7 @@ async def stream_events(request: web.Request) -> web.StreamResponse:
     position_text = request.headers.get(LAST_EVENT_ID, "").strip() or query.get("from")
     after = None if position_text is None else parse_stream_position(position_text)
     required_height = parse_min_height(request)
-    with retry_unknown_if_behind(request.app[BOOKS], required_height):
+    with treat_unknown_as_not_ready(request.app[BOOKS], required_height):
         after = await streams.watcher.run_query_at_height(
             0, _find_start_cursor, subscription, after, required_height
         )

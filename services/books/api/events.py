@@ -11,10 +11,10 @@ import msgspec
 from tallystick.network.proofs.json_format import receipt_to_document
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.services.books.api import bounds
-from tallystick.services.books.api.serializers import json_text, serialize_line
+from tallystick.services.books.api.serializers import encode_compact_json, serialize_history_entry
 from tallystick.services.books.database.cursor import INDEX_MAX, Cursor, LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.shard_access import require_viewer
+from tallystick.services.books.database.shard_access import require_viewer_on_shard
 from tallystick.services.books.database.unknown_entries import UnknownStatus
 from tallystick.services.books.database.view_models import Line, Page
 from tallystick.services.books.database.visibility import Viewer
@@ -91,7 +91,7 @@ def read_subscribed_events(
     else:
         payment_page = Page((), snapshot.as_of, None)
         if account is None:
-            require_viewer(snapshot, viewer)
+            require_viewer_on_shard(snapshot, viewer)
         else:
             require_readable_account(snapshot, viewer, account)
     party_filter = (
@@ -120,7 +120,7 @@ def encode_event_page(
     """Read and encode the page of events that follows `Cursor(after, number)`."""
     start = Cursor(after, number)
     limit = bounds.EVENTS_WITH_RECEIPTS if subscription.receipts else LIMIT_MAX
-    page = read_subscribed_events(snapshot, subscription, start.last_complete, limit)
+    page = read_subscribed_events(snapshot, subscription, start.last_complete_position, limit)
     events = [event for event in page.lines if event.cursor > start]
     receipts = ReceiptBuilder(snapshot.connection)
     parts: list[str] = []
@@ -129,11 +129,11 @@ def encode_event_page(
         is_last = next_event is None or next_event.cursor.place != position
         if isinstance(event, PendingEvent):
             event_field = "event: pending\n"
-            text = json_text(event.document)
+            text = encode_compact_json(event.document)
             is_known = True
         else:
             event_field = ""
-            text = json_text(serialize_line(event))
+            text = encode_compact_json(serialize_history_entry(event))
             is_known = event.status is not UnknownStatus.UNKNOWN
         receipt = None
         if subscription.receipts and is_known:

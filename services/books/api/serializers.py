@@ -26,17 +26,17 @@ from tallystick.services.books.queries.message_details import message_asset
 from tallystick.services.books.queries.turnover import Turnover
 
 
-def json_text(document: Struct | Mapping[str, Any]) -> str:
+def encode_compact_json(document: Struct | Mapping[str, Any]) -> str:
     """Encode a document as compact JSON."""
     return msgspec.json.encode(document).decode()
 
 
-def serialize_line(line: view_models.Line) -> history_entries.Line:
+def serialize_history_entry(line: view_models.Line) -> history_entries.Line:
     """Serialize a history entry for streams, webhooks and histories."""
     document = history_entries.Line(
         **_outcome_fields(line),
         account=line.account.hex(),
-        other=party_document(line.other),
+        other=serialize_optional_party(line.other),
         asset=line.asset.code,
         exponent=line.asset.exponent,
         moved_minor=str(line.moved_minor),
@@ -59,7 +59,7 @@ def serialize_payment(payment: view_models.IndexedPayment) -> documents.Payment:
         **_outcome_fields(payment),
         kind=ALL_KIND_NAMES.get(payment.kind, "unknown").lower(),
         payer=serialize_party(payment.payer),
-        payee=party_document(payment.payee),
+        payee=serialize_optional_party(payment.payee),
         asset=None if asset is None else asset.code,
         exponent=None if asset is None else asset.exponent,
         amount_minor=None if amount is None else str(amount),
@@ -67,7 +67,7 @@ def serialize_payment(payment: view_models.IndexedPayment) -> documents.Payment:
     )
 
 
-def serialize_found_payment(payment: view_models.IndexedPayment) -> documents.FoundPayment:
+def serialize_payment_with_message(payment: view_models.IndexedPayment) -> documents.FoundPayment:
     """Serialize a payment with what the gateway knows about it, except for the parties' names."""
     uetr_id = parse_uetr_id(payment.id)
     message = payment.message
@@ -99,7 +99,7 @@ def serialize_legs(
     return list(map(serialize_payment, legs)) if is_instruction else UNSET
 
 
-def serialize_case(case: view_models.Case) -> documents.Case:
+def serialize_held_payment(case: view_models.Case) -> documents.Case:
     """Serialize a current or past held payment."""
     activity = case.since_held
     return documents.Case(
@@ -175,7 +175,7 @@ def serialize_party(party: view_models.Party) -> history_entries.Party:
     return history_entries.Party(party.account.hex(), party.participant, party.bank)
 
 
-def party_document(party: view_models.Party | None) -> history_entries.Party | None:
+def serialize_optional_party(party: view_models.Party | None) -> history_entries.Party | None:
     """Serialize an account that may be missing."""
     return None if party is None else serialize_party(party)
 

@@ -29,7 +29,7 @@ from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.shard_access import (
     find_foreign_bank,
     require_bank,
-    require_viewer,
+    require_viewer_on_shard,
 )
 from tallystick.services.books.database.visibility import Viewer
 
@@ -52,7 +52,7 @@ class Subject:
     place: LedgerPosition | None = None
 
 
-def with_shard_refusal(routes: Sequence[Route]) -> tuple[Route, ...]:
+def document_wrong_shard_error(routes: Sequence[Route]) -> tuple[Route, ...]:
     """Add WRONG_SHARD to the documented refusals of the routes that a shard may refuse."""
     return tuple(
         replace(route, refusals=(*route.refusals, RejectReason.WRONG_SHARD))
@@ -80,7 +80,7 @@ async def require_page_on_shard(books: Books, request: web.Request, viewer: View
     account = None
     with suppress(KeyError, Refused):
         account = parse_account(request.match_info["account"])
-    await books.run_query_any_format(
+    await books.run_query_on_any_schema(
         lambda snapshot: _require_on_shard(snapshot, viewer, Subject(account))
     )
 
@@ -98,13 +98,13 @@ def _wrap_with_shard_check(route: Route, handler: Handler) -> Handler:
             viewer = get_viewer(request)
             is_exempt = viewer.everything and route.path.startswith(_INSTANCE_LOCAL_PATHS)
             if not is_exempt:
-                subject = _parse_subject(route, request)
+                subject = _parse_request_subject(route, request)
                 if subject.place is not None:
                     await deps.block_watcher.run_query_at_height(
                         parse_min_height(request), _require_on_shard, viewer, subject
                     )
                 else:  # routes for user data also work while an upgrade rebuilds the tables
-                    await deps.books.run_query_any_format(
+                    await deps.books.run_query_on_any_schema(
                         lambda snapshot: _require_on_shard(snapshot, viewer, subject)
                     )
         return await handler(request)
@@ -112,7 +112,7 @@ def _wrap_with_shard_check(route: Route, handler: Handler) -> Handler:
     return handle
 
 
-def _parse_subject(route: Route, request: web.Request) -> Subject:
+def _parse_request_subject(route: Route, request: web.Request) -> Subject:
     """Return what a request names. A malformed value names nothing."""
     params = {name: request.query.get(name, "").strip() for name, _ in route.query}
     with suppress(Refused):
@@ -132,11 +132,11 @@ def _require_on_shard(snapshot: ReadSnapshot, viewer: Viewer, subject: Subject) 
             require_bank(snapshot, bank)
     elif viewer.everything and subject.bank is not None:
         require_bank(snapshot, subject.bank)
-    elif not (viewer.everything and _is_stored(snapshot, subject.place)):
-        require_viewer(snapshot, viewer)
+    elif not (viewer.everything and _has_payment_at(snapshot, subject.place)):
+        require_viewer_on_shard(snapshot, viewer)
 
 
-def _is_stored(snapshot: ReadSnapshot, location: LedgerPosition | None) -> bool:
+def _has_payment_at(snapshot: ReadSnapshot, location: LedgerPosition | None) -> bool:
     if location is None:
         return False
     position = snapshot.tables.payments.c.position

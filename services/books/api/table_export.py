@@ -38,7 +38,7 @@ CONTENT_TYPES: Final = {"csv": "text/csv", "xlsx": XLSX_CONTENT_TYPE}
 _CHUNK_BYTES: Final = 64 * 1024
 
 
-def new_export_limiter() -> ConcurrencyLimit:
+def create_export_limiter() -> ConcurrencyLimit:
     """Create the limiter for the number of exports that a server sends concurrently."""
     return ConcurrencyLimit(
         bounds.EXPORTS_PER_PRINCIPAL_MAX,

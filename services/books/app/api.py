@@ -16,7 +16,7 @@ from tallystick.server.http.route import Route
 from tallystick.services.books.api import event_streams, table_export
 from tallystick.services.books.api.access_recorder import AccessRecorder
 from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies
-from tallystick.services.books.api.shard_routing import with_shard_check, with_shard_refusal
+from tallystick.services.books.api.shard_routing import document_wrong_shard_error, with_shard_check
 from tallystick.services.books.app import status_handlers
 from tallystick.services.books.app.routes import ABOUT, ROUTES
 from tallystick.services.books.app.status_handlers import GAUGES, BooksGauges, register_disk_gauge
@@ -105,16 +105,16 @@ def make_books_app(
     """Create the aiohttp application that serves `routes`. Web pages can be added to it before it
     starts.
     """
-    routes = with_shard_refusal(routes)
-    handlers = with_shard_check(routes, access_log.with_logged_views(handlers))
+    routes = document_wrong_shard_error(routes)
+    handlers = with_shard_check(routes, access_log.with_access_logging(handlers))
     app = make_application(middleware_parts, routes, handlers)
     app[access_log.RECORDER] = AccessRecorder(deps.books)
     app[BOOKS] = deps
     app[GAUGES] = BooksGauges(deps.registry)
     register_disk_gauge(deps.registry, deps.books.database)
     app[OPENAPI] = encode_document(build_openapi_document(routes, deps.version, ABOUT))
-    app[statement_proofs.PROOF_LIMITER] = statement_proofs.new_proof_limiter()
-    app[table_export.EXPORTS] = table_export.new_export_limiter()
+    app[statement_proofs.PROOF_LIMITER] = statement_proofs.create_proof_limiter()
+    app[table_export.EXPORTS] = table_export.create_export_limiter()
     app[event_streams.STREAMS] = event_streams.StreamRegistry(deps.block_watcher, deps.quiet_s)
     app.cleanup_ctx.append(_run_webhook_worker)
     app.on_shutdown.append(event_streams.end_streams)

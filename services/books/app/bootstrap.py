@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from tallystick.common.address import format_url_host
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire.errors import OperationalError
 
 NAME: Final = "books"
@@ -57,7 +57,7 @@ def create_books_folder(plan: BooksPlan) -> dict[str, object]:
             raise OperationalError(
                 f"{path}: paths in books.toml must not contain quotes, backslashes or newlines"
             )
-    key_hash = create_identity(
+    key_hash = create_tls_identity(
         plan.name, keys_folder / "tls.key", keys_folder / "tls.crt", _certificate_hosts(plan.host)
     )
     auth_setting, auth_file = (

@@ -39,18 +39,21 @@ from tallystick.server.http.version import installed_version
 from tallystick.server.process.credential_expiry import CredentialKind, Expiry, read_expiry
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.ratelimit.quotas import Quotas
-from tallystick.server.ratelimit.settings import build_limits
+from tallystick.server.ratelimit.settings import build_rate_limits
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies
 from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.app.api import ERROR_STYLE, HANDLERS, RETRY_ADVICE, make_books_app
 from tallystick.services.books.app.credentials import load_credentials
-from tallystick.services.books.app.pages import add_pages
+from tallystick.services.books.app.pages import register_pages
 from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.app.web3_route import ETHEREUM, build_ethereum_handlers
-from tallystick.services.books.backup.key_reconciliation import check_at_startup, prepare_databases
-from tallystick.services.books.compliance.cases.filing import run_filing
+from tallystick.services.books.backup.key_reconciliation import (
+    check_keys_at_startup,
+    prepare_databases,
+)
+from tallystick.services.books.compliance.cases.filing import run_alert_filing_loop
 from tallystick.services.books.compliance.controls.node_limits import UsageReader
 from tallystick.services.books.compliance.controls.pages import USAGE
 from tallystick.services.books.config import BooksConfig
@@ -58,7 +61,7 @@ from tallystick.services.books.database.cache.factory import open_query_cache
 from tallystick.services.books.database.connections import Database, write_when_reachable
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.shard import adopt_shard
+from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, AccountKeys
@@ -138,7 +141,7 @@ async def build_books_server(
     )
     books = Books(database, genesis, query_cache, vault, network, messages)
     limited_routes = {route.name for route in (*ROUTES, ETHEREUM)} | {"page"}
-    limits = build_limits(config, config_path.parent, chain, limited_routes, registry)
+    limits = build_rate_limits(config, config_path.parent, chain, limited_routes, registry)
     middleware_parts = MiddlewareDependencies(
         credentials.create_access_control(config.metrics_open),
         Quotas(
@@ -163,9 +166,8 @@ async def build_books_server(
         version=installed_version(),
         webhooks=config.webhooks,
     )
-    routes = (*ROUTES, ETHEREUM)
     handlers = {**HANDLERS, **build_ethereum_handlers(deps)}
-    app = make_books_app(deps, middleware_parts, routes, handlers)
+    app = make_books_app(deps, middleware_parts, (*ROUTES, ETHEREUM), handlers)
     app.cleanup_ctx.append(_run_alert_filing)
     install_expiry_monitor(app, registry, lambda: iter_books_expiries(config))
 
@@ -174,7 +176,8 @@ async def build_books_server(
     if credentials.tokens is not None:
         issuers = OidcSignIn(credentials.issuers, credentials.tokens, build_viewer, unix_ms)
     submitter = PaymentSubmitter(network)
-    add_pages(app, books, sign_in, secret, config.time_zone, submitter=submitter, issuers=issuers)
+    zone = config.time_zone
+    register_pages(app, books, sign_in, secret, zone, submitter=submitter, issuers=issuers)
     app[SIGNING_RULES] = submitter
     app[USAGE] = UsageReader(network, config.token).__call__
     server = ApiServer(app, tls_context, bounds.CONNECTIONS_MAX)
@@ -186,15 +189,15 @@ async def _prepare_storage(
 ) -> None:
     """Create or migrate the books database and the key database, and check them."""
     await write_when_reachable(database, initialize_books, genesis)
-    await database.write_durably(adopt_shard, genesis, config.banks)
+    await database.write_durably(record_or_check_shard, genesis, config.banks)
     await prepare_databases(Books(database, genesis, vault=vault))
-    await check_at_startup(Books(database, genesis, vault=vault))
+    await check_keys_at_startup(Books(database, genesis, vault=vault))
     await database.purge_deleted_data()
 
 
 async def _run_alert_filing(app: web.Application) -> AsyncIterator[None]:
     """File new alerts in cases for the lifetime of the application."""
-    task = start_background_task(run_filing(app[BOOKS].books), "case filing")
+    task = start_background_task(run_alert_filing_loop(app[BOOKS].books), "case filing")
     yield
     task.cancel()
     await asyncio.wait([task])

@@ -141,7 +141,7 @@ _CONTROL_FORMS: Final[tuple[tuple[str, PageHandler], ...]] = (
 )
 
 
-def add_pages(
+def register_pages(
     app: web.Application,
     books: Books,
     sign_in: SignIn,

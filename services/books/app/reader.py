@@ -21,7 +21,7 @@ from tallystick.wallet.transport.network_file import NetworkFile
 T = TypeVar("T")
 
 
-def open_reader(config: BooksConfig, source: Path) -> Books:
+def open_books_reader(config: BooksConfig, source: Path) -> Books:
     """Open the books database configured in `source` (books.toml), with its genesis document.
 
     The database connects on first use, and the caller must close it. Raises `OperationalError` if

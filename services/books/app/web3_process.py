@@ -27,7 +27,7 @@ from tallystick.server.process.supervisor import (
     run_process,
 )
 from tallystick.server.ratelimit.quotas import Quotas
-from tallystick.server.ratelimit.settings import build_limits
+from tallystick.server.ratelimit.settings import build_rate_limits
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.bounds import CONNECTIONS_MAX
 from tallystick.services.books.app.api import ERROR_STYLE, RETRY_ADVICE
@@ -64,7 +64,7 @@ class Web3Server:
         chain = chain_of(genesis_hash(genesis))
         self._credentials = load_credentials(config, source, chain, registry)
         tls_context = self._credentials.create_tls_context(config.tls_certificate, config.tls_key)
-        limits = build_limits(config, source.parent, chain, registry=registry)
+        limits = build_rate_limits(config, source.parent, chain, registry=registry)
         middleware = MiddlewareDependencies(
             self._credentials.create_access_control(config.metrics_open),
             Quotas(

@@ -100,7 +100,7 @@ async def _get_metrics(request: web.Request) -> web.Response:
 
 async def _handle_rpc(request: web.Request) -> web.StreamResponse:
     error_style = request.app[MIDDLEWARE].error_style
-    request_ids.assign_id(request.headers)
+    request_ids.assign_request_id(request.headers)
     try:
         principal = authenticate_rpc_caller(request)
         quotas = request.app[MIDDLEWARE].quotas
@@ -125,7 +125,7 @@ async def _handle_rpc(request: web.Request) -> web.StreamResponse:
 
 async def _handle_websocket(request: web.Request) -> web.StreamResponse:
     error_style = request.app[MIDDLEWARE].error_style
-    request_ids.assign_id(request.headers)
+    request_ids.assign_request_id(request.headers)
     if request.headers.get(hdrs.UPGRADE, "").lower() != "websocket":
         return problem(RejectReason.BAD_REQUEST, HINT)
     try:

@@ -27,7 +27,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.case_tables import CASES
-from tallystick.services.books.database.store.encryption import decode_people
+from tallystick.services.books.database.store.encryption import decode_person_ids
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.database.store.tables import APPROVALS, NOTES, REFERENCES, WEBHOOKS
 from tallystick.services.books.index.projection.table_generations import (
@@ -120,7 +120,7 @@ async def prepare_databases(books: Books) -> None:
     await asyncio.to_thread(books.keys.drop_store_secret)
 
 
-async def check_at_startup(books: Books) -> None:
+async def check_keys_at_startup(books: Books) -> None:
     """Check that the books database is consistent with its encryption keys.
 
     Rebuild the search index of encrypted records if it is stale, and raise an alert for every other
@@ -131,19 +131,19 @@ async def check_at_startup(books: Books) -> None:
             continue
         if await books.database.write_durably(kind.is_stale, books.keys):
             _log.warning("search tokens do not match the key database; rebuilding", kind=kind.name)
-            await erasure.rebuild_tokens(books, [kind])
-    for message in await _check_consistency(books):
+            await erasure.rebuild_search_tokens(books, [kind])
+    for message in await _check_key_consistency(books):
         _log.warning("the store and the key database need repair", why=message)
 
 
-async def _check_consistency(books: Books) -> list[str]:
+async def _check_key_consistency(books: Books) -> list[str]:
     """Compare the books database with its encryption keys, update the operator alerts, and return
     the messages of the open alerts.
 
     Also remove any remains of deleted keys from the key database's files.
     """
     vault = books.keys
-    messages = (await find_differences(books)).alert_messages()
+    messages = (await find_key_store_differences(books)).alert_messages()
     try:
         await asyncio.to_thread(vault.scrub)
     except OperationalError as error:
@@ -155,20 +155,20 @@ async def _check_consistency(books: Books) -> list[str]:
     return list(messages.values())
 
 
-async def find_differences(books: Books) -> KeyStoreDifferences:
+async def find_key_store_differences(books: Books) -> KeyStoreDifferences:
     """Return the inconsistencies between the books database and its encryption keys. This is safe
     while other processes write.
     """
     vault = books.keys
     # Keys are created before their records, and an erasure is logged as its key is destroyed.
     # Reading in this order therefore never reports a key as missing because of a concurrent write.
-    ids_without_key = await books.database.read(_read_referenced_ids)
+    ids_without_key = await books.database.read(_read_referenced_person_ids)
     ids_without_key -= await asyncio.to_thread(vault.filter_not_erased, ids_without_key)
     logged_erasures = set(await asyncio.to_thread(vault.read_erasure_log))
     applied_erasures = await books.database.write_durably(tables.fetch_erased_ids)
     surviving_keys = await asyncio.to_thread(vault.filter_not_erased, logged_erasures)
     replaces_query = select(STORES.c.replaces_another).where(
-        STORES.c.fingerprint == vault.mark_cipher.fingerprint
+        STORES.c.fingerprint == vault.cipher_for_identifiers.fingerprint
     )
     replaces_store = await asyncio.to_thread(
         vault.keys.read, lambda keys: keys.scalar(replaces_query)
@@ -199,7 +199,7 @@ async def repair(
         wait_s: See `erasure.erase_subject`; 0 if no service is running.
     """
     vault = books.keys
-    differences = await find_differences(books)
+    differences = await find_key_store_differences(books)
     await asyncio.to_thread(log_erasures, vault, sorted(differences.unfinished_erasures))
     logged_erasures = await asyncio.to_thread(vault.read_erasure_log)
     applied_erasures = await books.database.write_durably(tables.fetch_erased_ids)
@@ -228,29 +228,29 @@ async def repair(
     if ids_to_erase:
         key_count = await erasure.destroy_keys(books, kinds, ids_to_erase, wait_s)
     else:
-        await erasure.rebuild_tokens(books, kinds)
+        await erasure.rebuild_search_tokens(books, kinds)
     accept_new_store = update(STORES).values(replaces_another=False)
     await asyncio.to_thread(
         vault.keys.write, lambda connection: connection.execute(accept_new_store)
     )
-    return RepairResult(record_count, key_count, await _check_consistency(books))
+    return RepairResult(record_count, key_count, await _check_key_consistency(books))
 
 
 def log_erasures(vault: Vault, ids: Sequence[PersonId]) -> None:
     """Mark these people as erased in the key database, so that the next repair deletes their
     records and keys.
     """
-    cipher = vault.mark_cipher
+    cipher = vault.cipher_for_identifiers
     vault.keys.write(lambda connection: person_keys.log_erasures(connection, cipher, ids))
 
 
-def _read_referenced_ids(connection: Connection) -> set[PersonId]:
+def _read_referenced_person_ids(connection: Connection) -> set[PersonId]:
     ids = set(connection.scalars(select(tables.LINKS.c.person).distinct()))
     for column in (CASES.c.person, ALERTS.c.person):
         ids.update(connection.scalars(select(column).where(column.is_not(None)).distinct()))
     for table in (REFERENCES, NOTES, WEBHOOKS, APPROVALS):
         for encoded_ids in connection.scalars(select(table.c.people).distinct()):
-            ids.update(decode_people(encoded_ids))
+            ids.update(decode_person_ids(encoded_ids))
     return ids
 
 

@@ -33,7 +33,7 @@ from tallystick.services.books.backup.screening_state import (
     PreservedScreening,
     ScreeningState,
     merge_screening_state,
-    read_screening,
+    read_lists_and_hits,
 )
 from tallystick.services.books.backup.sqlite_store import inherit_owner
 from tallystick.services.books.backup.stores import BackupStore, open_backup_store
@@ -110,7 +110,7 @@ def _read_current_screening(store: BackupStore, manifest: Manifest) -> Screening
     with suppress(OperationalError):  # damage must not prevent the restore that repairs it
         network, _ = store.try_read(read_database_identity) or (None, None)
         if network is not None and network.hex() == manifest.network:
-            return store.try_read(read_screening) or ScreeningState()
+            return store.try_read(read_lists_and_hits) or ScreeningState()
     return ScreeningState()
 
 
@@ -137,7 +137,7 @@ def _restore_files(
         stack.enter_context(store.require_offline())
         has_keys = vault.keys.exists()
         if has_keys:
-            _require_intact(vault.keys)
+            _require_intact_key_database(vault.keys)
         is_paired = has_keys and vault.keys.read(lambda keys: is_paired_with(keys, secret))
         logged_erasures = _read_current_erasures(store, secret, source)
         if secret is not None:
@@ -184,7 +184,7 @@ def _read_current_erasures(
             "--keys-only requires the books database that the backup was made from, but the "
             "configured database is missing or is a different one"
         )
-    if current_secret is not None and store.try_read(_has_records):
+    if current_secret is not None and store.try_read(_has_personal_records):
         raise OperationalError(
             "the configured books database is not the one that the backup was made from, and "
             "restoring would overwrite its records. Check --config, or move that database "
@@ -197,12 +197,12 @@ def _read_erasure_log(connection: Connection) -> set[PersonId]:
     return fetch_erased_ids(connection) if inspect(connection).has_table(ERASED.name) else set()
 
 
-def _has_records(connection: Connection) -> bool:
+def _has_personal_records(connection: Connection) -> bool:
     tables = (LINKS, REFERENCES, NOTES, WEBHOOKS)
     return any(connection.execute(select(table).limit(1)).first() for table in tables)
 
 
-def _require_intact(keys: KeyDatabase) -> None:
+def _require_intact_key_database(keys: KeyDatabase) -> None:
     if isinstance(keys, SqliteKeyDatabase) and not keys.is_intact():
         raise OperationalError(
             f"the key database {keys.where} is corrupt. Move it away, run the restore again, and"

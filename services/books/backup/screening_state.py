@@ -20,7 +20,7 @@ from tallystick.services.books.compliance.screening.lists import (
     activate_list,
     list_versions,
     load_list_content,
-    require_imports,
+    mark_lists_for_reimport,
 )
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, LISTS, SETTINGS
 from tallystick.services.personal_data.vault import Vault
@@ -52,7 +52,7 @@ class PreservedScreening(NamedTuple):
     """The number of hits that the backup did not have."""
 
 
-def read_screening(connection: Connection) -> ScreeningState:
+def read_lists_and_hits(connection: Connection) -> ScreeningState:
     """Return a store's lists in force and its hits. An earlier release's store has none."""
     if not inspect(connection).has_table(LISTS.name):
         return ScreeningState()
@@ -100,7 +100,7 @@ def merge_screening_state(
         if latest_ms > changed_ms_by_list.get((version.bank, version.name), -1):
             activate_list(connection, version, content)
             list_count += 1
-    require_imports(connection)
+    mark_lists_for_reimport(connection)
     confirmed_hits = (hit for hit in old_state.hits if hit["state"] == "confirmed")
     for hit in confirmed_hits:
         cleared_hit = update(HITS).filter_by(id=hit["id"], state="cleared")

@@ -150,7 +150,7 @@ async def _build_decision(
             page_request, pending_key, _RESOLVE_ACTIONS[ruling], account
         )
         return draft if existing is None else None
-    return hold_builder.build_decide(
+    return hold_builder.build_hold_decision(
         Terms.of(page_request.pages.books.genesis),
         account=account,
         payment=TxDigest(case.digest),

@@ -76,7 +76,7 @@ class Cursor(NamedTuple):
         return self.number == EVENT_NUMBER_MAX
 
     @property
-    def last_complete(self) -> LedgerPosition:
+    def last_complete_position(self) -> LedgerPosition:
         """The last position that has nothing after this cursor."""
         return self.place if self.is_end_of_position else decode_position(self.place.position - 1)
 

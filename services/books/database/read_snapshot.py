@@ -75,7 +75,7 @@ class ReadSnapshot:
     messages: MessageSource | None = None
     """Reads the ISO 20022 gateway's messages. If None, results include none."""
     is_current_format: bool = True
-    """False in `Books.run_query_any_format` until an earlier release's tables are rebuilt."""
+    """False in `Books.run_query_on_any_schema` until an earlier release's tables are rebuilt."""
     _loaded_banks: list[Banks] = field(default_factory=list, repr=False, compare=False)
 
     @property
@@ -141,7 +141,7 @@ class Books:
 
         return await self.database.read(run)
 
-    async def run_query_any_format(self, work: Callable[[ReadSnapshot], T]) -> T:
+    async def run_query_on_any_schema(self, work: Callable[[ReadSnapshot], T]) -> T:
         """Run a query function on a database snapshot, even if the tables still have an earlier
         release's schema.
 
@@ -155,7 +155,7 @@ class Books:
     async def load_banks(self) -> Banks:
         """Return the banks as of the last indexed block, or the founders if there is none yet."""
         try:
-            return await self.run_query_any_format(lambda snapshot: snapshot.banks)
+            return await self.run_query_on_any_schema(lambda snapshot: snapshot.banks)
         except Refused:
             return Banks.of(self.genesis)
         except OperationalError as error:

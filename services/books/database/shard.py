@@ -54,7 +54,7 @@ def record_shard(connection: Connection, generation: int, shard: Shard) -> None:
         index.create(connection, checkfirst=True)
 
 
-def adopt_shard(connection: Connection, genesis: Genesis, setting: Sequence[str]) -> None:
+def record_or_check_shard(connection: Connection, genesis: Genesis, setting: Sequence[str]) -> None:
     """Record the setting `banks` in a database without blocks, or check it against the record.
 
     Raises:

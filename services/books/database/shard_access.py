@@ -57,7 +57,7 @@ def require_bank(snapshot: ReadSnapshot, bank: int | None) -> None:
         raise wrong_shard_error(snapshot, bank)
 
 
-def check_service_bank(snapshot: ReadSnapshot, bank: int | None) -> None:
+def check_bank_on_shard(snapshot: ReadSnapshot, bank: int | None) -> None:
     """Raise `WrongShard` unless the database has the bank that a service works for (None: all)."""
     if snapshot.shard is not None and bank not in snapshot.shard:
         needed = describe_shard(None if bank is None else frozenset({bank}), snapshot.banks)
@@ -68,7 +68,7 @@ def check_service_bank(snapshot: ReadSnapshot, bank: int | None) -> None:
         )
 
 
-def require_viewer(snapshot: ReadSnapshot, viewer: Viewer) -> None:
+def require_viewer_on_shard(snapshot: ReadSnapshot, viewer: Viewer) -> None:
     """Raise `Refused(WRONG_SHARD)` unless the database has everything that the viewer may see."""
     if viewer.everything:
         require_bank(snapshot, None)

@@ -236,7 +236,7 @@ def define_generation_tables(generation: int) -> Tables:
     payments, entries = _define_payment_tables(metadata, generation)
     stretches, flows, holdings = _define_aggregate_tables(metadata, generation)
     changes, tiers, bank_changes = _define_governance_tables(metadata, generation)
-    waits = _define_waits_table(metadata, generation)
+    waits = _define_pending_payments_table(metadata, generation)
     return Tables(
         generation,
         metadata,
@@ -399,7 +399,7 @@ def _define_governance_tables(metadata: MetaData, generation: int) -> tuple[Tabl
     return changes, tiers, bank_changes
 
 
-def _define_waits_table(metadata: MetaData, generation: int) -> Table:
+def _define_pending_payments_table(metadata: MetaData, generation: int) -> Table:
     """Define the table of current and past pending payments."""
     waits = Table(
         f"waits_{generation}",

@@ -128,7 +128,7 @@ class Line(_GatewayDetails):
     is_marker: bool = False
     """Whether this is a marker of the ISO 20022 gateway (see `markers`), and not a payment."""
     message: PaymentMessage | None = None
-    """Set only where it was requested (`message_details.attach_messages`)."""
+    """Set only where it was requested (`message_details.attach_gateway_messages`)."""
     side: int = 0
     """Twice the leg, plus 1 for the payee."""
     shares_place: bool = False
@@ -186,7 +186,7 @@ class IndexedPayment(_GatewayDetails):
     is_marker: bool = False
     """Whether this is a marker of the ISO 20022 gateway (see `markers`), and not a payment."""
     message: PaymentMessage | None = None
-    """Set only where it was requested (`message_details.attach_messages`)."""
+    """Set only where it was requested (`message_details.attach_gateway_messages`)."""
     decline: BankDecline | None = None
     """For a DECLINED payment, the bank whose status prevented it, if any."""
 

@@ -192,11 +192,11 @@ class Viewer:
         return bool(self.accounts) and not self.everything
 
     @property
-    def sees_nothing(self) -> bool:
+    def has_no_account_access(self) -> bool:
         """Whether the viewer has access to no accounts."""
         return not (self.everything or self.accounts or self.participant is not None)
 
-    def get_side(
+    def get_payment_relationship(
         self, payer: bytes, payer_bank: int | None, payee: bytes | None, payee_bank: int | None
     ) -> ViewerSide:
         """Return the viewer's relationship to a payment, such as payer, payee's bank or supervisor.

@@ -155,7 +155,9 @@ class LedgerReads:
         return PAYMENT_PROOFS.encode(pack_proofs(receipts, block_proofs))
 
     def _can_see_receipt(self, row: Row[Any]) -> bool:
-        side = self._viewer.get_side(row.payer, row.payer_bank, row.payee, row.payee_bank)
+        side = self._viewer.get_payment_relationship(
+            row.payer, row.payer_bank, row.payee, row.payee_bank
+        )
         return self._can_see_payment(row) and PaymentDetail.RECEIPT in VISIBLE_DETAILS[side]
 
     def transfers(self, query: LogQuery) -> Sequence[EthereumPayment]:
@@ -410,7 +412,9 @@ class LedgerReads:
         return legs
 
     def _can_see_payment(self, row: Row[Any]) -> bool:
-        side = self._viewer.get_side(row.payer, row.payer_bank, row.payee, row.payee_bank)
+        side = self._viewer.get_payment_relationship(
+            row.payer, row.payer_bank, row.payee, row.payee_bank
+        )
         settled = row.status == Status.SETTLED
         return (PaymentDetail.SETTLED if settled else PaymentDetail.UNSETTLED) in VISIBLE_DETAILS[
             side

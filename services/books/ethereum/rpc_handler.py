@@ -26,7 +26,7 @@ from tallystick.network.ethereum.methods import NEEDS_LEDGER, MethodDispatcher
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard_access import require_viewer
+from tallystick.services.books.database.shard_access import require_viewer_on_shard
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.account_cache import AccountCache
 from tallystick.services.books.ethereum.digest_cache import DigestCache
@@ -105,7 +105,7 @@ class RpcHandler:
         """
 
         def run(snapshot: ReadSnapshot) -> Any:
-            require_viewer(snapshot, viewer)
+            require_viewer_on_shard(snapshot, viewer)
             self._refresh_assets(snapshot)
             return work(LedgerReads(snapshot, viewer, self.digests, self._accounts))
 

@@ -29,7 +29,7 @@ from tallystick.services.books.database import view_models
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position, parse_cursor
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.message_details import attach_messages
+from tallystick.services.books.queries.message_details import attach_gateway_messages
 from tallystick.services.books.queries.payments import get_payment_legs
 
 PAGING_PARAMS: Final = frozenset({"after", "before", "order", "limit"})
@@ -105,7 +105,7 @@ async def get_history(request: web.Request) -> web.Response:
     before = parse_cursor(query.pop("before")) if "before" in query else None
     search_query = parse_search_query(query, request.app[BOOKS].zone)
     # A cursor can point into a position. Query whole positions, and trim the lines afterwards.
-    after_position = None if after is None else after.last_complete
+    after_position = None if after is None else after.last_complete_position
     before_position = None
     if before is not None:
         offset = 0 if before.is_end_of_position else 1
@@ -113,7 +113,7 @@ async def get_history(request: web.Request) -> web.Response:
     payment_query = replace(search_query, after=after_position, before=before_position)
     page = await run_query(request, queries.history, get_viewer(request), account, payment_query)
     lines = [
-        serializers.serialize_line(line)
+        serializers.serialize_history_entry(line)
         for line in page.lines
         if (after is None or line.cursor > after) and (before is None or line.cursor < before)
     ]
@@ -132,10 +132,10 @@ async def get_payments(request: web.Request) -> web.Response:
         snapshot: ReadSnapshot, viewer: Viewer
     ) -> view_models.Page[view_models.IndexedPayment]:
         page = queries.list_payments(snapshot, viewer, payment_query)
-        return replace(page, lines=attach_messages(snapshot, viewer, page.lines))
+        return replace(page, lines=attach_gateway_messages(snapshot, viewer, page.lines))
 
     page = await run_query(request, search_payments, get_viewer(request))
-    matches = list(map(serializers.serialize_found_payment, page.lines))
+    matches = list(map(serializers.serialize_payment_with_message, page.lines))
     document = documents.PageOfPayments(payments=matches, **_paging_fields(page))
     response = etag_response(request, document, page.as_of)
     return _add_next_link(request, response, page, payment_query)
@@ -162,11 +162,11 @@ async def _respond_with_payment(
         snapshot: ReadSnapshot, viewer: Viewer
     ) -> tuple[tuple[view_models.IndexedPayment, ...], view_models.AsOf]:
         payment_legs = get_payment_legs(snapshot, viewer, locator)
-        return attach_messages(snapshot, viewer, payment_legs), snapshot.as_of
+        return attach_gateway_messages(snapshot, viewer, payment_legs), snapshot.as_of
 
     legs, as_of = await run_query(request, read_legs, get_viewer(request))
     document = documents.OnePayment(
-        **structs.asdict(serializers.serialize_found_payment(legs[0])),
+        **structs.asdict(serializers.serialize_payment_with_message(legs[0])),
         legs=serializers.serialize_legs(legs),
         as_of=as_of,
     )

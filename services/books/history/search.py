@@ -74,7 +74,7 @@ async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
         text = quoted_match[1]
     if not text:
         return _redirect("/payments")
-    if (path := _find_direct_link(text)) is not None:
+    if (path := _find_direct_url(text)) is not None:
         return _redirect(path)
     cursor = _parse_cursor_parameter(page_request, "before")
     partial_cursor = _parse_cursor_parameter(page_request, "parts_before")
@@ -98,7 +98,7 @@ def _redirect(path: str) -> web.Response:
     return web.Response(status=303, headers={hdrs.LOCATION: path})
 
 
-def _find_direct_link(text: str) -> str | None:
+def _find_direct_url(text: str) -> str | None:
     """Return the page URL if `text` is a position such as 48210-17 or an account id, otherwise
     None.
     """
@@ -128,7 +128,7 @@ def search_payments(
     stop_positions: list[LedgerPosition] = []
     interpretations = (
         *_iter_payee_queries(snapshot, viewer, text),
-        *_iter_interpretations(snapshot, text, day),
+        *_iter_search_queries(snapshot, text, day),
     )
     for title, query, exponent in interpretations:
         try:
@@ -197,7 +197,7 @@ def _iter_payee_queries(
         yield f"To or from {name}", PaymentQuery(other=account, limit=GROUP_SIZE_MAX), None
 
 
-def _iter_interpretations(
+def _iter_search_queries(
     snapshot: ReadSnapshot, text: str, day: Day | None
 ) -> Iterator[tuple[str, PaymentQuery, int | None]]:
     """Yield a payment query for each possible meaning of the search text: an id or reference, a

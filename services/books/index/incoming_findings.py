@@ -36,10 +36,12 @@ class Gap(NamedTuple):
     """
 
 
-def record_head(connection: Connection, head: IncomingHead | None, proven_height: int) -> list[Gap]:
+def record_findings_log_head(
+    connection: Connection, head: IncomingHead | None, proven_height: int
+) -> list[Gap]:
     """Record the log's head as proven at `proven_height`, and return all gaps, newest first."""
     progress, gaps = INCOMING.progress, INCOMING.gaps
-    latest_height, previous_proven = _adopt_shard(connection)
+    latest_height, previous_proven = _apply_shard_change(connection)
     if head is not None and head.height > latest_height:
         gap = Gap(head.height, head.batch_hash, latest_height, previous_proven)
         connection.execute(insert(gaps).values(gap._asdict()))
@@ -79,7 +81,7 @@ def store_batches(connection: Connection, gap: Gap, batches: Sequence[IncomingBa
 
 def read_proven_height(connection: Connection) -> int:
     """Return the block up to which the findings are stored, or recorded as a gap."""
-    return _adopt_shard(connection)[1]
+    return _apply_shard_change(connection)[1]
 
 
 def store_feed_findings(connection: Connection, blocks: Sequence[FeedBlock]) -> None:
@@ -121,7 +123,7 @@ def _iter_finding_rows(
                 yield position, credit.bank, step, *payment_fields, *astuple(result)
 
 
-def find_complete_height(connection: Connection, shard: Shard) -> int:
+def find_findings_complete_height(connection: Connection, shard: Shard) -> int:
     """Return the highest block up to which every finding for these banks is known to be stored."""
     row = connection.execute(select(INCOMING.progress)).first()
     if row is None or not covers_shard(_parse_shard(row.banks), shard):
@@ -130,7 +132,7 @@ def find_complete_height(connection: Connection, shard: Shard) -> int:
     return int(row.proven if lowest_proven is None else lowest_proven)
 
 
-def _adopt_shard(connection: Connection) -> tuple[int, int]:
+def _apply_shard_change(connection: Connection) -> tuple[int, int]:
     """Follow a change of the shard's banks, and return the latest known batch and proven block.
 
     The findings of removed banks are deleted. For added banks, the whole log is fetched again.

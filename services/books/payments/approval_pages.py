@@ -10,7 +10,7 @@ from typing import Final, cast
 import structlog
 from aiohttp import web
 
-from tallystick.network.proofs.payment_details import is_reference, to_payment_id
+from tallystick.network.proofs.payment_details import is_free_text_reference, to_payment_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
@@ -27,7 +27,7 @@ from tallystick.services.books.payments.approvals.actions import (
     build_signed_transaction,
 )
 from tallystick.services.books.payments.approvals.preparation import (
-    build_signing_values,
+    build_signing_template_values,
     describe_for_viewer,
 )
 from tallystick.services.books.payments.approvals.queries import (
@@ -162,7 +162,7 @@ async def _render_approval(
         typed_reason=typed_reason,
         reason_max=REASON_MAX,
         submission_note=submission_note,
-        **build_signing_values(page_request, view.stored.transaction),
+        **build_signing_template_values(page_request, view.stored.transaction),
     )
 
 
@@ -188,7 +188,7 @@ def _find_signed_reference(snapshot: ReadSnapshot, transaction: Approvable) -> s
     text = payment_references.load_references(snapshot.connection, snapshot.vault, [key]).get(
         key, ""
     )
-    return text if is_reference(text) and to_payment_id(text) == transaction.id else ""
+    return text if is_free_text_reference(text) and to_payment_id(text) == transaction.id else ""
 
 
 def _build_actions(page_request: PageRequest) -> ApprovalActions:

@@ -16,7 +16,11 @@ from aiohttp import hdrs, web
 from msgspec import json, msgpack, structs
 
 from tallystick.network.card_numbers import card_number_error_message, holds_card_number
-from tallystick.network.proofs.payment_details import is_reference, parse_account, to_payment_id
+from tallystick.network.proofs.payment_details import (
+    is_free_text_reference,
+    parse_account,
+    to_payment_id,
+)
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -36,7 +40,7 @@ from tallystick.services.books.database.view_models import (
     Party,
 )
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.payments.approvals.preparation import offer_approval
+from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.duplicate_check import (
     choose_attempt_key,
     find_payment_by_key,
@@ -188,7 +192,7 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
         return await _render_payment_form(
             page_request, replace(form_input, id=""), FormError(NOT_PAID_TITLE, message), 400
         )
-    approval_page = await offer_approval(page_request, draft, "/pay", form_input.id)
+    approval_page = await render_approval_if_required(page_request, draft, "/pay", form_input.id)
     if approval_page is not None:
         return approval_page
     return render_signing_page(page_request, terms, form_input, draft, payee=payee)
@@ -315,7 +319,7 @@ async def save_reference(page_request: PageRequest, transfer: Transaction, refer
     """Save the payment's reference so that lists can show it; the ledger stores only its hash. A
     failure does not block the payment.
     """
-    if not is_reference(reference) or to_payment_id(reference) != transfer.id:
+    if not is_free_text_reference(reference) or to_payment_id(reference) != transfer.id:
         return
     try:
         await page_request.run_query(require_readable_account, transfer.account)

@@ -25,7 +25,10 @@ from tallystick.services.books.index.block_store.receipts import build_receipt_a
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
 from tallystick.services.books.queries.active_limits import last_position, list_asset_codes
 from tallystick.services.books.queries.limit_rows import get_bank_role_holders
-from tallystick.services.books.queries.name_lookup import assets_by_code, parties_by_account
+from tallystick.services.books.queries.name_lookup import (
+    load_assets_by_code,
+    load_parties_by_account,
+)
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.pending import (
     PendingLeg,
@@ -80,11 +83,11 @@ def resolve_instruction_legs(
 
     Its accounts and assets need not exist.
     """
-    parties = parties_by_account(snapshot, all_parties(instruction))
+    parties = load_parties_by_account(snapshot, all_parties(instruction))
     parties_by_index = attach_payee_names(snapshot, viewer, dict(enumerate(parties.values())))
     named_parties = {party.account: party for party in parties_by_index.values()}
     known_codes = set(list_asset_codes(snapshot)) & {leg.asset for leg in instruction.legs}
-    assets = assets_by_code(snapshot, known_codes)
+    assets = load_assets_by_code(snapshot, known_codes)
     return tuple(
         PendingLeg(
             named_parties.get(leg.debtor) or Party(leg.debtor, None, ""),

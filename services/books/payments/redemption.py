@@ -59,7 +59,7 @@ async def prepare_redemption(page_request: PageRequest) -> web.StreamResponse:
         payment_id, existing_payment = await page_request.run_query(
             choose_attempt_key, account, ids
         )
-        draft = build.build_redeem(
+        draft = build.build_redeem_transaction(
             terms,
             account=account,
             amount=amount,

@@ -20,7 +20,7 @@ from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.view_models import IndexedPayment
-from tallystick.services.books.payments.approvals.preparation import offer_approval
+from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key, payment_page_url
 from tallystick.services.books.payments.form import ATTEMPTS_MAX, SUBMITTER, VALID_MS
 from tallystick.services.books.queries import list_asset_codes
@@ -81,7 +81,7 @@ async def build_resolution(
         for number in range(ATTEMPTS_MAX)
     )
     payment_id, existing_resolution = await page_request.run_query(choose_attempt_key, account, ids)
-    draft = build.build_resolve(
+    draft = build.build_resolve_transaction(
         terms,
         pending_key,
         action,
@@ -106,7 +106,7 @@ async def render_signing_page(
     `action` selects the wording in the template, and `template_values` has the values that it
     displays.
     """
-    if (approval_page := await offer_approval(page_request, draft, back)) is not None:
+    if (approval_page := await render_approval_if_required(page_request, draft, back)) is not None:
         return approval_page
     domain = _signing_domain(page_request)
     return page_request.render_page(
@@ -137,21 +137,23 @@ async def submit_signed_action(page_request: PageRequest) -> web.StreamResponse:
             signed_action, page_request.identity.token
         )
     except OutcomeUnknown as unknown_error:
-        return _render_unconfirmed(page_request, draft.id, form, unknown_error.message)
+        return _render_unconfirmed_action(page_request, draft.id, form, unknown_error.message)
     except WalletError as error:
         # After "Check again", the first submission may have been accepted.
-        return _render_unconfirmed(
+        return _render_unconfirmed_action(
             page_request, draft.id, form, error.message, is_refused="again" not in form
         )
     except Exception:  # the transaction may have been sent despite the error
         log.exception("unexpected error while submitting a transaction")
         reason = "An internal error occurred; see the books service's log."
-        return _render_unconfirmed(page_request, draft.id, form, reason)
+        return _render_unconfirmed_action(page_request, draft.id, form, reason)
     if isinstance(outcome, Expired) and outcome.receipt is None:
-        return _render_unconfirmed(page_request, draft.id, form, _EXPIRED_MESSAGE, is_refused=True)
+        return _render_unconfirmed_action(
+            page_request, draft.id, form, _EXPIRED_MESSAGE, is_refused=True
+        )
     path = _outcome_page_path(draft, outcome, is_check="again" in form)
     if not path:
-        return _render_unconfirmed(page_request, draft.id, form, str(outcome))
+        return _render_unconfirmed_action(page_request, draft.id, form, str(outcome))
     return redirect(path)
 
 
@@ -168,7 +170,7 @@ def _outcome_page_path(draft: SignedAction, outcome: Outcome, is_check: bool) ->
     return payment_page_url(LedgerPosition(recorded.height, recorded.index), before=is_repeated)
 
 
-def _render_unconfirmed(
+def _render_unconfirmed_action(
     page_request: PageRequest,
     payment_id: bytes,
     form: Mapping[str, str],

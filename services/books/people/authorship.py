@@ -60,7 +60,7 @@ def _is_user(subject: DataSubject) -> bool:
     return any(mark.startswith(USER) for mark in subject.identifiers)
 
 
-def _is_authored_by(column: Column[Any], subject: DataSubject) -> ColumnElement[bool]:
+def _authored_by_condition(column: Column[Any], subject: DataSubject) -> ColumnElement[bool]:
     id_in_hex = func.substr(column, func.length(column) - (2 * ID_BYTES - 1))
     return id_in_hex.in_([person_id.hex() for person_id in subject.ids])
 
@@ -84,7 +84,9 @@ def _list_user_actions(connection: Connection, vault: Vault, subject: DataSubjec
         (row.written_ms, "wrote a note") for row in _iter_authored_notes(connection, vault, subject)
     ]
     for column, time_column, action in _AUTHOR_COLUMNS:
-        times = connection.scalars(select(time_column).where(_is_authored_by(column, subject)))
+        times = connection.scalars(
+            select(time_column).where(_authored_by_condition(column, subject))
+        )
         actions += [(time_ms, action) for time_ms in times]
     # The hash chain forbids changing these entries. Erasing the user's key anonymizes them.
     is_own_entry = ACCESS_LOG.c.author.in_(
@@ -103,7 +105,7 @@ def _erase_authorship(connection: Connection, subject: DataSubject) -> int:
     return sum(
         connection.execute(
             update(column.table)
-            .where(_is_authored_by(column, subject))
+            .where(_authored_by_condition(column, subject))
             .values({column: ERASED_AUTHOR})
         ).rowcount
         for column, _, _ in _AUTHOR_COLUMNS
@@ -119,8 +121,8 @@ def _count_shared_records(
     ids = set(held_subject.ids)
     accounts = set(held_subject.accounts)
     count = sum(row.account in accounts for row in _iter_authored_notes(connection, vault, subject))
-    is_added_by_user = _is_authored_by(PAYEES.c.author, subject)
-    is_ended_by_user = _is_authored_by(PAYEES.c.ended_by, subject)
+    is_added_by_user = _authored_by_condition(PAYEES.c.author, subject)
+    is_ended_by_user = _authored_by_condition(PAYEES.c.ended_by, subject)
     payee_query = select(PAYEES.c.person).where(is_added_by_user | is_ended_by_user)
     count += sum(person_id in ids for person_id in connection.scalars(payee_query))
     generation_query = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
@@ -132,7 +134,7 @@ def _count_shared_records(
             .select_from(table)
             .join(tables.payments, payments.position == table.c.position)
             .join(tables.accounts, parties.number.in_([payments.payer, payments.payee]))
-            .where(_is_authored_by(table.c.author, subject))
+            .where(_authored_by_condition(table.c.author, subject))
         )
         count += len({position for position, account in disposition_rows if account in accounts})
     return count

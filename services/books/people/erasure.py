@@ -20,14 +20,14 @@ from tallystick.services.books.database.view_models import Balance, Line
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.account_history import history, read_balances
 from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.index_ranges import counterparty_range
+from tallystick.services.books.queries.index_ranges import counterparty_index_range
 from tallystick.services.books.queries.index_scan import resolve_position_span, scan_page
 from tallystick.services.books.queries.name_lookup import lookup_account_number
-from tallystick.services.books.queries.row_mapping import build_lines
+from tallystick.services.books.queries.row_mapping import build_history_lines
 from tallystick.services.personal_data.identifiers import ANYBODY
 from tallystick.services.personal_data.record_kinds import After, DataSubject, Record, RecordKind
 from tallystick.services.personal_data.retention import retention_end_date
-from tallystick.services.personal_data.tables import count_shared_records, log_erased
+from tallystick.services.personal_data.tables import count_shared_records, record_erasure_and_unlink
 from tallystick.services.personal_data.vault import KEY_CACHE_S, PersonId, Vault
 
 EVERYTHING: Final = Viewer("people", everything=True)
@@ -66,7 +66,7 @@ class SubjectData:
         times += [record.when_ms for records in self.records.values() for record in records]
         return max(times, default=None)
 
-    def find_erasure_obstacles(self, keep_years: int, today: date) -> list[str]:
+    def find_erasure_blockers(self, keep_years: int, today: date) -> list[str]:
         """Return the reasons why the person cannot be erased today. An empty list means that they
         can.
         """
@@ -75,7 +75,7 @@ class SubjectData:
             hold_reason = self.hold[0]
             reasons.append(f"a legal hold applies: {hold_reason}")
         if self.protected_count:
-            reasons.append(_format_protected_message(self.protected_count))
+            reasons.append(_format_legal_hold_message(self.protected_count))
         for account in self.accounts:
             nonzero_balances = [balance for balance in account.balances if balance.balance_minor]
             if nonzero_balances:
@@ -108,13 +108,13 @@ async def load_subject_data(
             kind.name: tuple(kind.about(snapshot.connection, vault, subject)) for kind in kinds
         }
         accounts = tuple(_load_subject_account(snapshot, account) for account in subject.accounts)
-        protected_count = count_protected_records(snapshot.connection, vault, kinds, subject)
+        protected_count = count_legal_hold_records(snapshot.connection, vault, kinds, subject)
         return SubjectData(subject, accounts, records, hold, protected_count)
 
     return await books.run_query(read)
 
 
-def find_confidential_obstacles(
+def find_confidential_blockers(
     connection: Connection,
     vault: Vault,
     kinds: Sequence[RecordKind],
@@ -145,11 +145,11 @@ def _list_confidential_records(
     return [record for kind in confidential for record in kind.about(connection, vault, subject)]
 
 
-def count_protected_records(
+def count_legal_hold_records(
     connection: Connection, vault: Vault, kinds: Sequence[RecordKind], subject: DataSubject
 ) -> int:
     """Count a person's records that also concern another person who is under a legal hold."""
-    held_ids, held_identifiers = vault.list_held_subjects()
+    held_ids, held_identifiers = vault.list_subjects_on_legal_hold()
     held_subject = DataSubject(
         tuple(person_id for person_id in held_ids if person_id not in subject.ids),
         tuple(
@@ -164,7 +164,7 @@ def count_protected_records(
     return count_shared_records(connection, subject.ids, held_subject.ids) + sum(unlinked_counts)
 
 
-def _format_protected_message(count: int) -> str:
+def _format_legal_hold_message(count: int) -> str:
     records = "1 record is" if count == 1 else f"{count:,} records are"
     return f"{records} shared with another person who is under a legal hold"
 
@@ -173,10 +173,12 @@ def _load_subject_account(snapshot: ReadSnapshot, account: bytes) -> SubjectAcco
     if find_foreign_bank(snapshot, [account]) is not None:
         # The retention period runs from the shard's last payment to or from the account.
         query = PaymentQuery(limit=1)
-        index_range = counterparty_range(snapshot, lookup_account_number(snapshot, account), ())
+        index_range = counterparty_index_range(
+            snapshot, lookup_account_number(snapshot, account), ()
+        )
         span = resolve_position_span(snapshot, EVERYTHING, query)
         rows = scan_page(snapshot, [index_range], span, query).rows
-        lines = build_lines(snapshot, EVERYTHING, rows)
+        lines = build_history_lines(snapshot, EVERYTHING, rows)
         return SubjectAccount(account, (), lines[0] if lines else None)
     try:
         latest_lines = history(snapshot, EVERYTHING, account, PaymentQuery(limit=1)).lines
@@ -206,7 +208,7 @@ async def erase_subject(
     books: Books, kinds: Sequence[RecordKind], subject: DataSubject, wait_s: float = KEY_CACHE_S
 ) -> tuple[int, dict[str, int]]:
     """Erase a person. The caller checks balances and the retention period
-    (`SubjectData.find_erasure_obstacles` and `find_confidential_obstacles`).
+    (`SubjectData.find_erasure_blockers` and `find_confidential_blockers`).
 
     Args:
         books: The store and its vault.
@@ -229,9 +231,9 @@ async def erase_subject(
         # A hold may have been placed while the operator was reading the confirmation prompt.
         if hold := vault.get_legal_hold(subject.ids[0]):
             raise OperationalError(f"nothing was erased: a legal hold applies: {hold[0]}")
-        if protected_count := count_protected_records(connection, vault, kinds, subject):
+        if protected_count := count_legal_hold_records(connection, vault, kinds, subject):
             raise OperationalError(
-                f"nothing was erased: {_format_protected_message(protected_count)}"
+                f"nothing was erased: {_format_legal_hold_message(protected_count)}"
             )
         confidential_records = _list_confidential_records(connection, vault, kinds, subject)
         if any(record.is_open for record in confidential_records):
@@ -267,7 +269,7 @@ def delete_records(
     number deleted for each record type that is not confidential.
     """
     deleted_counts = {kind.name: kind.erase(connection, subject) for kind in kinds}
-    log_erased(connection, subject.ids)
+    record_erasure_and_unlink(connection, subject.ids)
     return {kind.name: deleted_counts[kind.name] for kind in kinds if not kind.is_confidential}
 
 
@@ -287,12 +289,12 @@ async def destroy_keys(
         await asyncio.to_thread(vault.destroy_keys, [shared_id])
     await asyncio.to_thread(vault.add_search_secret)
     await asyncio.sleep(wait_s)
-    await rebuild_tokens(books, kinds)
+    await rebuild_search_tokens(books, kinds)
     await asyncio.to_thread(vault.drop_old_search_secrets)
     return await asyncio.to_thread(vault.destroy_keys, ids)
 
 
-async def rebuild_tokens(books: Books, kinds: Sequence[RecordKind]) -> None:
+async def rebuild_search_tokens(books: Books, kinds: Sequence[RecordKind]) -> None:
     """Recompute the search tokens (keyed hashes used to look up encrypted records) with the newest
     secret.
     """

@@ -19,7 +19,7 @@ from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
-from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.personal_data import payee_directory as payees
 from tallystick.services.personal_data.authors import conceal_principal
@@ -164,7 +164,7 @@ def resolve_payee(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Party:
             or "is neither an account id (40 hex digits) nor a payee in your directory"
         )
         raise Refused(RejectReason.BAD_FIELD, f"{text!r} {problem}.") from None
-    party = parties_by_account(snapshot, [account]).get(account, Party(account, None, ""))
+    party = load_parties_by_account(snapshot, [account]).get(account, Party(account, None, ""))
     return attach_payee_names(snapshot, viewer, {0: party})[0]
 
 
@@ -299,7 +299,7 @@ def _find_existing_accounts(
 
 
 def _attach_parties(snapshot: ReadSnapshot, entries: Sequence[Entry]) -> list[DirectoryPayee]:
-    parties = parties_by_account(snapshot, {entry.payee.account for entry in entries})
+    parties = load_parties_by_account(snapshot, {entry.payee.account for entry in entries})
     placeholders = {entry.payee.account: Party(entry.payee.account, None, "") for entry in entries}
     return [
         DirectoryPayee(entry, (placeholders | dict(parties))[entry.payee.account])

@@ -16,8 +16,8 @@ from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.personal_data import payee_directory, person_keys
 from tallystick.services.personal_data.corrections import (
     PersonIdentity,
-    find_entry_marks,
-    find_owning_mark,
+    find_entry_identifiers,
+    find_owner_identifier,
     partition_identifiers,
 )
 from tallystick.services.personal_data.identifiers import NAME, name_identifier
@@ -32,7 +32,9 @@ correction.
 """
 
 
-async def apply_corrections(books: Books, kinds: Sequence[RecordKind], person: PersonId) -> bool:
+async def separate_corrected_people(
+    books: Books, kinds: Sequence[RecordKind], person: PersonId
+) -> bool:
     """Separate people who were wrongly recorded as one person, if corrections to the payee
     directory show that they differ. Return whether anything changed.
     """
@@ -42,7 +44,7 @@ async def apply_corrections(books: Books, kinds: Sequence[RecordKind], person: P
         return False
     identities = partition_identifiers(subject.identifiers, entries)
     identifier_by_entry = await books.database.write_durably(
-        _assign_entries, books.keys, subject, entries, identities
+        _assign_entries_to_people, books.keys, subject, entries, identities
     )
     if len(identities) == 1 and set(identifier_by_entry.values()) <= set(subject.identifiers):
         return False
@@ -73,7 +75,7 @@ async def separate_person(
     parts = [PersonIdentity(remaining_identifiers), PersonIdentity(set(moved_identifiers))]
     active_entries = [entry for entry in entries if entry.ended_ms is None]
     for entry in active_entries:
-        matching_parts = [part for part in parts if find_entry_marks(entry, part.identifiers)]
+        matching_parts = [part for part in parts if find_entry_identifiers(entry, part.identifiers)]
         if len(matching_parts) > 1:
             raise OperationalError(
                 "cannot split this person's record in two: the payee directory entry for "
@@ -83,7 +85,7 @@ async def separate_person(
         for part in matching_parts:
             part.names.add(name_identifier(entry.payee.name))
     identifier_by_entry = await books.database.write_durably(
-        _assign_entries, books.keys, subject, entries, parts
+        _assign_entries_to_people, books.keys, subject, entries, parts
     )
     await _split_person(books, kinds, subject, parts, identifier_by_entry)
 
@@ -105,7 +107,7 @@ async def _load_subject_and_entries(
     return subject, entries
 
 
-def _assign_entries(
+def _assign_entries_to_people(
     connection: Connection,
     vault: Vault,
     subject: DataSubject,
@@ -117,10 +119,10 @@ def _assign_entries(
     """
     identifier_by_entry = {}
     for entry in entries:
-        entry_identifiers = find_entry_marks(entry, subject.identifiers)
+        entry_identifiers = find_entry_identifiers(entry, subject.identifiers)
         if entry_identifiers:
             identifier_by_entry[entry] = (
-                find_owning_mark(entry, parts)
+                find_owner_identifier(entry, parts)
                 or _find_corrected_identifier(connection, vault, entry)
                 or entry_identifiers[0]
             )
@@ -149,7 +151,7 @@ def _find_corrected_identifier(connection: Connection, vault: Vault, entry: Entr
     # A payee who is paid at a bank's root account is not identified by that account.
     owner = connection.scalars(select(PAYEES.c.person).where(PAYEES.c.id == correction.id)).one()
     _, owner_identifiers = vault.get_ids_and_identifiers(owner)
-    identifiers = find_entry_marks(correction, owner_identifiers)
+    identifiers = find_entry_identifiers(correction, owner_identifiers)
     return identifiers[0] if identifiers else name
 
 
@@ -162,7 +164,7 @@ async def _split_person(
 ) -> None:
     """Give each part of a person its own keys, and move the names and records to their owners."""
     vault = books.keys
-    cipher = vault.mark_cipher
+    cipher = vault.cipher_for_identifiers
 
     def split_keys(key_db: Connection) -> tuple[Separation, list[set[bytes]]]:
         owners = person_keys.split_shared_keys(key_db, cipher, subject.ids[0])

@@ -15,8 +15,8 @@ from tallystick.services.books.database.store.encryption import (
     REFERENCE_PURPOSE,
     WEBHOOK_PURPOSE,
     approval_associated_data,
-    decode_people,
-    encode_people,
+    decode_person_ids,
+    encode_person_ids,
     note_associated_data,
     reference_associated_data,
 )
@@ -175,7 +175,7 @@ def _find_webhook_rows(connection: Connection, subject: DataSubject) -> Sequence
     return [
         row
         for row in rows
-        if row.account in subject.accounts or ids.intersection(decode_people(row.people))
+        if row.account in subject.accounts or ids.intersection(decode_person_ids(row.people))
     ]
 
 
@@ -273,14 +273,14 @@ def _reassign_rows(
         query = select(table).where(table.c.account == account, table.c.people != owner)
         for row in connection.execute(query).all():
             associated_data = get_associated_data(account, row.id)
-            plaintext = vault.open(decode_people(row.people), row.sealed, associated_data)
+            plaintext = vault.open(decode_person_ids(row.people), row.sealed, associated_data)
             if plaintext is not None:
                 same_row = [column == row._mapping[column] for column in table.primary_key]
                 ciphertext = vault.encrypt([owner], plaintext, associated_data)
                 connection.execute(
                     update(table)
                     .where(*same_row)
-                    .values(people=encode_people([owner]), sealed=ciphertext)
+                    .values(people=encode_person_ids([owner]), sealed=ciphertext)
                 )
 
 

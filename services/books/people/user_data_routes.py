@@ -340,7 +340,9 @@ async def create_webhook(request: web.Request) -> web.Response:
         return LedgerPosition(snapshot.as_of.height, INDEX_MAX)
 
     latest_position = await run_query(request, read_latest_position)
-    after = latest_position if body.after is None else parse_cursor(body.after).last_complete
+    after = (
+        latest_position if body.after is None else parse_cursor(body.after).last_complete_position
+    )
     webhook = await _write_durably(
         request,
         subscriptions.create_webhook,

@@ -16,8 +16,8 @@ from tallystick.services.books.queries.index_ranges import (
     PAYER,
     bank_condition,
     iter_entry_ranges,
-    list_held_assets,
-    side_range,
+    list_assets_with_entries,
+    payment_side_index_range,
     unsettled_condition,
 )
 from tallystick.services.books.queries.index_scan import (
@@ -60,7 +60,7 @@ def read_balances(
         reserved_by_asset = load_reserved_funds(
             snapshot, account_number, last_block_position(height)
         )
-        assets = assets_by_number(snapshot, list_held_assets(snapshot, account_number))
+        assets = assets_by_number(snapshot, list_assets_with_entries(snapshot, account_number))
         for asset_number, asset_info in assets.items():
             totals = fetch_running_totals(
                 snapshot, account_number, asset_number, last_block_position(height)
@@ -138,7 +138,7 @@ def build_index_ranges(
     if query.asset is not None:
         conditions.append(payments.asset == lookup_asset_number(snapshot, query.asset))
     return [
-        side_range(
+        payment_side_index_range(
             snapshot, PAYER, (payments.payer == account, unsettled_condition(snapshot)), conditions
         )
         for account in accounts

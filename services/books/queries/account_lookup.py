@@ -26,8 +26,8 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.active_limits import get_current_limits
 from tallystick.services.books.queries.index_ranges import (
     bank_condition,
-    list_held_assets,
-    removal_condition,
+    list_assets_with_entries,
+    seizure_or_redemption_condition,
     settled_condition,
 )
 from tallystick.services.books.queries.name_lookup import (
@@ -124,8 +124,8 @@ def get_limit_usage(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> t
     account_number = require_readable_account(snapshot, viewer, account)
     if viewer.is_customer:
         return ()
-    held_assets = assets_by_number(snapshot, list_held_assets(snapshot, account_number))
-    usages = _iter_usages(snapshot, [(account_number, asset) for asset in held_assets])
+    held_assets = assets_by_number(snapshot, list_assets_with_entries(snapshot, account_number))
+    usages = _iter_limit_usages(snapshot, [(account_number, asset) for asset in held_assets])
     return tuple(sorted(usages, key=lambda entry: entry.asset.code))
 
 
@@ -138,13 +138,13 @@ def get_allowance(
     Customers may see this too: both limits are public, and the totals are their own payments.
     """
     account_number = require_readable_account(snapshot, viewer, account)
-    held_assets = assets_by_number(snapshot, list_held_assets(snapshot, account_number))
+    held_assets = assets_by_number(snapshot, list_assets_with_entries(snapshot, account_number))
     pairs = [
         (account_number, asset)
         for asset, held_asset in held_assets.items()
         if held_asset.code == code
     ]
-    return next(_iter_usages(snapshot, pairs), None)
+    return next(_iter_limit_usages(snapshot, pairs), None)
 
 
 def find_accounts_near_limit(
@@ -154,14 +154,14 @@ def find_accounts_near_limit(
 
     Candidates come from the newest `FINDINGS_SCANNED_MAX` payments with AML findings.
     """
-    if viewer.is_customer or viewer.sees_nothing:
+    if viewer.is_customer or viewer.has_no_account_access:
         return ()
 
     def used_share(usage: Usage) -> Fraction:
-        return _used_share(usage.used_minor, usage.limit_minor)
+        return _used_fraction_of_limit(usage.used_minor, usage.limit_minor)
 
     candidates = _find_near_limit_candidates(snapshot, viewer, 2 * limit)
-    usages = _iter_usages(snapshot, candidates)
+    usages = _iter_limit_usages(snapshot, candidates)
     near_limit = [usage for usage in usages if used_share(usage) >= NEAR_LIMIT_SHARE]
     near_limit.sort(key=used_share, reverse=True)
     return tuple(near_limit[:limit])
@@ -195,12 +195,12 @@ def _find_near_limit_candidates(
     for payer, asset, findings in snapshot.connection.execute(statement):
         for finding in decode_known_findings(findings):
             if finding.rule == R04:
-                share = _used_share(finding.observed_minor, finding.threshold_minor)
+                share = _used_fraction_of_limit(finding.observed_minor, finding.threshold_minor)
                 highest_shares[payer, asset] = max(share, highest_shares.get((payer, asset), share))
     return sorted(highest_shares, key=lambda pair: highest_shares[pair], reverse=True)[:limit]
 
 
-def _iter_usages(snapshot: ReadSnapshot, pairs: Iterable[tuple[int, int]]) -> Iterator[Usage]:
+def _iter_limit_usages(snapshot: ReadSnapshot, pairs: Iterable[tuple[int, int]]) -> Iterator[Usage]:
     """Yield the limit usage of each (account, asset) pair, as it would apply to the next
     payment.
     """
@@ -247,7 +247,7 @@ def _sum_uncounted_debits(snapshot: ReadSnapshot, account: int, asset: int, sinc
         payments.position == waits.ended, settled_condition(snapshot)
     )
     removed_amounts = select(payments.amount_minor).where(
-        removal_condition(snapshot),
+        seizure_or_redemption_condition(snapshot),
         payments.position.between(since, end),
         payments.payer == account,
         payments.asset == asset,
@@ -279,5 +279,5 @@ def _find_window_start(snapshot: ReadSnapshot) -> int:
     return first_block_position(find_height_at(snapshot, begin_ms - 1) + 1)
 
 
-def _used_share(used_minor: int, limit_minor: int | None) -> Fraction:
+def _used_fraction_of_limit(used_minor: int, limit_minor: int | None) -> Fraction:
     return Fraction(used_minor, limit_minor) if limit_minor else Fraction(0)

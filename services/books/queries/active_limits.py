@@ -59,7 +59,7 @@ def make_limits_lookup(snapshot: ReadSnapshot) -> Callable[[int], tuple[Limit, .
     return get_limits_at
 
 
-def get_limits_any_format(snapshot: ReadSnapshot) -> tuple[Limit, ...]:
+def get_limits_on_any_schema(snapshot: ReadSnapshot) -> tuple[Limit, ...]:
     """Return the AML limits that apply to the next block, even if an earlier release wrote the
     tables.
 

@@ -20,16 +20,16 @@ from tallystick.services.books.queries.bank_history import (
     load_bank_history,
 )
 from tallystick.services.books.queries.name_lookup import (
-    assets_by_code,
     bank_name,
-    parties_by_account,
+    load_assets_by_code,
+    load_parties_by_account,
 )
 
 
 def iter_bank_changes(snapshot: ReadSnapshot, end: int) -> Iterator[SignedChange]:
     """Yield the changes of banks and assets at or before position `end`, newest first."""
     events = [event for event in load_bank_history(snapshot).events if event.position <= end]
-    senders = parties_by_account(snapshot, {event.transaction.account for event in events})
+    senders = load_parties_by_account(snapshot, {event.transaction.account for event in events})
     for event in reversed(events):
         transaction = event.transaction
         if isinstance(event, AssetEvent):
@@ -60,7 +60,7 @@ def _list_asset_decisions(snapshot: ReadSnapshot, event: AssetEvent) -> tuple[De
     """Return a decision for a new issuer, and one for the cap unless only the issuer changed."""
     change = event.transaction
     height = event.position >> INDEX_BITS
-    asset = assets_by_code(snapshot, [change.asset])[change.asset]
+    asset = load_assets_by_code(snapshot, [change.asset])[change.asset]
     old_issuer = bank_name(snapshot, event.before.issuer)
     new_issuer = bank_name(snapshot, change.issuer)
     issuer_decision = Decision(

@@ -84,7 +84,9 @@ class BankHistory:
     events: list[BankEvent | AssetEvent] = field(default_factory=list)
     """In ledger order."""
 
-    def find_decline(self, position: int, payer: Party, payee: Party | None) -> BankDecline | None:
+    def find_bank_causing_decline(
+        self, position: int, payer: Party, payee: Party | None
+    ) -> BankDecline | None:
         """Return the bank whose status at a position prevented a payment between two accounts."""
         for party, is_payer in ((payer, True), (payee, False)):
             entry = None if party is None else self._find_entry_before(position, party.participant)
@@ -109,7 +111,7 @@ class BankHistory:
         old_state = self.banks.get(bank)
         if isinstance(change, ReplaceKeys):
             old_state = require_present(old_state, "an unknown bank replaced its root keys")
-            recovery = old_state.recovery.after_key_replacement(time_ms)
+            recovery = old_state.recovery.with_keys_replaced(time_ms)
             if recovery == old_state.recovery:
                 return
             new_state = BankState(old_state.entry, recovery, old_state.since_ms)

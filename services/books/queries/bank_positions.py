@@ -18,7 +18,10 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.bank_flows import QUARTER_MS
 from tallystick.services.books.index.projection.decoded_transactions import REDEEM
 from tallystick.services.books.queries.bank_history import load_bank_history
-from tallystick.services.books.queries.index_ranges import issuance_condition, removal_condition
+from tallystick.services.books.queries.index_ranges import (
+    issuance_condition,
+    seizure_or_redemption_condition,
+)
 from tallystick.services.books.queries.name_lookup import (
     assets_by_number,
     bank_name,
@@ -85,7 +88,9 @@ def list_asset_supplies(
     ).all()
     assets = assets_by_number(snapshot, [row.number for row in asset_rows])
     issued_by_asset = _sum_settled_since(snapshot, assets, since_ms, issuance_condition(snapshot))
-    is_redemption = removal_condition(snapshot) & (snapshot.tables.payments.c.kind == REDEEM)
+    is_redemption = seizure_or_redemption_condition(snapshot) & (
+        snapshot.tables.payments.c.kind == REDEEM
+    )
     redeemed_by_asset = _sum_settled_since(snapshot, assets, since_ms, is_redemption)
     asset_supplies = [
         Supply(

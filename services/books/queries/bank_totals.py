@@ -115,7 +115,7 @@ def list_throughput(
         .order_by(table.quarter)
     ).all()
     intervals = []
-    for quarter, group in groupby(rows, key=_get_quarter):
+    for quarter, group in groupby(rows, key=_get_quarter_hour):
         quarter_rows = list(group)
         settled_minor = sum(row.out_minor for row in quarter_rows)
         payment_count = sum(row.payments for row in quarter_rows)
@@ -123,11 +123,11 @@ def list_throughput(
     return tuple(intervals)
 
 
-def _get_quarter(row: Row[Any, Any, Any]) -> int:
+def _get_quarter_hour(row: Row[Any, Any, Any]) -> int:
     return int(row.quarter)
 
 
-def _round_up_to_quarter(time_ms: int) -> int:
+def _round_up_to_quarter_hour(time_ms: int) -> int:
     """Return the number of the first 15-minute interval that begins at or after a time."""
     return (time_ms + QUARTER_MS - 1) // QUARTER_MS
 
@@ -141,7 +141,7 @@ def count_rejections(
     """
     table = snapshot.tables.flows.c
     first_quarter = from_ms // QUARTER_MS
-    end_quarter = _round_up_to_quarter(min(to_ms, snapshot.as_of.time_ms + 1))
+    end_quarter = _round_up_to_quarter_hour(min(to_ms, snapshot.as_of.time_ms + 1))
     rows = snapshot.connection.execute(
         select(table.quarter, table.reason, table.asset, table.payments, table.out_minor).where(
             *_visible_bank_conditions(snapshot, viewer),
@@ -201,4 +201,4 @@ def _period_conditions(
         )
     quarter = snapshot.tables.flows.c.quarter
     begin_ms = from_ms - days_before * _DAY_MS
-    return quarter >= begin_ms // QUARTER_MS, quarter < _round_up_to_quarter(to_ms)
+    return quarter >= begin_ms // QUARTER_MS, quarter < _round_up_to_quarter_hour(to_ms)

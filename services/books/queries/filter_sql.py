@@ -48,13 +48,13 @@ def build_filter_conditions(
         conditions.append(payments.reason == query.reason.number)
     if query.markers is not MarkerFilter.ALL and query.status in (None, Status.REJECTED):
         is_payment = not_(marker_condition(snapshot.tables.payments))
-        if should_show_rejections(viewer, query):
+        if should_show_gateway_rejections(viewer, query):
             is_payment = or_(is_payment, rejection_condition(snapshot.tables.payments))
         conditions.append(is_payment)
     return conditions
 
 
-def should_show_rejections(viewer: Viewer, query: PaymentQuery) -> bool:
+def should_show_gateway_rejections(viewer: Viewer, query: PaymentQuery) -> bool:
     """Return whether a query for people returns the payments that the gateway rejected.
 
     Only their bank can read their details, so other viewers get them only by id. The amount is in

@@ -39,7 +39,7 @@ from tallystick.services.books.queries.active_limits import (
 from tallystick.services.books.queries.bank_decisions import iter_bank_changes
 from tallystick.services.books.queries.name_lookup import (
     bank_name,
-    parties_by_account,
+    load_parties_by_account,
     require_readable_account,
 )
 from tallystick.services.books.queries.periods import height_expression
@@ -114,7 +114,7 @@ def get_current_roles(
         if account != NO_ACCOUNT
     }
     holders.setdefault(COMPLIANCE, holders[GOVERNOR])
-    parties = parties_by_account(snapshot, {account for account, _ in holders.values()})
+    parties = load_parties_by_account(snapshot, {account for account, _ in holders.values()})
     return {
         role: (parties[account], since_height)
         for role, (account, since_height) in sorted(holders.items())
@@ -200,7 +200,7 @@ class _ChangeReader:
             account_ids.add(change.account)
             account_ids.update(tier.holder for tier in change.tiers)
             account_ids.update(role.holder for role in change.roles)
-        return parties_by_account(self.snapshot, account_ids)
+        return load_parties_by_account(self.snapshot, account_ids)
 
     def _matches_query(self, decision: Decision) -> bool:
         query, account = self.query, decision.account

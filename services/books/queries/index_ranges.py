@@ -39,7 +39,7 @@ PAYEE: Final = 1
 """The two sides of a payment, which `entries.side` adds to twice the leg."""
 
 
-def list_held_assets(snapshot: ReadSnapshot, account: int) -> list[int]:
+def list_assets_with_entries(snapshot: ReadSnapshot, account: int) -> list[int]:
     """Return the numbers of the assets in which an account has entries.
 
     Includes `NO_ASSET` if the account has used an invalid asset code. Costs one index seek per
@@ -56,7 +56,7 @@ def entry_join_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     return and_(payments.position == entries.position, payments.leg == leg)
 
 
-def is_payer_entry(snapshot: ReadSnapshot) -> ColumnElement[bool]:
+def payer_entry_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     """Return a SQL condition for the entries on the payer's side of a leg."""
     return snapshot.tables.entries.c.side.bitwise_and(literal_column("1")) == PAYER
 
@@ -76,7 +76,7 @@ def iter_entry_ranges(
             filters.append(payments.asset == asset_filter)
             asset_filter = NO_ASSET
     joined = entries.join(snapshot.tables.payments, entry_join_condition(snapshot))
-    for held_asset in list_held_assets(snapshot, account):
+    for held_asset in list_assets_with_entries(snapshot, account):
         if asset_filter in (None, held_asset):
             in_range = and_(entries.c.account == account, entries.c.asset == held_asset)
             yield IndexRange(
@@ -87,7 +87,7 @@ def iter_entry_ranges(
             )
 
 
-def counterparty_range(
+def counterparty_index_range(
     snapshot: ReadSnapshot, counterparty: int, conditions: Conditions
 ) -> IndexRange:
     """Return the range of a shard's settled entries whose counterparty is in another shard."""
@@ -104,7 +104,7 @@ def counterparty_range(
     )
 
 
-def payment_range(
+def payment_index_range(
     snapshot: ReadSnapshot, index_conditions: Conditions, conditions: Conditions
 ) -> IndexRange:
     """Return a database index range to scan for payments, including those that moved no money, such
@@ -124,7 +124,7 @@ def payment_range(
     )
 
 
-def side_range(
+def payment_side_index_range(
     snapshot: ReadSnapshot, side: int, index_conditions: Conditions, conditions: Conditions
 ) -> IndexRange:
     """Return a database index range that lists payments as account history entries, from either the
@@ -184,7 +184,7 @@ def issuance_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     return snapshot.tables.payments.c.kind == literal_column(str(ISSUE))
 
 
-def removal_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
+def seizure_or_redemption_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     """Return the predicate of the partial index on seizures and redemptions."""
     return snapshot.tables.payments.c.kind.in_(
         [literal_column(str(kind)) for kind in REMOVAL_KINDS]

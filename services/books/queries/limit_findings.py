@@ -10,7 +10,7 @@ from msgspec import structs
 from tallystick.contracts.aml.explanations import (
     AmountText,
     describe_row,
-    explain_control,
+    explain_control_finding,
     format_quantity,
 )
 from tallystick.contracts.aml.measures import MEASURES, RESTRICTION_RULE, decode_rule_number
@@ -26,7 +26,9 @@ def serialize_findings(
     basic_findings: Iterable[Finding], limit_findings: Iterable[Finding2]
 ) -> tuple[history_entries.Finding, ...]:
     """Serialize a payment's findings for the API and the Kafka relay, the basic limits first."""
-    return *map(_serialize_basic_finding, basic_findings), *map(finding_document, limit_findings)
+    return *map(_serialize_basic_finding, basic_findings), *map(
+        serialize_limit_finding, limit_findings
+    )
 
 
 def _serialize_basic_finding(finding: Finding) -> history_entries.Finding:
@@ -40,7 +42,7 @@ def _serialize_basic_finding(finding: Finding) -> history_entries.Finding:
     )
 
 
-def finding_document(finding: Finding2) -> history_entries.Finding:
+def serialize_limit_finding(finding: Finding2) -> history_entries.Finding:
     """Serialize the finding of a limit row or restriction. Its numbers are in `unit`."""
     rule = decode_rule_number(finding.rule)
     document = history_entries.Finding(
@@ -69,7 +71,7 @@ def flag_names(flags: int) -> list[str]:
     return [name.lower() for name, flag in RestrictionFlag.__members__.items() if flags & flag]
 
 
-def amount_formatter(asset: Asset | None) -> AmountText:
+def make_amount_formatter(asset: Asset | None) -> AmountText:
     """Return a function that formats minor units of an asset."""
     if asset is None:
         return lambda amount_minor: f"{amount_minor:,} minor units"
@@ -78,14 +80,17 @@ def amount_formatter(asset: Asset | None) -> AmountText:
 
 def describe_limit_finding(finding: Finding2, asset: Asset | None) -> str:
     """Describe a finding and its result in one sentence."""
-    return explain_control(finding, amount_formatter(asset)) or "A rule of a later release applied."
+    return (
+        explain_control_finding(finding, make_amount_formatter(asset))
+        or "A rule of a later release applied."
+    )
 
 
 def describe_limit_row(row: LimitRow, asset: Asset) -> str:
     """Describe a limit row, such as `reject if the balance exceeds 500.00 USD`."""
-    return describe_row(row, amount_formatter(asset))
+    return describe_row(row, make_amount_formatter(asset))
 
 
 def format_limit_quantity(row: LimitRow, value: int, asset: Asset) -> str:
     """Format a value in the unit of a row's measure."""
-    return format_quantity(MEASURES[row.measure], value, amount_formatter(asset))
+    return format_quantity(MEASURES[row.measure], value, make_amount_formatter(asset))

@@ -19,8 +19,8 @@ from tallystick.services.books.database.visibility import ControlDetail, Viewer
 from tallystick.services.books.index.projection.controls import NO_ROWS, decode_rows
 from tallystick.services.books.queries.active_limits import last_position
 from tallystick.services.books.queries.name_lookup import (
-    assets_by_code,
-    parties_by_account,
+    load_assets_by_code,
+    load_parties_by_account,
     require_readable_account,
     tier_expression,
 )
@@ -112,7 +112,7 @@ def get_bank_role_holders(snapshot: ReadSnapshot, viewer: Viewer, bank: int) -> 
         roles.bank == bank, roles.position <= last_position(snapshot)
     )
     holder_by_role = dict(snapshot.connection.execute(query.order_by(roles.position)).all())
-    parties = parties_by_account(snapshot, filter(None, holder_by_role.values()))
+    parties = load_parties_by_account(snapshot, filter(None, holder_by_role.values()))
     return {
         role: parties[holder]
         for role, holder in sorted(holder_by_role.items())
@@ -165,7 +165,7 @@ def _filter_conditions(
     sets, conditions = snapshot.tables.controls.limit_sets.c, []
     if query.account is not None:
         require_readable_account(snapshot, viewer, query.account)
-        conditions.append(_applies_to_accounts(snapshot, [query.account]))
+        conditions.append(_applicable_sets_condition(snapshot, [query.account]))
     if query.bank is not None:
         conditions.append(or_(sets.bank.is_(None), sets.bank == query.bank))
     if query.asset is not None:
@@ -173,7 +173,7 @@ def _filter_conditions(
     return conditions
 
 
-def _applies_to_accounts(
+def _applicable_sets_condition(
     snapshot: ReadSnapshot, account_ids: Sequence[bytes]
 ) -> ColumnElement[bool]:
     """Return a SQL condition for the sets that apply to any of these accounts."""
@@ -198,9 +198,9 @@ def _list_customer_limit_sets(
         if viewer.can_see_controls(ControlDetail.VISIBLE_ROWS, None, account_id)
     ]
     rows = snapshot.connection.execute(
-        select(table).where(*conditions, _applies_to_accounts(snapshot, visible_accounts))
+        select(table).where(*conditions, _applicable_sets_condition(snapshot, visible_accounts))
     ).all()
-    assets = assets_by_code(snapshot, (row.asset for row in rows))
+    assets = load_assets_by_code(snapshot, (row.asset for row in rows))
     limit_sets = []
     for row in rows:
         limit_rows = decode_rows(row.limit_rows)
@@ -220,8 +220,8 @@ def _list_customer_limit_sets(
 
 
 def _build_limit_sets(snapshot: ReadSnapshot, rows: Sequence[Any]) -> tuple[IndexedLimitSet, ...]:
-    parties = parties_by_account(snapshot, (row.actor for row in rows))
-    assets = assets_by_code(snapshot, (row.asset for row in rows))
+    parties = load_parties_by_account(snapshot, (row.actor for row in rows))
+    assets = load_assets_by_code(snapshot, (row.asset for row in rows))
     return tuple(
         _build_limit_set(
             row,

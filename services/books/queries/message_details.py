@@ -9,7 +9,7 @@ from tallystick.services.books.database.payment_messages import PaymentKey, Paym
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, IndexedPayment, Line, Party
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.name_lookup import load_parties_by_account
 
 Entry = TypeVar("Entry", Line, IndexedPayment)
 
@@ -27,13 +27,13 @@ def read_messages(
     return dict(source.read_messages(snapshot.connection, vault, bank, payments, rejections))
 
 
-def attach_messages(
+def attach_gateway_messages(
     snapshot: ReadSnapshot, viewer: Viewer, entries: Sequence[Entry]
 ) -> tuple[Entry, ...]:
     """Set `message` in each of these visible entries that has one."""
     if snapshot.messages is None or viewer.staff_bank is None:
         return tuple(entries)
-    owners = parties_by_account(snapshot, _collect_line_accounts(entries))
+    owners = load_parties_by_account(snapshot, _collect_line_accounts(entries))
     keys = [_entry_payment_key(entry, owners) for entry in entries]
     keyed_entries = [
         (entry, key) for entry, key in zip(entries, keys, strict=True) if key is not None

@@ -51,7 +51,7 @@ def parties_by_number(snapshot: ReadSnapshot, numbers: Iterable[int | None]) -> 
     }
 
 
-def parties_by_account(
+def load_parties_by_account(
     snapshot: ReadSnapshot, account_ids: Iterable[bytes]
 ) -> Mapping[bytes, Party]:
     """Return the account and bank for each account id that is in the tables."""
@@ -76,7 +76,7 @@ def assets_by_number(snapshot: ReadSnapshot, numbers: Iterable[int | None]) -> M
     return {number: Asset(code, exponent or 0) for number, code, exponent in rows}
 
 
-def assets_by_code(snapshot: ReadSnapshot, codes: Iterable[str]) -> Mapping[str, Asset]:
+def load_assets_by_code(snapshot: ReadSnapshot, codes: Iterable[str]) -> Mapping[str, Asset]:
     """Return the asset for each code that is in the tables."""
     table = snapshot.tables.assets.c
     rows = snapshot.connection.execute(
@@ -96,7 +96,7 @@ def lookup_account_number(snapshot: ReadSnapshot, account: bytes) -> int:
     return UNKNOWN_ACCOUNT_NUMBER if number is None else number
 
 
-def lookup_participant(snapshot: ReadSnapshot, account: bytes) -> int | None:
+def lookup_account_bank(snapshot: ReadSnapshot, account: bytes) -> int | None:
     """Return the id of the account's bank, or None if the account does not exist."""
     accounts = snapshot.tables.accounts.c
     return snapshot.connection.execute(

@@ -34,7 +34,7 @@ def list_validator_statuses(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[Val
 
     Only banks and supervisors may see this.
     """
-    if viewer.is_customer or viewer.sees_nothing:
+    if viewer.is_customer or viewer.has_no_account_access:
         return ()
     validators = _load_validator_set(snapshot)
     last_votes = dict[int, AsOf]()

@@ -30,7 +30,7 @@ from tallystick.services.books.queries.row_mapping import (
     PAYMENT_PARTIES,
     AnyRow,
     ResolvedNames,
-    build_lines,
+    build_history_lines,
     build_payments,
     resolve_names,
 )
@@ -114,7 +114,7 @@ class Listing(Generic[T]):
 
 
 LINES: Final = Listing(
-    "lines", msgspec.msgpack.Decoder(CachedPage[EntryRow]), LINE_PARTIES, build_lines
+    "lines", msgspec.msgpack.Decoder(CachedPage[EntryRow]), LINE_PARTIES, build_history_lines
 )
 PAYMENTS: Final = Listing(
     "payments", msgspec.msgpack.Decoder(CachedPage[PaymentRow]), PAYMENT_PARTIES, build_payments

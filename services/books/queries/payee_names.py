@@ -32,7 +32,7 @@ def attach_payee_names(
         not snapshot.includes_payee_names
         or snapshot.vault is None
         or not parties
-        or not _has_directory(viewer)
+        or not _has_payee_directory(viewer)
     ):
         return parties
     accounts = {party.account for party in parties.values()}
@@ -47,7 +47,7 @@ def attach_payee_names(
 
 def find_payee_accounts(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Mapping[bytes, str]:
     """Return the accounts and names of the payees that match a name, IBAN or account number."""
-    if snapshot.vault is None or not _has_directory(viewer):
+    if snapshot.vault is None or not _has_payee_directory(viewer):
         return {}
     marks = parse_payee_query(text).identifiers
     matches = find_entries(snapshot.connection, snapshot.vault, viewer.bank or 0, marks, ended=True)
@@ -55,5 +55,5 @@ def find_payee_accounts(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Ma
     return {payee.account: payee.name for payee in payees}
 
 
-def _has_directory(viewer: Viewer) -> bool:
+def _has_payee_directory(viewer: Viewer) -> bool:
     return viewer.bank is not None and not viewer.everything

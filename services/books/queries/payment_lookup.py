@@ -15,7 +15,7 @@ from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
 from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.name_lookup import lookup_account_number, lookup_participant
+from tallystick.services.books.queries.name_lookup import lookup_account_bank, lookup_account_number
 
 SAME_ID_MAX: Final = 1_000
 """Maximum number of payments examined per id. Any account may use an id, and may resubmit it."""
@@ -70,7 +70,9 @@ def _find_by_reference(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> set
     for account, payment_id in payment_references.find_payments_by_reference(
         snapshot.connection, snapshot.vault, text
     ):
-        side = viewer.get_side(account, lookup_participant(snapshot, account), None, None)
+        side = viewer.get_payment_relationship(
+            account, lookup_account_bank(snapshot, account), None, None
+        )
         if PaymentDetail.REFERENCE in VISIBLE_DETAILS[side]:
             positions |= _find_by_ids(snapshot, [payment_id], _payer_condition(snapshot, account))
     return positions

@@ -15,7 +15,10 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.markers import rejection_condition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.shard_access import find_foreign_bank, require_viewer
+from tallystick.services.books.database.shard_access import (
+    find_foreign_bank,
+    require_viewer_on_shard,
+)
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import IndexedPayment, Line, Page
 from tallystick.services.books.database.visibility import Viewer
@@ -28,20 +31,20 @@ from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.filter_sql import (
     build_filter_conditions,
     build_visibility_conditions,
-    should_show_rejections,
+    should_show_gateway_rejections,
 )
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
     bank_condition,
-    counterparty_range,
+    counterparty_index_range,
     issuance_condition,
     iter_entry_ranges,
     list_distinct_reasons,
-    payment_range,
+    payment_index_range,
+    payment_side_index_range,
     settled_condition,
-    side_range,
     unsettled_condition,
 )
 from tallystick.services.books.queries.index_scan import (
@@ -63,8 +66,8 @@ from tallystick.services.books.queries.page_cache import (
     has_no_activity_since,
     has_rejected_incoming_since,
 )
-from tallystick.services.books.queries.pending_events import find_notified_accounts
-from tallystick.services.books.queries.row_mapping import build_lines, build_payments
+from tallystick.services.books.queries.pending_events import find_pending_event_accounts
+from tallystick.services.books.queries.row_mapping import build_history_lines, build_payments
 
 AFFECTED_PAYMENTS_MAX: Final = 2_000
 """Maximum number of payments for which `find_affected_accounts` lists the affected accounts."""
@@ -80,7 +83,7 @@ def list_payments(
     snapshot: ReadSnapshot, viewer: Viewer, payment_query: PaymentQuery
 ) -> Page[IndexedPayment]:
     """Return one page of the payments that the viewer may see, oldest or newest first."""
-    require_viewer(snapshot, viewer)
+    require_viewer_on_shard(snapshot, viewer)
 
     def find_rows(subquery: PaymentQuery) -> RowPage:
         if viewer.is_customer:
@@ -89,7 +92,11 @@ def list_payments(
             )
             ranges = build_index_ranges(snapshot, viewer, tuple(numbers), subquery)
         else:
-            ranges = [] if viewer.sees_nothing else _build_search_ranges(snapshot, viewer, subquery)
+            ranges = (
+                []
+                if viewer.has_no_account_access
+                else _build_search_ranges(snapshot, viewer, subquery)
+            )
         span = resolve_position_span(snapshot, viewer, subquery)
         return scan_page(snapshot, ranges, span, subquery)
 
@@ -111,7 +118,7 @@ def list_payments(
         return None
 
     page = get_cached_page(snapshot, viewer, PAYMENTS, (), payment_query, find_rows, is_cache_valid)
-    if payment_query.asset is None or not should_show_rejections(viewer, payment_query):
+    if payment_query.asset is None or not should_show_gateway_rejections(viewer, payment_query):
         return page
     lines_in_asset = (
         line for line in page.lines if line.asset and line.asset.code == payment_query.asset
@@ -125,11 +132,13 @@ def list_entries(snapshot: ReadSnapshot, viewer: Viewer, payment_query: PaymentQ
     A payment between two such accounts has one line for each, and both are always on the same page.
     Only filters on the payment itself apply.
     """
-    require_viewer(snapshot, viewer)
+    require_viewer_on_shard(snapshot, viewer)
     if viewer.is_customer:
         return read_customer_entries(snapshot, viewer, payment_query)
     conditions = (
-        None if viewer.sees_nothing else build_filter_conditions(snapshot, viewer, payment_query)
+        None
+        if viewer.has_no_account_access
+        else build_filter_conditions(snapshot, viewer, payment_query)
     )
     ranges = []
     if conditions is not None:
@@ -143,12 +152,12 @@ def list_entries(snapshot: ReadSnapshot, viewer: Viewer, payment_query: PaymentQ
             payer_conditions.append(bank_condition(snapshot, columns.payer, bank))
             payee_conditions.append(bank_condition(snapshot, columns.payee, bank))
         ranges = [
-            side_range(snapshot, PAYER, (), conditions + payer_conditions),
-            side_range(snapshot, PAYEE, (), conditions + payee_conditions),
+            payment_side_index_range(snapshot, PAYER, (), conditions + payer_conditions),
+            payment_side_index_range(snapshot, PAYEE, (), conditions + payee_conditions),
         ]
     span = resolve_position_span(snapshot, viewer, payment_query)
     result = scan_page(snapshot, ranges, span, payment_query)
-    lines = build_lines(snapshot, viewer, result.rows)
+    lines = build_history_lines(snapshot, viewer, result.rows)
     return Page(lines, snapshot.as_of, result.next, result.searched_to)
 
 
@@ -172,7 +181,9 @@ def find_affected_accounts(
     result = snapshot.connection.execute(
         select(accounts.account).where(accounts.number.in_(sorted(numbers)))
     )
-    return frozenset(account for (account,) in result) | find_notified_accounts(snapshot, after)
+    return frozenset(account for (account,) in result) | find_pending_event_accounts(
+        snapshot, after
+    )
 
 
 def get_payment(
@@ -208,7 +219,7 @@ def get_payment_legs(
 def _select_payment(
     snapshot: ReadSnapshot, locator: LedgerPosition | tuple[bytes, bytes]
 ) -> Select[Any]:
-    statement = payment_range(snapshot, (), ()).statement
+    statement = payment_index_range(snapshot, (), ()).statement
     columns = snapshot.tables.payments.c
     if isinstance(locator, LedgerPosition):
         return statement.where(columns.position == locator.position).order_by(columns.leg)
@@ -253,7 +264,9 @@ def _build_search_ranges(
     asset_conditions: list[ColumnElement[bool]] = []
     if query.asset is not None:
         asset_conditions.append(columns.asset == lookup_asset_number(snapshot, query.asset))
-        if should_show_rejections(viewer, query):  # their real asset is checked in their messages
+        if should_show_gateway_rejections(
+            viewer, query
+        ):  # their real asset is checked in their messages
             asset_conditions = [
                 or_(*asset_conditions, rejection_condition(snapshot.tables.payments))
             ]
@@ -270,12 +283,12 @@ def _build_search_ranges(
     if not query.is_unsettled:
         index_condition_sets = _issuance_conditions(snapshot, query) if query.issues else [()]
         return [
-            payment_range(snapshot, index_conditions, conditions)
+            payment_index_range(snapshot, index_conditions, conditions)
             for index_conditions in index_condition_sets
         ]
     reasons = list_distinct_reasons(snapshot) if query.reason is None else [query.reason.number]
     return [
-        payment_range(
+        payment_index_range(
             snapshot, (columns.reason == reason, unsettled_condition(snapshot)), conditions
         )
         for reason in reasons
@@ -294,16 +307,18 @@ def _build_account_ranges(
     number = lookup_account_number(snapshot, account)
     is_unsettled = unsettled_condition(snapshot)
     filters = conditions + asset_conditions
-    payee_range = payment_range(snapshot, (payments.payee == number, is_unsettled), filters)
+    payee_range = payment_index_range(snapshot, (payments.payee == number, is_unsettled), filters)
     if query.is_unsettled:
-        payer_range = payment_range(snapshot, (payments.payer == number, is_unsettled), filters)
+        payer_range = payment_index_range(
+            snapshot, (payments.payer == number, is_unsettled), filters
+        )
         return [payee_range, payer_range]
     if find_foreign_bank(snapshot, [account]) is None:
         return [payee_range, *iter_entry_ranges(snapshot, number, query.asset, conditions)]
     # Issuances to another shard's account have no payer entry, so they need their own ranges.
     issue_conditions = [*conditions, payments.payee == number, settled_condition(snapshot)]
     issue_ranges = [
-        payment_range(snapshot, index_conditions, issue_conditions)
+        payment_index_range(snapshot, index_conditions, issue_conditions)
         for index_conditions in _issuance_conditions(snapshot, query)
     ]
-    return [payee_range, *issue_ranges, counterparty_range(snapshot, number, filters)]
+    return [payee_range, *issue_ranges, counterparty_index_range(snapshot, number, filters)]

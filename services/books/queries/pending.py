@@ -24,9 +24,9 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.active_limits import last_position
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.name_lookup import (
-    assets_by_code,
+    load_assets_by_code,
+    load_parties_by_account,
     lookup_account_number,
-    parties_by_account,
     require_readable_account,
 )
 from tallystick.services.books.queries.periods import height_expression
@@ -252,10 +252,10 @@ def _build_pending_payments(
     snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[Any]
 ) -> Iterator[PendingPayment]:
     instructions = [decode_instruction(row.body) for row in rows]
-    parties = parties_by_account(
+    parties = load_parties_by_account(
         snapshot, (account for instruction in instructions for account in all_parties(instruction))
     )
-    assets = assets_by_code(
+    assets = load_assets_by_code(
         snapshot, (leg.asset for instruction in instructions for leg in instruction.legs)
     )
     for row, instruction in zip(rows, instructions, strict=True):

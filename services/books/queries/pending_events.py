@@ -26,7 +26,10 @@ from tallystick.services.books.database.cursor import Cursor, LedgerPosition, de
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Page, Party
 from tallystick.services.books.queries.index_scan import PositionSpan, truncate_page
-from tallystick.services.books.queries.name_lookup import assets_by_code, parties_by_account
+from tallystick.services.books.queries.name_lookup import (
+    load_assets_by_code,
+    load_parties_by_account,
+)
 from tallystick.services.books.queries.pending import decode_instruction
 from tallystick.services.books.queries.periods import height_expression
 
@@ -85,7 +88,7 @@ def list_pending_events(
     return Page(tuple(events), snapshot.as_of, page.next)
 
 
-def find_notified_accounts(snapshot: ReadSnapshot, after: LedgerPosition) -> set[bytes]:
+def find_pending_event_accounts(snapshot: ReadSnapshot, after: LedgerPosition) -> set[bytes]:
     """Return the parties to the pending payments that began or ended after a position."""
     parties = snapshot.tables.pending.parties.c
     return {
@@ -110,10 +113,10 @@ def _build_events(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Iterator[Pendi
     )
     party_documents = {
         account: _party_fields(party)
-        for account, party in parties_by_account(snapshot, accounts).items()
+        for account, party in load_parties_by_account(snapshot, accounts).items()
     }
     asset_codes = (leg.asset for instruction in instructions.values() for leg in instruction.legs)
-    assets = assets_by_code(snapshot, asset_codes)
+    assets = load_assets_by_code(snapshot, asset_codes)
     for position, digest, account in rows:
         instruction = instructions[digest]
         outcome = outcomes[position]

@@ -22,7 +22,7 @@ from tallystick.services.books.database.visibility import (
     ViewerSide,
 )
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
-from tallystick.services.books.queries.name_lookup import lookup_participant
+from tallystick.services.books.queries.name_lookup import lookup_account_bank
 
 _ATTEST: Final = NUMBER_BY_KIND[Attest]
 _ORDER_KINDS: Final = (NUMBER_BY_KIND[Restrict], NUMBER_BY_KIND[Seize])
@@ -40,7 +40,8 @@ def can_read_receipt(viewer: Viewer, payment: IndexedPayment) -> bool:
     payer, payee = payment.payer, payment.payee
     payee_fields = (None, None) if payee is None else (payee.account, payee.participant)
     return PaymentDetail.RECEIPT in _get_visible_details(
-        viewer.get_side(payer.account, payer.participant, *payee_fields), payment.kind
+        viewer.get_payment_relationship(payer.account, payer.participant, *payee_fields),
+        payment.kind,
     )
 
 
@@ -68,10 +69,12 @@ def redact_receipt(snapshot: ReadSnapshot, viewer: Viewer, receipt: Receipt) -> 
     if viewer.everything:
         return receipt
     payer = receipt.outcome.account
-    side = viewer.get_side(payer, lookup_participant(snapshot, payer), payee=None, payee_bank=None)
+    side = viewer.get_payment_relationship(
+        payer, lookup_account_bank(snapshot, payer), payee=None, payee_bank=None
+    )
     if side is ViewerSide.NOBODY:  # they may see the payment, so they are on the payee's side
         side = ViewerSide.PAYEE if viewer.is_customer else ViewerSide.PAYEE_BANK
-    if side is ViewerSide.PAYER_BANK and _is_foreign_order(snapshot, viewer, receipt):
+    if side is ViewerSide.PAYER_BANK and _targets_other_banks_account(snapshot, viewer, receipt):
         return None
     visible_details = _get_visible_details(side, receipt.outcome.kind)
     if PaymentDetail.RECEIPT in visible_details:
@@ -82,7 +85,7 @@ def redact_receipt(snapshot: ReadSnapshot, viewer: Viewer, receipt: Receipt) -> 
     return None
 
 
-def _is_foreign_order(snapshot: ReadSnapshot, viewer: Viewer, receipt: Receipt) -> bool:
+def _targets_other_banks_account(snapshot: ReadSnapshot, viewer: Viewer, receipt: Receipt) -> bool:
     """Return whether a receipt restricts or debits another bank's account.
 
     The bank that hosts the freeze authority's account learns of an order only if it concerns one of
@@ -96,7 +99,7 @@ def _is_foreign_order(snapshot: ReadSnapshot, viewer: Viewer, receipt: Receipt) 
     accounts = [order.holder]
     if isinstance(order, Seize) and not receipt.outcome.reason:
         accounts.append(order.creditor)
-    return all(lookup_participant(snapshot, account) != viewer.bank for account in accounts)
+    return all(lookup_account_bank(snapshot, account) != viewer.bank for account in accounts)
 
 
 def _get_visible_details(side: ViewerSide, kind: int) -> frozenset[PaymentDetail]:

@@ -16,7 +16,7 @@ def load_reserved_funds(snapshot: ReadSnapshot, account: int, position: int) -> 
     waits = snapshot.tables.waits.c
     reserved_by_asset = Counter[int]()
     query = select(waits.asset, waits.amount_minor).where(
-        waits.payer == account, reserving_condition(snapshot)
+        waits.payer == account, reserves_funds_condition(snapshot)
     )
     for is_pending in (waits.ended.is_(None), waits.ended > position):
         # `+ 0` keeps the database from walking the payer's whole history by position.
@@ -26,16 +26,16 @@ def load_reserved_funds(snapshot: ReadSnapshot, account: int, position: int) -> 
     return reserved_by_asset
 
 
-def reserving_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
+def reserves_funds_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     """Return a SQL condition for the rows of `waits` that reserve their amount."""
     return snapshot.tables.waits.c.state != int(PendingState.QUEUED)
 
 
-def review_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
+def held_for_review_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     """Return a SQL condition for the rows of `waits` that are held for manual review."""
     return snapshot.tables.waits.c.state == int(PendingState.REVIEW)
 
 
 def review_case_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     """Return a SQL condition that matches one row of `waits` per payment held for review."""
-    return and_(review_condition(snapshot), snapshot.tables.waits.c.leg == 0)
+    return and_(held_for_review_condition(snapshot), snapshot.tables.waits.c.leg == 0)

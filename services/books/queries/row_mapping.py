@@ -40,7 +40,10 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     SEIZE,
 )
 from tallystick.services.books.queries.bank_history import load_bank_history
-from tallystick.services.books.queries.message_details import attach_messages, replace_placeholders
+from tallystick.services.books.queries.message_details import (
+    attach_gateway_messages,
+    replace_placeholders,
+)
 from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.payment_refs import find_refund_originals, get_request_hash
@@ -102,7 +105,7 @@ def resolve_names(
     )
 
 
-def build_lines(
+def build_history_lines(
     snapshot: ReadSnapshot,
     viewer: Viewer,
     rows: Sequence[AnyRow],
@@ -119,7 +122,7 @@ def build_lines(
     refunds = find_refund_originals(snapshot, rows)
     hold_outcomes = fetch_hold_outcomes(snapshot, rows)
     leg_counts = _count_legs(snapshot, rows)
-    declines = _find_declines(snapshot, rows, parties_by_number)
+    declines = _find_banks_causing_declines(snapshot, rows, parties_by_number)
     lines = []
     for row in rows:
         visible_details = _get_visible_details(
@@ -162,7 +165,7 @@ def build_lines(
         )
     if not snapshot.includes_payee_names:
         return tuple(lines)
-    return attach_messages(snapshot, viewer, lines)
+    return attach_gateway_messages(snapshot, viewer, lines)
 
 
 def _count_legs(snapshot: ReadSnapshot, rows: Sequence[AnyRow]) -> Counter[tuple[int, int]]:
@@ -190,7 +193,7 @@ def build_payments(
 ) -> tuple[IndexedPayment, ...]:
     """Convert rows into payments, one per leg, dropping duplicates and what the viewer may not see.
 
-    `names` is the same as in `build_lines`.
+    `names` is the same as in `build_history_lines`.
     """
     names = names or resolve_names(snapshot, rows, PAYMENT_PARTIES)
     parties_by_number = attach_payee_names(snapshot, viewer, names.parties)
@@ -198,7 +201,7 @@ def build_payments(
     references = _fetch_references(snapshot, viewer, rows, parties_by_number)
     refunds = find_refund_originals(snapshot, rows)
     hold_outcomes = fetch_hold_outcomes(snapshot, rows)
-    declines = _find_declines(snapshot, rows, parties_by_number)
+    declines = _find_banks_causing_declines(snapshot, rows, parties_by_number)
     payments: dict[tuple[int, int], IndexedPayment] = {}
     for row in rows:
         payer = parties_by_number[row.payer]
@@ -236,10 +239,12 @@ def build_payments(
     )
     if not snapshot.includes_payee_names:
         return visible_payments
-    return tuple(map(replace_placeholders, attach_messages(snapshot, viewer, visible_payments)))
+    return tuple(
+        map(replace_placeholders, attach_gateway_messages(snapshot, viewer, visible_payments))
+    )
 
 
-def _find_declines(
+def _find_banks_causing_declines(
     snapshot: ReadSnapshot, rows: Sequence[AnyRow], parties: Mapping[int, Party]
 ) -> dict[tuple[int, int], BankDecline | None]:
     """Return the bank whose status explains each DECLINED payment, by (position, leg)."""
@@ -250,7 +255,7 @@ def _find_declines(
         return {}
     history = load_bank_history(snapshot)
     return {
-        (row.position, row.leg): history.find_decline(
+        (row.position, row.leg): history.find_bank_causing_decline(
             row.position, parties[row.payer], parties.get(row.payee)
         )
         for row in declined_rows
@@ -288,8 +293,12 @@ def _get_visible_details(
     viewer: Viewer, payer: Party, payee: Party | None
 ) -> frozenset[PaymentDetail]:
     if payee is None:
-        return VISIBLE_DETAILS[viewer.get_side(payer.account, payer.participant, None, None)]
-    side = viewer.get_side(payer.account, payer.participant, payee.account, payee.participant)
+        return VISIBLE_DETAILS[
+            viewer.get_payment_relationship(payer.account, payer.participant, None, None)
+        ]
+    side = viewer.get_payment_relationship(
+        payer.account, payer.participant, payee.account, payee.participant
+    )
     return VISIBLE_DETAILS[side]
 
 

@@ -75,7 +75,7 @@ def find_lowest_balance(
 
     Ties go to the earliest entry.
     """
-    return min(_iter_lowest_candidates(snapshot, account, asset, span), default=None)
+    return min(_iter_min_balance_candidates(snapshot, account, asset, span), default=None)
 
 
 def sample_balances(
@@ -99,7 +99,7 @@ def sample_balances(
         _select_chunk_minimums(snapshot, account, asset, span)
     ).all()
     points = {
-        *_iter_lowest_candidates(snapshot, account, asset, span),
+        *_iter_min_balance_candidates(snapshot, account, asset, span),
         *(BalancePoint(*row) for row in chunk_rows),
     }
     # The first chunk's lowest balance may precede the span.
@@ -108,7 +108,7 @@ def sample_balances(
     )
 
 
-def _iter_lowest_candidates(
+def _iter_min_balance_candidates(
     snapshot: ReadSnapshot, account: int, asset: int, span: PositionSpan
 ) -> Iterator[BalancePoint]:
     """Yield up to three candidates for an account's lowest balance within a range of ledger

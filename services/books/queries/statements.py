@@ -22,7 +22,10 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Point, Totals
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.account_history import resolve_height
-from tallystick.services.books.queries.index_ranges import list_held_assets, unsettled_condition
+from tallystick.services.books.queries.index_ranges import (
+    list_assets_with_entries,
+    unsettled_condition,
+)
 from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.name_lookup import (
     assets_by_number,
@@ -68,7 +71,7 @@ def fetch_statement_totals(
     def compute_totals() -> tuple[Totals, ...]:
         asset_ids = [
             asset_id
-            for asset_id in list_held_assets(snapshot, account_number)
+            for asset_id in list_assets_with_entries(snapshot, account_number)
             if asset_filter in (None, asset_id)
         ]
         held_assets = assets_by_number(snapshot, asset_ids)
@@ -135,12 +138,12 @@ def fetch_balance_curve(
     The chart has the opening balance, at most `points` changes, and the closing or current balance.
     If there are more changes, each step shows the lowest balance in its interval.
     """
-    return fetch_period_curve(
+    return fetch_period_balance_curve(
         snapshot, viewer, account, asset, resolve_period(snapshot, from_ms, to_ms), points
     )
 
 
-def fetch_period_curve(
+def fetch_period_balance_curve(
     snapshot: ReadSnapshot,
     viewer: Viewer,
     account: bytes,

@@ -11,7 +11,7 @@ import msgspec
 
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Balance, Totals
-from tallystick.services.books.queries.index_ranges import list_held_assets
+from tallystick.services.books.queries.index_ranges import list_assets_with_entries
 from tallystick.services.books.queries.page_cache import has_no_activity_since
 
 S = TypeVar("S")
@@ -52,7 +52,9 @@ def get_or_compute_sums(
     latest_height = snapshot.as_of.height
     end_height = None if until >= latest_height else until
     # An asset first used after a completed period adds a line of zeros to that period's result.
-    asset_count = 0 if end_height is None else len(list_held_assets(snapshot, account_number))
+    asset_count = (
+        0 if end_height is None else len(list_assets_with_entries(snapshot, account_number))
+    )
     cache_key = msgspec.msgpack.encode(
         (*key_parts, snapshot.tables.generation, account_id, end_height, asset_count)
     )

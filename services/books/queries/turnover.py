@@ -14,7 +14,7 @@ from tallystick.services.books.database.cursor import first_block_position, last
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Totals
 from tallystick.services.books.queries.name_lookup import lookup_asset_number
-from tallystick.services.books.queries.reserved_funds import reserving_condition
+from tallystick.services.books.queries.reserved_funds import reserves_funds_condition
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ def compute_turnover(
         select(
             waits.amount_minor, waits.position, waits.ended, settled_amount.scalar_subquery()
         ).where(
-            reserving_condition(snapshot),
+            reserves_funds_condition(snapshot),
             waits.payer == account,
             waits.position <= period_end,
             waits.asset == lookup_asset_number(snapshot, totals.asset.code),

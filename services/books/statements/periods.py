@@ -19,7 +19,7 @@ from tallystick.services.books.queries.business_dates import (
     get_business_period,
 )
 from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.index_ranges import list_held_assets
+from tallystick.services.books.queries.index_ranges import list_assets_with_entries
 from tallystick.services.books.queries.name_lookup import assets_by_number, lookup_account_number
 from tallystick.services.books.queries.periods import parse_named_period
 from tallystick.services.books.queries.statements import fetch_statement_totals
@@ -64,7 +64,7 @@ def resolve_statement_period(
     periods_by_asset = {}
     if calendar_assets := find_assets_with_calendar(snapshot):
         account_number = lookup_account_number(snapshot, account)
-        asset_ids = list_held_assets(snapshot, account_number)
+        asset_ids = list_assets_with_entries(snapshot, account_number)
         held_assets = assets_by_number(snapshot, asset_ids).values()
         codes = [held_asset.code for held_asset in held_assets] if asset is None else [asset]
         if not calendar_assets.isdisjoint(codes):

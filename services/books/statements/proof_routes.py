@@ -33,7 +33,7 @@ from tallystick.services.books.statements.proofs import (
 )
 
 
-def new_proof_limiter() -> ConcurrencyLimit:
+def create_proof_limiter() -> ConcurrencyLimit:
     """Create the concurrency limit for generating account statements that include cryptographic
     proofs.
     """

@@ -185,7 +185,9 @@ async def _stream_json(head: StatementHead, lines: LinePages) -> AsyncIterator[s
     separator = ""
     async for page in lines:
         for line in page:
-            text += separator + serializers.json_text(serializers.serialize_line(line))
+            text += separator + serializers.encode_compact_json(
+                serializers.serialize_history_entry(line)
+            )
             separator = ","
         yield text
         text = ""
@@ -195,5 +197,6 @@ async def _stream_json(head: StatementHead, lines: LinePages) -> AsyncIterator[s
 async def _stream_json_lines(lines: LinePages) -> AsyncIterator[str]:
     async for page in lines:
         yield "".join(
-            f"{serializers.json_text(serializers.serialize_line(line))}\n" for line in page
+            f"{serializers.encode_compact_json(serializers.serialize_history_entry(line))}\n"
+            for line in page
         )

@@ -22,10 +22,10 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database.connections import Database, write_when_reachable
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.shard import adopt_shard
+from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.index.block_store.block_ranges import (
     load_blocks_from,
-    load_epoch_steps,
+    load_validator_set_changes,
     store_conflicting_range,
     store_ranges,
 )
@@ -120,7 +120,7 @@ async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -
         )
         if stop.is_set():
             return
-        await database.write(adopt_shard, network.genesis, config.banks)
+        await database.write(record_or_check_shard, network.genesis, config.banks)
         genesis = network.genesis
         selector = NodeSelector(connections.nodes)
         if (bank := connections.feed_bank) is None:
@@ -245,7 +245,7 @@ class BlockFollower:
             self._genesis,
             state.height,
             state.link,
-            load_epoch_steps(connection),
+            load_validator_set_changes(connection),
         )
 
     def _index_stored_blocks(self, connection: Connection) -> bool:
@@ -337,7 +337,7 @@ class BlockFollower:
         blocks = [block for block_range in ranges for block in block_range.blocks]
         write_result = self._writer.write(connection, blocks)
         store_ranges(connection, ranges, write_result)
-        self._range_source.store_extras(connection, ranges)
+        self._range_source.store_supplementary_data(connection, ranges)
         record_progress(
             connection, batch[-1].node_name, batch[-1].node_height, now_ms, payment_count
         )

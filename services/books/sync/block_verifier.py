@@ -80,7 +80,7 @@ class BlockRangeVerifier:
         block_range = BLOCK_RUN.decode(data)
         links, step = self.check_headers(block_range)
         for block in block_range.blocks:
-            _check_contents(block)
+            _check_block_contents(block)
         verified_range = VerifiedRange(data, blocks_from_range(block_range, links), step)
         self.advance(verified_range)
         return verified_range
@@ -92,8 +92,8 @@ class BlockRangeVerifier:
         """
         links = self._verify_continuity(block_range)
         self._check_certificate(block_range, links[-1])
-        _check_history(block_range, links)
-        return links, self._extract_epoch_step(block_range)
+        _check_ancestry_proof(block_range, links)
+        return links, self._extract_validator_set_change(block_range)
 
     def advance(self, block_range: VerifiedRange) -> None:
         """Move to the end of the next range. Raises `Refused` if its validator set is invalid."""
@@ -184,7 +184,7 @@ class BlockRangeVerifier:
             raise _bad_proof_error(f"the quorum certificate does not commit block {header.height}")
         self._epochs.verify_certificate(certificate)
 
-    def _extract_epoch_step(self, block_range: BlockRange) -> EpochStep | None:
+    def _extract_validator_set_change(self, block_range: BlockRange) -> EpochStep | None:
         """Return the validator set change if the range ends its epoch, and otherwise None."""
         *earlier_blocks, last_block = block_range.blocks
         if any(block.result.next_epoch != NO_CHANGE for block in earlier_blocks):
@@ -205,7 +205,7 @@ class BlockRangeVerifier:
         )
 
 
-def _check_history(block_range: BlockRange, block_hashes: Sequence[Link]) -> None:
+def _check_ancestry_proof(block_range: BlockRange, block_hashes: Sequence[Link]) -> None:
     """Check the data that proves a range's earlier blocks to be ancestors of its last block.
 
     Each header contains the root of a Merkle tree of all earlier block hashes. The subtree roots
@@ -237,7 +237,7 @@ def _check_history(block_range: BlockRange, block_hashes: Sequence[Link]) -> Non
         )
 
 
-def _check_contents(block: RangeBlock) -> None:
+def _check_block_contents(block: RangeBlock) -> None:
     """Check a block's transactions, their outcomes and their AML findings against the Merkle roots
     in its header and execution result.
     """

@@ -82,7 +82,7 @@ class FeedReader:
         report_fault: Callable[[FeedFault], Awaitable[None]],
     ) -> None:
         self._bank, self._validators, self._trust = bank, validators, trust
-        self._report_fault = report_fault
+        self._report_faulty_validator = report_fault
         self._cosigners = list(validators.names)
         """In order of preference, which is the most recent signers first."""
         self._newest_members = trust.get_members(None)
@@ -103,7 +103,9 @@ class FeedReader:
         except DivergentHistory:
             raise
         except Refused as error:
-            await self._report_fault(FeedFault(source, verifier.height + 1, error.detail))
+            await self._report_faulty_validator(
+                FeedFault(source, verifier.height + 1, error.detail)
+            )
             raise
         # Learn the newest validator set first. Otherwise retired keys could sign a long catch-up.
         if not self._has_asked_for_epochs:
@@ -114,7 +116,7 @@ class FeedReader:
         required_epoch = verifier.epoch
         if block_range.epoch_step is not None:
             required_epoch += 1
-        await self._learn_epoch(required_epoch)
+        await self._update_trust_to_epoch(required_epoch)
         if self._trust.epoch < required_epoch:
             raise NodeRequestError(
                 f"no validator provides the validator set of epoch {required_epoch}"
@@ -139,7 +141,7 @@ class FeedReader:
             check_feed_block(block)
         return page, VerifiedRange(data, blocks_from_page(page, links), step)
 
-    async def _learn_epoch(self, epoch: int) -> None:
+    async def _update_trust_to_epoch(self, epoch: int) -> None:
         trust = self._trust
         if epoch > trust.epoch:
             await self._validators.update_trust(trust, epoch)
@@ -151,7 +153,7 @@ class FeedReader:
         range.
         """
         summary, cosignature = vote.signed.summary, vote.signed.cosignature
-        await self._learn_epoch(cosignature.epoch)
+        await self._update_trust_to_epoch(cosignature.epoch)
         chain, lane = self._trust.chain, self._trust.genesis.lane
         try:
             require_proof(
@@ -177,12 +179,12 @@ class FeedReader:
         # Ask only as many validators as needed at first, and all the others if that falls short.
         request_count = max(1, self._newest_members.faults)
         try:
-            while not (agreeing_votes := _find_agreement(votes, self._newest_members)):
+            while not (agreeing_votes := _find_agreeing_votes(votes, self._newest_members)):
                 for name in remaining_validators[:request_count]:
                     requests[asyncio.create_task(self._fetch_vote(name, summary))] = name
                 del remaining_validators[:request_count]
                 if not requests:
-                    raise _build_shortage_error(summary, self._newest_members, failures)
+                    raise _build_too_few_votes_error(summary, self._newest_members, failures)
                 if remaining_validators:
                     done, _ = await asyncio.wait(requests, timeout=HEDGE_S)
                 else:
@@ -201,10 +203,12 @@ class FeedReader:
         signers = {vote.validator for vote in agreeing_votes}
         # Ask the validators that agreed first next time.
         self._cosigners.sort(key=lambda name: name not in signers)
-        await self._report_dissenters(votes, agreeing_votes)
+        await self._report_conflicting_votes(votes, agreeing_votes)
         return agreeing_votes
 
-    async def _report_dissenters(self, votes: Iterable[_Vote], agreeing: Sequence[_Vote]) -> None:
+    async def _report_conflicting_votes(
+        self, votes: Iterable[_Vote], agreeing: Sequence[_Vote]
+    ) -> None:
         summary = agreeing[0].signed.summary
         for vote in votes:
             if vote.signed.summary != summary:
@@ -213,10 +217,12 @@ class FeedReader:
                     f"{summary.first} to {summary.last} than {len(agreeing)} other validators"
                 )
                 evidence = tuple(other.signed for other in (vote, *agreeing))
-                await self._report_fault(FeedFault(vote.validator, summary.first, reason, evidence))
+                await self._report_faulty_validator(
+                    FeedFault(vote.validator, summary.first, reason, evidence)
+                )
 
 
-def _find_agreement(votes: Iterable[_Vote], members: MemberSet) -> list[_Vote]:
+def _find_agreeing_votes(votes: Iterable[_Vote], members: MemberSet) -> list[_Vote]:
     """Return the votes of more than f current validators for one summary, or an empty list."""
     votes_by_summary: defaultdict[FeedSummary, dict[int, _Vote]] = defaultdict(dict)
     for vote in votes:
@@ -228,7 +234,7 @@ def _find_agreement(votes: Iterable[_Vote], members: MemberSet) -> list[_Vote]:
     return []
 
 
-def _build_shortage_error(
+def _build_too_few_votes_error(
     summary: FeedSummary, members: MemberSet, failures: Sequence[NodeRequestError | Refused]
 ) -> NodeRequestError | HistoryUnavailable:
     """Build the error for a block range that too few validators have signed."""

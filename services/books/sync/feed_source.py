@@ -9,13 +9,13 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.block_range import BlockRange
 from tallystick.network.proofs.feed_pages import FEED_PAGE, FeedBlock
 from tallystick.network.proofs.receipts import EpochStep
-from tallystick.network.proofs.trust import get_trust
+from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.tables import FEED_EVIDENCE, define_generation_tables
-from tallystick.services.books.index.block_store.block_ranges import load_epoch_steps
+from tallystick.services.books.index.block_store.block_ranges import load_validator_set_changes
 from tallystick.services.books.index.certified_block import VerifiedRange
 from tallystick.services.books.index.incoming_findings import (
     read_proven_height,
@@ -54,7 +54,9 @@ class BankFeed:
     ) -> None:
         self._history = NodeHistory(genesis, selector, self)
         self._database, self._now_ms = database, now_ms
-        self._reader = FeedReader(bank, validators, get_trust(genesis), self._report_fault)
+        self._reader = FeedReader(
+            bank, validators, get_shared_trust(genesis), self._report_faulty_validator
+        )
 
     async def prepare(self, database: Database) -> None:
         """Fetch the findings of the last blocks before a switch from whole blocks. They were
@@ -75,7 +77,9 @@ class BankFeed:
     def decode_range(self, data: bytes) -> BlockRange:
         return FEED_PAGE.decode(data).to_header_range()
 
-    def store_extras(self, connection: Connection, ranges: Sequence[VerifiedRange]) -> None:
+    def store_supplementary_data(
+        self, connection: Connection, ranges: Sequence[VerifiedRange]
+    ) -> None:
         """Store the findings. A validator set change, which is how a faulty validator is removed,
         resolves the alerts. A validator that remains is reported again at its next fault.
         """
@@ -84,8 +88,8 @@ class BankFeed:
             for validator in list_open_alerts_of_kind(connection, BooksAlertKind.FALSE_FEED):
                 resolve_alert(connection, BooksAlertKind.FALSE_FEED, validator, self._now_ms())
 
-    async def _report_fault(self, fault: FeedFault) -> None:
-        await self._database.write_durably(_record_fault, fault, self._now_ms())
+    async def _report_faulty_validator(self, fault: FeedFault) -> None:
+        await self._database.write_durably(_record_faulty_validator, fault, self._now_ms())
 
 
 def _list_feed_blocks(ranges: Sequence[VerifiedRange]) -> list[FeedBlock]:
@@ -100,11 +104,13 @@ def _find_findings_start(connection: Connection) -> tuple[int, bytes, list[Epoch
     height = min(state.height, read_proven_height(connection))
     blocks = define_generation_tables(state.number).blocks.c
     link = connection.execute(select(blocks.link).where(blocks.height == height)).scalar_one()
-    steps = [step for step in load_epoch_steps(connection) if step.header.height <= height]
+    steps = [
+        step for step in load_validator_set_changes(connection) if step.header.height <= height
+    ]
     return height, link, steps, state.height
 
 
-def _record_fault(connection: Connection, fault: FeedFault, now_ms: int) -> None:
+def _record_faulty_validator(connection: Connection, fault: FeedFault, now_ms: int) -> None:
     """Raise an alert that names the validator. Only its first signed contradiction in an epoch is
     kept, so that it cannot fill the disk.
     """

@@ -20,7 +20,7 @@ from tallystick.services.books.database.connections import Database
 from tallystick.services.books.index.incoming_findings import (
     GAP_ALERT,
     Gap,
-    record_head,
+    record_findings_log_head,
     store_batches,
 )
 from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
@@ -75,7 +75,7 @@ class IncomingCollector:
     async def collect_once(self) -> None:
         """Prove the log's head, and fetch every missing batch that a node has."""
         head, height = await self._source.fetch_incoming_head()
-        gaps = await self._database.write(record_head, head, height)
+        gaps = await self._database.write(record_findings_log_head, head, height)
         previous_failures = self._failed_ms
         self._failed_ms = {}
         for gap in gaps:

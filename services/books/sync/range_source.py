@@ -47,7 +47,9 @@ class RangeSource(Protocol):
         """Decode an unverified range, or raise `Refused`."""
         ...
 
-    def store_extras(self, connection: Connection, ranges: Sequence[VerifiedRange]) -> None:
+    def store_supplementary_data(
+        self, connection: Connection, ranges: Sequence[VerifiedRange]
+    ) -> None:
         """Store what these ranges carry besides their blocks."""
         ...
 
@@ -73,5 +75,7 @@ class FullBlockSource:
     def decode_range(self, data: bytes) -> BlockRange:
         return BLOCK_RUN.decode(data)
 
-    def store_extras(self, connection: Connection, ranges: Sequence[VerifiedRange]) -> None:
+    def store_supplementary_data(
+        self, connection: Connection, ranges: Sequence[VerifiedRange]
+    ) -> None:
         """Do nothing, because `IncomingCollector` fetches the findings on incoming payments."""

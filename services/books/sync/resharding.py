@@ -21,8 +21,8 @@ from tallystick.services.books.database.shard import Shard, covers_shard, load_s
 from tallystick.services.books.database.tables import EPOCHS, RECORDS
 from tallystick.services.books.index import rebuild
 from tallystick.services.books.index.block_store.block_ranges import (
-    load_epoch_steps,
     load_stored_range,
+    load_validator_set_changes,
 )
 from tallystick.services.books.index.block_store.stored_range import (
     StoredRange,
@@ -65,7 +65,7 @@ async def rebuild_for_shard(
         if covers_shard(current_shard, shard):
             source = _iter_stored_ranges(database, generation.height)
         else:
-            epoch_steps = await database.write_durably(load_epoch_steps)
+            epoch_steps = await database.write_durably(load_validator_set_changes)
             node_history = await stack.enter_async_context(open_nodes())
             source = _iter_node_ranges(node_history, generation, epoch_steps)
         writer = BlockWriter(generation.number)

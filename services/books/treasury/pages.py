@@ -62,7 +62,10 @@ from tallystick.services.books.queries.name_lookup import (
 )
 from tallystick.services.books.queries.rejection_advice import Advice
 from tallystick.services.books.queries.running_totals import fetch_running_totals
-from tallystick.services.books.queries.statements import build_empty_totals, fetch_period_curve
+from tallystick.services.books.queries.statements import (
+    build_empty_totals,
+    fetch_period_balance_curve,
+)
 from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 from tallystick.services.books.treasury.queues.pages import QueueTotal, load_queue_totals
 from tallystick.services.books.web.formatting import DAY_MS, Day, active_hours
@@ -205,7 +208,7 @@ def load_treasury_data(
     """
     snapshot = snapshot_as_of(latest_snapshot, day.to_ms)
     party = _load_party(snapshot, viewer, account_bytes)
-    asset_days = _load_asset_days(latest_snapshot, viewer, account_bytes, day, zone)
+    asset_days = _load_daily_asset_totals(latest_snapshot, viewer, account_bytes, day, zone)
     charted_asset = _choose_charted_asset(asset_days, asset)
     is_root_account = account_bytes == _bank_root_account(snapshot.genesis, party.participant)
     bank_positions = (
@@ -229,7 +232,7 @@ def load_treasury_data(
         business_date, period = charted_asset.business_day
         if period.begin_ms < period.end_ms:
             chart_day = Day(business_date, period.begin_ms, period.end_ms)
-            points = fetch_period_curve(
+            points = fetch_period_balance_curve(
                 latest_snapshot, viewer, account_bytes, charted_asset.asset.code, period
             )
     banks = load_bank_history(latest_snapshot).banks
@@ -254,7 +257,7 @@ def load_treasury_data(
     )
 
 
-def _load_asset_days(
+def _load_daily_asset_totals(
     latest_snapshot: ReadSnapshot, viewer: Viewer, account_bytes: bytes, day: Day, zone: ZoneInfo
 ) -> tuple[AssetDay, ...]:
     """Return the account's totals in each asset.
@@ -296,7 +299,7 @@ def _load_asset_days(
         if (
             totals.payments
             or has_funds
-            or (not snapshot.is_past and _has_spent(snapshot, account_number, code))
+            or (not snapshot.is_past and _has_ever_sent_funds(snapshot, account_number, code))
         ):
             lowest_ms = _lowest_balance_time_ms(latest_snapshot, viewer, totals)
             asset_days.append(
@@ -305,7 +308,7 @@ def _load_asset_days(
     return tuple(asset_days)
 
 
-def _has_spent(snapshot: ReadSnapshot, account: int, code: str) -> bool:
+def _has_ever_sent_funds(snapshot: ReadSnapshot, account: int, code: str) -> bool:
     """Return whether any amount of an asset has ever left the account."""
     end = last_block_position(snapshot.as_of.height)
     return (

@@ -107,7 +107,7 @@ class OidcSignIn:
         endpoints = provider.endpoints
         if endpoints is None:
             # Discovery is incomplete. Do not redirect to a provider that may hang.
-            raise _provider_unavailable(name)
+            raise _provider_unavailable_error(name)
         if not endpoints.sign_in:
             raise Refused(RejectReason.NOT_FOUND, f"{name} does not support browser sign-in.")
         pending = PendingSignIn(
@@ -210,7 +210,7 @@ class OidcSignIn:
                 return await provider.issuer.request_token(client, form)
         except (OperationalError, OSError) as error:
             log.warning("sign-in failed", issuer=provider.name, why=str(error))
-            raise _provider_unavailable(provider.name) from None
+            raise _provider_unavailable_error(provider.name) from None
 
     async def _verify_id_token(
         self, provider: ProviderKeyCache, login: LoginSettings, id_token: str, nonce: str
@@ -262,7 +262,7 @@ def _unauthenticated_error(message: str) -> Refused:
     return Refused(RejectReason.UNAUTHENTICATED, message)
 
 
-def _provider_unavailable(name: str) -> Refused:
+def _provider_unavailable_error(name: str) -> Refused:
     return Refused(
         RejectReason.NOT_READY,
         f"{name} is not responding correctly. Try again in a minute, or sign in with a token.",

@@ -175,7 +175,7 @@ def require_sign_in(handler: PageHandler) -> Handler:
                     f"page:{viewer.name}", viewer.participant, "page"
                 )
             await require_page_on_shard(pages.books, request, identity.viewer)
-            await _log_view(page_request)
+            await _log_personal_data_access(page_request)
             return await handler(page_request)
         except Refused as refusal:
             return render_error_page(request, refusal.reason, refusal.detail, identity)
@@ -209,7 +209,7 @@ _PERSONAL_SECTIONS: Final = frozenset(
 _DOWNLOAD_SUFFIXES: Final = ("/file", "/receipt", "/proven")
 
 
-async def _log_view(page_request: PageRequest) -> None:
+async def _log_personal_data_access(page_request: PageRequest) -> None:
     """Record in the access log that a bank's or supervisor's user requested personal data."""
     request = page_request.request
     viewer = page_request.viewer

@@ -88,7 +88,7 @@ async def resolve_allowed_addresses(
     return addresses
 
 
-async def system_resolve(host: str, port: int) -> Sequence[str]:
+async def resolve_with_system_dns(host: str, port: int) -> Sequence[str]:
     """Resolve a host with the system resolver. Raises `OSError` on failure."""
     loop = asyncio.get_running_loop()
     address_infos = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)

@@ -24,7 +24,7 @@ from tallystick.services.books.webhooks.allowlist import (
     Resolve,
     Target,
     resolve_allowed_addresses,
-    system_resolve,
+    resolve_with_system_dns,
     validate_webhook_url,
 )
 from tallystick.services.books.webhooks.signatures import build_signature_headers
@@ -100,7 +100,7 @@ class WebhookSender:
     def __init__(
         self,
         allowlist: Sequence[str],
-        resolve: Resolve = system_resolve,
+        resolve: Resolve = resolve_with_system_dns,
         tls_context: ssl.SSLContext | None = None,
     ) -> None:
         """Create the client. `tls_context` verifies receivers' TLS certificates, and defaults to
@@ -129,7 +129,7 @@ class WebhookSender:
             is_ip_literal = ":" in target.host or target.host.replace(".", "").isdigit()
             if is_ip_literal:
                 # IP literals bypass the resolver, so check them here
-                await resolve_allowed_addresses(target, self._allowlist, system_resolve)
+                await resolve_allowed_addresses(target, self._allowlist, resolve_with_system_dns)
             signature_headers = build_signature_headers(
                 event_id, int(time.time()), body, webhook.secrets
             )

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from tallystick.services.books.api.events import StreamSubscription, read_subscribed_events
-from tallystick.services.books.api.serializers import serialize_line
+from tallystick.services.books.api.serializers import serialize_history_entry
 from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Line, Page
@@ -88,7 +88,7 @@ def _build_events(sources: Sequence[Line | PendingEvent]) -> list[Event]:
             side = source.cursor.number
         else:
             event_type = PAYMENT_EVENT_TYPE
-            data = msgspec.to_builtins(serialize_line(source))
+            data = msgspec.to_builtins(serialize_history_entry(source))
             shares_position = bool(events) and events[-1].position == position
             side = events[-1].side + 1 if shares_position else 0
         document = {"type": event_type, **event_time_fields(source.time_ms), "data": data}

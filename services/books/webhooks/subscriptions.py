@@ -17,8 +17,8 @@ from tallystick.services.books.database.cursor import decode_position, parse_pos
 from tallystick.services.books.database.store.encryption import (
     BANK_PERSON_MARK,
     WEBHOOK_PURPOSE,
-    decode_people,
-    encode_people,
+    decode_person_ids,
+    encode_person_ids,
     lookup_account_owners,
 )
 from tallystick.services.books.database.store.tables import DELIVERIES, WEBHOOKS
@@ -269,7 +269,7 @@ def has_queue_capacity(connection: Connection, number: int) -> bool:
     return connection.execute(query).scalar_one() < RETRY_QUEUE_MAX
 
 
-def record_results(
+def record_delivery_results(
     connection: Connection,
     webhook_id: int,
     position: int | None,
@@ -346,7 +346,7 @@ def encrypt_webhook_columns(vault: Vault, viewer: str, secrets: Sequence[str]) -
         vault.get_or_create_person(BANK_PERSON_MARK)
     ]
     ciphertext = vault.encrypt(people, json.dumps([viewer, *secrets]).encode(), WEBHOOK_PURPOSE)
-    return {"people": encode_people(people), "sealed": ciphertext}
+    return {"people": encode_person_ids(people), "sealed": ciphertext}
 
 
 def _owner_condition(vault: Vault, viewer: Viewer) -> ColumnElement[bool]:
@@ -368,7 +368,7 @@ def serialize_viewer(viewer: Viewer) -> str:
 def decrypt_webhooks(vault: Vault, rows: Sequence[Row[Any]]) -> list[Webhook]:
     """Decrypt webhook rows, skipping those whose owners have been erased."""
     plaintexts = vault.decrypt_many(
-        (decode_people(row.people), row.sealed, WEBHOOK_PURPOSE) for row in rows
+        (decode_person_ids(row.people), row.sealed, WEBHOOK_PURPOSE) for row in rows
     )
     return [
         _build_webhook(row, plaintext)

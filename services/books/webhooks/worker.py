@@ -111,13 +111,13 @@ class WebhookWorker:
                 )
                 for webhook in webhooks:
                     self._delivery_tasks[webhook.number] = start_background_task(
-                        self._deliver_leased(webhook), f"webhook {webhook.number}"
+                        self._deliver_while_leased(webhook), f"webhook {webhook.number}"
                     )
             except OperationalError as error:
                 log.warning("webhook delivery is waiting for the database", why=str(error))
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _deliver_leased(self, webhook: Webhook) -> None:
+    async def _deliver_while_leased(self, webhook: Webhook) -> None:
         """Deliver a webhook's events while this server holds its lease. Stop and release the lease
         after half of the lease time.
         """
@@ -200,7 +200,7 @@ class WebhookWorker:
         now_ms = self._now_ms()
 
         def store_results(connection: Connection) -> None:
-            subscriptions.record_results(
+            subscriptions.record_delivery_results(
                 connection, webhook.number, position, successes, failures, now_ms
             )
             if is_gone:

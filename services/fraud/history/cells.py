@@ -103,7 +103,7 @@ def parse_label(text: str) -> bool | None:
 
 
 @lru_cache(maxsize=256)
-def parse_pattern(text: str) -> str:
+def parse_fraud_pattern(text: str) -> str:
     """Return the type of fraud that a cell names, or "" if it says that there is none."""
     return (
         ""

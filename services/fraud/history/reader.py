@@ -299,7 +299,7 @@ class _RowParser:
             tier=cells.parse_tier(fields.get("payer_tier", "")),
             payee_tier=cells.parse_tier(fields.get("payee_tier", "")),
         )
-        pattern = cells.parse_pattern(fields.get("pattern", ""))
+        pattern = cells.parse_fraud_pattern(fields.get("pattern", ""))
         if "label" in fields:
             is_fraud = cells.parse_label(fields["label"])
         else:

@@ -92,13 +92,13 @@ class Rule:
         """Return the observed value for each condition, or None if a condition is false."""
         values = []
         for condition in self.conditions:
-            value = VARIABLES[condition.variable].read(observation, self._is_in_band)
+            value = VARIABLES[condition.variable].read(observation, self._matches_amount_conditions)
             if not condition.matches(value):
                 return None
             values.append(value)
         return tuple(values)
 
-    def _is_in_band(self, amount_minor: int) -> bool:
+    def _matches_amount_conditions(self, amount_minor: int) -> bool:
         return all(
             condition.matches(amount_minor)
             for condition in self.conditions

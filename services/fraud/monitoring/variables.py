@@ -117,7 +117,7 @@ def _make_received_reader(days: int) -> Reader:
     )
 
 
-def _make_passed_on_reader(days: int) -> Reader:
+def _make_pass_through_reader(days: int) -> Reader:
     read_sent = _make_sent_reader(days)
     read_received = _make_received_reader(days)
 
@@ -153,12 +153,12 @@ def _make_counterparty_reader(direction: Direction, days: int, *, only_new: bool
     return read
 
 
-def _read_pair_age(observation: Observation, _: BandPredicate) -> int:
+def _read_relationship_age(observation: Observation, _: BandPredicate) -> int:
     pair = _get_counterparties(observation, observation.direction).get(observation.counterparty)
     return 0 if pair is None else observation.payment.time_ms - pair[0]
 
 
-def _make_in_band_reader(days: int) -> Reader:
+def _make_amount_band_reader(days: int) -> Reader:
     def read(observation: Observation, in_band: BandPredicate) -> int:
         since_ms = observation.payment.time_ms - days * DAY_MS
         recent = observation.activity.received
@@ -214,7 +214,7 @@ def _read_near_threshold(observation: Observation, _: BandPredicate) -> int:
     )
 
 
-def _feature_variable(
+def _make_feature_variable(
     label: str, unit: Unit, name: str, offset: int = 0, maximum: int | None = None
 ) -> Variable:
     """Expose a model feature of the payer. `offset` adds the current payment to a count."""
@@ -240,14 +240,14 @@ def _build_window_variables(suffix: str, days: int, window_label: str) -> dict[s
         f"passed_on_{suffix}": Variable(
             f"Sent as a share of received in {window_label}",
             Unit.PERCENT,
-            _make_passed_on_reader(days),
+            _make_pass_through_reader(days),
             is_outgoing_only=False,
             maximum=PERCENT_MAX,
         ),
         f"in_band_{suffix}": Variable(
             f"Payments in the rule's amount range in {window_label}",
             Unit.COUNT,
-            _make_in_band_reader(days),
+            _make_amount_band_reader(days),
             is_outgoing_only=False,
             maximum=RECENT_PAYMENTS_MAX + 1,
         ),
@@ -269,7 +269,7 @@ def _build_window_variables(suffix: str, days: int, window_label: str) -> dict[s
 VARIABLES: Final[dict[str, Variable]] = {
     "amount": Variable("Amount", Unit.AMOUNT, lambda seen, _: seen.payment.amount_minor),
     "pair_age": Variable(
-        "Time since the payer first paid this payee", Unit.DURATION, _read_pair_age
+        "Time since the payer first paid this payee", Unit.DURATION, _read_relationship_age
     ),
     "pair_total_7d": Variable(
         "Paid to this payee in 7 days", Unit.AMOUNT, _make_pair_total_reader(7)
@@ -312,29 +312,31 @@ VARIABLES: Final[dict[str, Variable]] = {
         for window in _WINDOWS
         for name, variable in _build_window_variables(*window).items()
     },
-    "payments_1h": _feature_variable(
+    "payments_1h": _make_feature_variable(
         "Payments in 1 hour", Unit.COUNT, "sent_hour", 1, RECENT_PAYMENTS_MAX + 1
     ),
-    "payments_24h": _feature_variable("Payments in 24 hours", Unit.COUNT, "sent_day", 1),
-    "rejected_24h": _feature_variable("Rejected payments in 24 hours", Unit.COUNT, "refused_day"),
-    "same_amount_24h": _feature_variable(
+    "payments_24h": _make_feature_variable("Payments in 24 hours", Unit.COUNT, "sent_day", 1),
+    "rejected_24h": _make_feature_variable(
+        "Rejected payments in 24 hours", Unit.COUNT, "refused_day"
+    ),
+    "same_amount_24h": _make_feature_variable(
         "Payments of this amount in 24 hours",
         Unit.COUNT,
         "same_amount_day",
         1,
         RECENT_PAYMENTS_MAX + 1,
     ),
-    "amount_of_average": _feature_variable(
+    "amount_of_average": _make_feature_variable(
         "Amount as a share of the 30-day average", Unit.PERCENT, "amount_of_usual", 0, PERCENT_MAX
     ),
-    "amount_of_largest": _feature_variable(
+    "amount_of_largest": _make_feature_variable(
         "Amount as a share of the 30-day maximum",
         Unit.PERCENT,
         "amount_of_greatest",
         0,
         PERCENT_MAX,
     ),
-    "amount_of_limit": _feature_variable(
+    "amount_of_limit": _make_feature_variable(
         "Amount as a share of the per-payment limit",
         Unit.PERCENT,
         "amount_of_limit",

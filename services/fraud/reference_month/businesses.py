@@ -41,7 +41,7 @@ def add_payroll(town: SimulatedTown) -> dict[int, float]:
     return incomes
 
 
-def add_trade(town: SimulatedTown) -> None:
+def add_business_payments(town: SimulatedTown) -> None:
     """Add business payments. Call this last, because it spends the receipts recorded so far."""
     rng = town.rng
     for merchant in town.new_merchants:
@@ -59,15 +59,15 @@ def add_trade(town: SimulatedTown) -> None:
                 refund_ms = random_time(rng, day_index(time_ms) + rng.integer(1, 12), OFFICE)
                 town.pay(refund_ms, payee, payer, amount, "refund")
     for merchant, daily_minor in receipts.items():
-        _forward_receipts(town, merchant, daily_minor)
+        _add_merchant_payouts(town, merchant, daily_minor)
 
 
 def _add_merchant_launch(town: SimulatedTown, merchant: int) -> None:
     """A new merchant attracts many first-time customers."""
     rng = town.rng
     median = rng.log_normal(80, 0.8)
-    for day in rng.event_days(rng.log_normal(1.5, 0.7), town.first_day(merchant), TOTAL_DAYS):
-        amount = rng.billed_amount(rng.log_normal(median, 0.6))
+    for day in rng.draw_event_days(rng.log_normal(1.5, 0.7), town.first_day(merchant), TOTAL_DAYS):
+        amount = rng.draw_bill_amount(rng.log_normal(median, 0.6))
         town.pay(
             random_time(rng, day), rng.choice(town.residents), merchant, amount, "new_merchant"
         )
@@ -78,9 +78,9 @@ def _add_agency_payments(town: SimulatedTown, agency: int) -> None:
     rng = town.rng
     suppliers = rng.sample(town.suppliers, 5)
     commission = rng.uniform(0.02, 0.12)
-    for day in rng.event_days(rng.log_normal(0.7, 0.4), 0, TOTAL_DAYS):
+    for day in rng.draw_event_days(rng.log_normal(0.7, 0.4), 0, TOTAL_DAYS):
         time_ms = random_time(rng, day)
-        amount = rng.billed_amount(rng.log_normal(750, 1.0))
+        amount = rng.draw_bill_amount(rng.log_normal(750, 1.0))
         town.pay(time_ms, rng.choice(town.residents), agency, amount, "agency")
         net_minor = int(amount * (1 - commission))
         forward_ms = random_time_after(rng, time_ms, 150)
@@ -94,7 +94,7 @@ def _add_invoices(town: SimulatedTown, business: int) -> None:
     regular_suppliers = rng.sample(town.suppliers, rng.integer(3, 8))
     median_dollars = rng.log_normal(2600, 0.6)
     invoices_per_day = rng.log_normal(0.5, 0.5)
-    for day in rng.event_days(invoices_per_day, town.first_day(business), TOTAL_DAYS):
+    for day in rng.draw_event_days(invoices_per_day, town.first_day(business), TOTAL_DAYS):
         if rng.chance(0.86):
             payee = rng.choose_popular(regular_suppliers)
         else:  # a new supplier or a self-employed contractor
@@ -104,12 +104,12 @@ def _add_invoices(town: SimulatedTown, business: int) -> None:
             dollars = rng.uniform(8000, 9990)
             instalment_ms = random_time(rng, nearest_business_day(day + rng.integer(2, 14)), OFFICE)
             town.pay(instalment_ms, business, payee, rng.typed_amount(dollars), "invoice")
-        amount = rng.typed_amount(dollars) if rng.chance(0.45) else rng.billed_amount(dollars)
+        amount = rng.typed_amount(dollars) if rng.chance(0.45) else rng.draw_bill_amount(dollars)
         time_ms = random_time(rng, nearest_business_day(day), OFFICE)
         town.pay(time_ms, business, payee, amount, "invoice")
 
 
-def _forward_receipts(town: SimulatedTown, merchant: int, daily_minor: list[int]) -> None:
+def _add_merchant_payouts(town: SimulatedTown, merchant: int, daily_minor: list[int]) -> None:
     """A merchant pays most of its takings to suppliers and its owner at a fixed interval."""
     rng = town.rng
     payees = [*rng.sample(town.suppliers, 3), rng.choice(town.residents)]
@@ -121,4 +121,4 @@ def _forward_receipts(town: SimulatedTown, merchant: int, daily_minor: list[int]
         if dollars >= 40:
             time = random_time(rng, day, hours)
             payee = rng.choose_popular(payees)
-            town.pay(time, merchant, payee, rng.billed_amount(dollars), "forwarded_receipts")
+            town.pay(time, merchant, payee, rng.draw_bill_amount(dollars), "forwarded_receipts")

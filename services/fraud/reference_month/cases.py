@@ -51,8 +51,8 @@ class _Case:
         opened_day = day - 1 - int(rng.log_normal(25, 1.3))
         account = town.open(kind, random_time(rng, opened_day))
         if rng.chance(0.6):  # ordinary purchases make the account look established
-            for cover_day in rng.event_days(0.1, town.first_day(account), TOTAL_DAYS):
-                amount = rng.billed_amount(rng.log_normal(28, 0.9))
+            for cover_day in rng.draw_event_days(0.1, town.first_day(account), TOTAL_DAYS):
+                amount = rng.draw_bill_amount(rng.log_normal(28, 0.9))
                 time_ms = random_time(rng, cover_day)
                 shop = rng.choose_popular(town.shops)
                 town.pay(time_ms, account, shop, amount, "shop")
@@ -108,7 +108,7 @@ def _build_purchase_scam(case: _Case) -> None:
     seller = case.pick_receiving_account(start_day, business_share=0.35)
     median_dollars = rng.log_normal(120, 0.8)
     is_business = case.town.holders[seller].kind == "business"
-    round_amount = rng.billed_amount if is_business else rng.typed_amount
+    round_amount = rng.draw_bill_amount if is_business else rng.typed_amount
     latest_ms = total_minor = 0
     for victim in rng.sample(case.town.residents, rng.integer(5, 18)):
         time_ms = random_time(rng, start_day + rng.integer(0, duration_days - 1))
@@ -159,7 +159,7 @@ def _build_investment_scam(case: _Case) -> None:
                 payee = case.pick_receiving_account(day, business_share=0.7)
 
 
-def _build_impersonation(case: _Case) -> None:
+def _build_impersonation_scam(case: _Case) -> None:
     """A false invoice, or a caller posing as the bank, directs a large sum to a new payee."""
     town, rng = case.town, case.rng
     day = case.pick_start_day(days_needed=1)
@@ -168,7 +168,7 @@ def _build_impersonation(case: _Case) -> None:
         victim = rng.choice(town.employers + town.dealers)
         payee = case.pick_receiving_account(day, business_share=0.7)
         time_ms = random_time(rng, day, OFFICE)
-        amount = rng.billed_amount(rng.log_normal(11_000, 0.8))
+        amount = rng.draw_bill_amount(rng.log_normal(11_000, 0.8))
     else:
         victim = rng.choice(town.residents)
         payee = case.pick_receiving_account(day)
@@ -232,7 +232,7 @@ class _Pattern(NamedTuple):
 
 
 _PATTERNS = (
-    _Pattern("impersonation", _build_impersonation, 7, 1),
+    _Pattern("impersonation", _build_impersonation_scam, 7, 1),
     _Pattern("account_takeover", _build_account_takeover, 15, 1),
     _Pattern("dormant_takeover", _build_dormant_takeover, 6, 1),
     _Pattern("structuring", _build_structuring, 8, 3),
@@ -243,7 +243,7 @@ _PATTERNS = (
 )
 
 
-def add_fraud(town: SimulatedTown) -> None:
+def add_fraud_cases(town: SimulatedTown) -> None:
     """Add cases until they make up 0.6 % of the test month's payments."""
     legitimate_count = sum(transfer.time_ms >= TEST_START_MS for transfer in town.transfers)
     remaining_count = round(legitimate_count * FRAUD_PER_THOUSAND / (1000 - FRAUD_PER_THOUSAND))

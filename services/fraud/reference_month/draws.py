@@ -51,13 +51,13 @@ class RandomSource:
             factor *= factor
         return median * factor
 
-    def event_days(self, per_day: float, first: int, end: int) -> Iterator[int]:
+    def draw_event_days(self, per_day: float, first: int, end: int) -> Iterator[int]:
         """Yield the day of each event in `[first, end)`, for irregular events at a mean rate."""
         expected = per_day * (end - first)
         for _ in range(int(expected * self.uniform(0.7, 1.3) + self.unit())):
             yield first + int((end - first) * self.unit())
 
-    def billed_amount(self, dollars: float) -> int:
+    def draw_bill_amount(self, dollars: float) -> int:
         """Return cents as on a bill: mostly arbitrary, sometimes whole dollars or ending in 99."""
         style = self.unit()
         if style < 0.65:

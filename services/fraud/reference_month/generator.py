@@ -2,8 +2,8 @@
 
 from bisect import bisect_left
 
-from tallystick.services.fraud.reference_month.businesses import add_payroll, add_trade
-from tallystick.services.fraud.reference_month.cases import add_fraud
+from tallystick.services.fraud.reference_month.businesses import add_business_payments, add_payroll
+from tallystick.services.fraud.reference_month.cases import add_fraud_cases
 from tallystick.services.fraud.reference_month.draws import RandomSource
 from tallystick.services.fraud.reference_month.households import add_households
 from tallystick.services.fraud.reference_month.records import Account, Month, Payment
@@ -33,8 +33,8 @@ def generate_month(*, seed: int = DEFAULT_SEED, scale: float = 1.0) -> Month:
         raise ValueError(f"scale must be between {SCALE_MIN} and {SCALE_MAX}, got {scale}")
     town = SimulatedTown(RandomSource(seed), scale)
     add_households(town, add_payroll(town))
-    add_trade(town)
-    add_fraud(town)
+    add_business_payments(town)
+    add_fraud_cases(town)
     town.transfers.sort(key=lambda transfer: transfer.time_ms)
     accounts = _build_accounts(town)
     payments = _build_payments(town, accounts)

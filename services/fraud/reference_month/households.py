@@ -37,7 +37,7 @@ def add_households(town: SimulatedTown, incomes: dict[int, float]) -> None:
     for _ in range(town.count(24)):
         _add_private_sales(town)
     for account in town.rarely_used:
-        _add_rare_use(town, account)
+        _add_rarely_used_activity(town, account)
     for account in town.newcomers:
         time_ms = random_time(rng, town.first_day(account))
         amount = rng.typed_amount(rng.log_normal(900, 1.3))
@@ -59,7 +59,7 @@ def _add_bills(town: SimulatedTown, person: int, income: float) -> None:
             delay = rng.integer(1, 5) if rng.chance(0.12) else 0
             town.pay(random_time(rng, day + delay, hours), person, landlord, rent, "rent")
     for utility in rng.sample(town.utilities, rng.integer(1, 4)):
-        usual_minor = rng.billed_amount(rng.log_normal(80, 0.6))
+        usual_minor = rng.draw_bill_amount(rng.log_normal(80, 0.6))
         is_fixed = rng.chance(0.4)
         hours = rng.choice((BATCH, WAKING))
         for day in monthly_days(rng.integer(1, 28)):
@@ -76,21 +76,21 @@ def _add_shopping(town: SimulatedTown, person: int, income: float) -> None:
     hours = LATE if rng.chance(0.1) else WAKING
     basket_dollars = 18 + income / 300
     favourites = [rng.choose_popular(town.shops) for _ in range(rng.integer(3, 8))]
-    for day in rng.event_days(0.39 * activity, first_day, TOTAL_DAYS):
+    for day in rng.draw_event_days(0.39 * activity, first_day, TOTAL_DAYS):
         shop = rng.choose_popular(favourites) if rng.chance(0.85) else rng.choice(town.shops)
         time_ms = random_time(rng, day, hours)
         town.pay(
-            time_ms, person, shop, rng.billed_amount(rng.log_normal(basket_dollars, 0.9)), "shop"
+            time_ms, person, shop, rng.draw_bill_amount(rng.log_normal(basket_dollars, 0.9)), "shop"
         )
         if rng.chance(0.1):  # another stop on the same trip
-            amount = rng.billed_amount(rng.log_normal(basket_dollars, 0.9))
+            amount = rng.draw_bill_amount(rng.log_normal(basket_dollars, 0.9))
             next_stop_ms = random_time_after(rng, time_ms, median_minutes=15)
             town.pay(next_stop_ms, person, rng.choose_popular(town.shops), amount, "shop")
-    for day in rng.event_days(0.12 * activity, first_day, TOTAL_DAYS):
+    for day in rng.draw_event_days(0.12 * activity, first_day, TOTAL_DAYS):
         merchant = rng.choose_popular(town.online_merchants)
-        amount = rng.billed_amount(rng.log_normal(basket_dollars * 1.8, 1.15))
+        amount = rng.draw_bill_amount(rng.log_normal(basket_dollars * 1.8, 1.15))
         town.pay(random_time(rng, day, hours), person, merchant, amount, "online_purchase")
-    for day in rng.event_days(0.012, first_day, TOTAL_DAYS):
+    for day in rng.draw_event_days(0.012, first_day, TOTAL_DAYS):
         amount = rng.typed_amount(rng.log_normal(130, 1.1))
         seller = rng.choice(town.residents)
         town.pay(random_time(rng, day, hours), person, seller, amount, "private_sale")
@@ -101,7 +101,7 @@ def _add_services(town: SimulatedTown, person: int) -> None:
     rng = town.rng
     providers = town.dealers + town.suppliers + town.residents[-town.count(90) :]
     regular_providers = rng.sample(providers, 2)
-    for day in rng.event_days(rng.log_normal(0.085, 0.6), town.first_day(person), TOTAL_DAYS):
+    for day in rng.draw_event_days(rng.log_normal(0.085, 0.6), town.first_day(person), TOTAL_DAYS):
         provider = (
             rng.choose_popular(regular_providers) if rng.chance(0.75) else rng.choice(providers)
         )
@@ -114,23 +114,23 @@ def _add_friend_payments(town: SimulatedTown, person: int, friends: list[int]) -
     rng = town.rng
     first_day = town.first_day(person)
     activity = rng.log_normal(1.0, 0.7)
-    for day in rng.event_days(0.045 * activity, first_day, TOTAL_DAYS):
+    for day in rng.draw_event_days(0.045 * activity, first_day, TOTAL_DAYS):
         amount = rng.typed_amount(rng.log_normal(40, 1.1))
         town.pay(random_time(rng, day), person, rng.choose_popular(friends), amount, "friends")
-    for day in rng.event_days(0.015 * activity, first_day, TOTAL_DAYS):
+    for day in rng.draw_event_days(0.015 * activity, first_day, TOTAL_DAYS):
         time_ms = random_time(rng, day, LATE)
         share = rng.log_normal(30, 0.7)
         guests = rng.sample(friends, rng.integer(1, 5))
-        bill = rng.billed_amount(share * (len(guests) + 1))
+        bill = rng.draw_bill_amount(share * (len(guests) + 1))
         town.pay(time_ms, person, rng.choice(town.shops), bill, "shop")
         for guest in dict.fromkeys(guests):
             repaid_ms = random_time_after(rng, time_ms, median_minutes=90)
             town.pay(repaid_ms, guest, person, rng.typed_amount(share), "split_bill")
     # A coffee, or a share of a parking fee.
-    for day in rng.event_days(0.006, first_day, TOTAL_DAYS):
+    for day in rng.draw_event_days(0.006, first_day, TOTAL_DAYS):
         amount = rng.typed_amount(rng.log_normal(3, 0.8))
         town.pay(random_time(rng, day), person, rng.choice(friends), amount, "friends")
-    for day in rng.event_days(0.0012, first_day, TOTAL_DAYS):
+    for day in rng.draw_event_days(0.0012, first_day, TOTAL_DAYS):
         friend = rng.choice(friends)
         amount = rng.typed_amount(rng.log_normal(700, 1.0))
         if town.pay(random_time(rng, day), person, friend, amount, "loan"):
@@ -149,7 +149,7 @@ def _add_savings(town: SimulatedTown, person: int, income: float) -> int | None:
     monthly_minor = rng.typed_amount(income * rng.uniform(0.04, 0.25))
     for day in monthly_days(rng.integer(1, 28)):
         town.pay(random_time(rng, day, BATCH), person, account, monthly_minor, "savings")
-    for day in rng.event_days(0.025, 0, TOTAL_DAYS):
+    for day in rng.draw_event_days(0.025, 0, TOTAL_DAYS):
         payer, payee = rng.sample((person, account), 2)
         time_ms = random_time(rng, day)
         amount = rng.typed_amount(rng.log_normal(1200, 1.2))
@@ -167,7 +167,7 @@ def _add_savings(town: SimulatedTown, person: int, income: float) -> int | None:
 def _add_large_purchases(town: SimulatedTown, person: int, savings_account: int | None) -> None:
     """Add occasional large purchases, some of them funded from savings or by a relative."""
     rng = town.rng
-    for day in rng.event_days(0.005, town.first_day(person), TOTAL_DAYS):
+    for day in rng.draw_event_days(0.005, town.first_day(person), TOTAL_DAYS):
         seller = rng.choice(town.dealers if rng.chance(0.7) else town.residents)
         time_ms = random_time(rng, day)
         dollars = rng.log_normal(3200, 1.1)
@@ -199,7 +199,7 @@ def _add_family_support(town: SimulatedTown, person: int, income: float) -> None
 def _add_investments(town: SimulatedTown, person: int, income: float) -> None:
     rng = town.rng
     exchange = rng.choice(town.exchanges)
-    for day in rng.event_days(rng.log_normal(0.06, 0.6), 0, TOTAL_DAYS):
+    for day in rng.draw_event_days(rng.log_normal(0.06, 0.6), 0, TOTAL_DAYS):
         payer, payee = (person, exchange) if rng.chance(0.8) else (exchange, person)
         amount = rng.typed_amount(rng.log_normal(income * 0.16, 1.3))
         town.pay(random_time(rng, day), payer, payee, amount, "investment_or_remittance")
@@ -233,11 +233,11 @@ def _add_private_sales(town: SimulatedTown) -> None:
         town.pay(time, buyer, seller, rng.typed_amount(rng.log_normal(median, 0.6)), "private_sale")
 
 
-def _add_rare_use(town: SimulatedTown, account: int) -> None:
+def _add_rarely_used_activity(town: SimulatedTown, account: int) -> None:
     """Add the occasional deposits and bursts of spending of a rarely used account."""
     rng = town.rng
     relative = rng.choice(town.residents)
-    for day in rng.event_days(rng.choice((0.0, 0.006, 0.015, 0.04)), 0, TOTAL_DAYS):
+    for day in rng.draw_event_days(rng.choice((0.0, 0.006, 0.015, 0.04)), 0, TOTAL_DAYS):
         time_ms = random_time(rng, day, rng.choice((WAKING, OFFICE)))
         if rng.chance(0.3):
             deposit_minor = rng.typed_amount(rng.log_normal(300, 1.2))

@@ -34,7 +34,7 @@ class AccountHolders:
         missing = set(account_ids) - self._requested
         self._requested |= missing
         tables, connection = self._snapshot.tables, self._snapshot.connection
-        query = _select_holders(tables.accounts, tables.banks)
+        query = _build_holders_query(tables.accounts, tables.banks)
         for batch in batched(missing):
             for account, bank, serial, bank_name in connection.execute(query, {"ids": batch}).all():
                 is_shared = serial == 0 or account in self._settlement_accounts
@@ -43,7 +43,7 @@ class AccountHolders:
 
 
 @lru_cache(maxsize=4)
-def _select_holders(accounts: Table, banks: Table) -> Select[*tuple[Any, ...]]:
+def _build_holders_query(accounts: Table, banks: Table) -> Select[*tuple[Any, ...]]:
     """Build the query only once, because building it costs more than running it."""
     return (
         select(accounts.c.account, accounts.c.participant, accounts.c.serial, banks.c.name)

@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from sqlalchemy import Connection, inspect
 
-from tallystick.network.iso20022.identifier_codes import parse_typed_bic
+from tallystick.network.iso20022.identifier_codes import parse_free_form_bic
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.compliance.screening.hits import ListMatch, ScreenedParty, count_hits
@@ -12,7 +12,7 @@ from tallystick.services.books.compliance.screening.lists import (
     SILENT_MS,
     ListVersion,
     Progress,
-    list_set_digest,
+    compute_lists_digest,
     list_versions,
     load_progress,
 )
@@ -33,7 +33,7 @@ class BankStatus(NamedTuple):
 
     def describe_problem(self, now_ms: int) -> str:
         """Return why the directory is not known to be screened against the lists, or ""."""
-        if not any(version.has_names for version in self.lists):
+        if not any(version.is_name_list for version in self.lists):
             return "No list is in force. Import one with `tallystick fraud screening import`."
         if stale_lists := [version.name for version in self.lists if version.needs_import]:
             return (
@@ -42,7 +42,7 @@ class BankStatus(NamedTuple):
             )
         if self.progress is None or now_ms - self.progress.reported_ms > SILENT_MS:
             return "The fraud service is not screening. Start it with `tallystick fraud run`."
-        if self.progress.lists != list_set_digest(self.lists):
+        if self.progress.lists != compute_lists_digest(self.lists):
             return (
                 "The fraud service has not loaded these lists yet. If this persists, see its log."
             )
@@ -51,7 +51,7 @@ class BankStatus(NamedTuple):
         return ""
 
 
-def check_tables(connection: Connection) -> None:
+def require_migrated_tables(connection: Connection) -> None:
     """Raise `OperationalError` if the database has not been migrated to this release."""
     if not inspect(connection).has_table(SETTINGS.name):
         raise OperationalError(
@@ -96,7 +96,7 @@ async def search_lists(
     party = ScreenedParty(
         text,
         CUSTOMER,
-        identifiers=(parse_typed_bic(text) or compact_iban(text),),
+        identifiers=(parse_free_form_bic(text) or compact_iban(text),),
         birth_date=details.birth_date,
         party_type=details.party_type,
         country=details.country,

@@ -13,7 +13,10 @@ from typing import Final, NamedTuple
 from sqlalchemy import Connection, func, select
 
 from tallystick.services.books.compliance.screening.hits import ScreenedParty, list_uncleared_hits
-from tallystick.services.books.compliance.screening.requests import load_requests, outgoing_key
+from tallystick.services.books.compliance.screening.requests import (
+    load_requests,
+    outgoing_request_key,
+)
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.fraud.screening.account_holders import AccountHolders
 from tallystick.services.personal_data import payee_directory
@@ -66,7 +69,7 @@ def read_payment_parties(
     """Return every party that the bank associates with each of its payments."""
     holders = holders or AccountHolders(snapshot)
     connection = snapshot.connection
-    keys = [outgoing_key(payment.payer, payment.id) for payment in payments]
+    keys = [outgoing_request_key(payment.payer, payment.id) for payment in payments]
     request_parties = {
         request.key: request.parties for request in load_requests(connection, vault, keys)
     }

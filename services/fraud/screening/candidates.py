@@ -79,7 +79,7 @@ class CandidateFilter:
         edit_cost = similarity.unspaced_edit_cost(name.letter_count)
         edits_max = max(0, int((budget - SPACING_COST) / edit_cost))
         candidate_groups = [
-            self._unspaced.find_within(form, edits_max)[0] for form in name.unspaced
+            self._unspaced.find_within_edit_distance(form, edits_max)[0] for form in name.unspaced
         ]
         if name.length >= similarity.SHORT_FIELD_LENGTH:
             candidate_groups.append(self._unspaced.find_by_prefix(name.unspaced[0]))
@@ -93,10 +93,12 @@ class CandidateFilter:
 
         A slot is one word of one listed name. The result has one column per listed name.
         """
-        partners = [group for group in self._words.find_partners(name, budget) if len(group.slots)]
+        partners = [
+            group for group in self._words.find_pairable_words(name, budget) if len(group.slots)
+        ]
         partner_slots = np.concatenate([np.empty(0, np.intp), *(group.slots for group in partners)])
-        slots, slot_indexes = _renumber(partner_slots, len(self._owners))
-        name_numbers, name_indexes = _renumber(self._owners[slots], self._name_count)
+        slots, slot_indexes = _build_dense_index(partner_slots, len(self._owners))
+        name_numbers, name_indexes = _build_dense_index(self._owners[slots], self._name_count)
         columns = name_indexes[self._owners[slots]]
         screened_costs = np.full((len(name.words), len(name_numbers)), UNRELATED_WORD_COST)
         slot_costs = np.full(len(slots), UNRELATED_WORD_COST)
@@ -159,7 +161,7 @@ def _leftover_word_cost(word: Word, occurrences: int) -> float:
     return similarity.unpaired_word_cost(word, is_repeated=occurrences > 1)
 
 
-def _renumber(numbers: Indexes, limit: int) -> tuple[Indexes, Indexes]:
+def _build_dense_index(numbers: Indexes, limit: int) -> tuple[Indexes, Indexes]:
     """Return the distinct numbers, and a table from each of them to its index among them."""
     is_present = np.zeros(limit, bool)
     indexes = np.empty(limit, np.intp)

@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.app.reader import open_reader
+from tallystick.services.books.app.reader import open_books_reader
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud.config import FraudConfig
@@ -22,7 +22,7 @@ async def open_screener(config: FraudConfig, books: Books) -> AsyncIterator[Scre
     async with AsyncExitStack() as stack:
         if settings.replica:
             # A replica may lack the latest names, and their payment would then be attested clear.
-            books = open_reader(replace(settings, replica=""), config.books)
+            books = open_books_reader(replace(settings, replica=""), config.books)
             stack.push_async_callback(books.database.close)
         vault = open_vault(settings, config.books)
         stack.callback(vault.close)

@@ -74,8 +74,8 @@ def read_coverage(snapshot: ReadSnapshot, bank: int) -> Coverage:
             for tier in screened_tiers
             if all(row.if_missing < HOLD for row in rules[asset, tier])
         ]
-        without_rule += _label_tiers(asset, unscreened_tiers)
-        fail_open += _label_tiers(asset, fail_open_tiers)
+        without_rule += _format_tier_labels(asset, unscreened_tiers)
+        fail_open += _format_tier_labels(asset, fail_open_tiers)
     attester = get_bank_role_holders(snapshot, viewer, bank).get(ATTESTER)
     return Coverage(attester.account if attester else None, without_rule, fail_open)
 
@@ -91,7 +91,7 @@ async def describe_coverage_gaps(books: Books, bank: int) -> list[str]:
     return coverage.describe_gaps()
 
 
-def _label_tiers(asset: str, tiers: Iterable[int]) -> list[str]:
+def _format_tier_labels(asset: str, tiers: Iterable[int]) -> list[str]:
     numbers = list(map(str, tiers))
     if len(numbers) == len(TIERS):
         return [asset]

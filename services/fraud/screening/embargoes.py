@@ -50,7 +50,7 @@ def replace_embargoes(
 def read_embargoes(connection: Connection, bank: int) -> list[str]:
     """Return the codes of a bank's embargoed countries."""
     for version in list_versions(connection, bank):
-        if not version.has_names and (content := load_list_content(connection, version)):
+        if not version.is_name_list and (content := load_list_content(connection, version)):
             return [entry.id for entry in decode_entries(version.name, content, version.digest)]
     return []
 

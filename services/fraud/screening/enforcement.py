@@ -32,11 +32,14 @@ from tallystick.services.books.compliance.cases.pending_payments import (
 )
 from tallystick.services.books.compliance.restrictions.customers import find_customer
 from tallystick.services.books.compliance.screening.hits import BlockedPayment, Hit, HitState
-from tallystick.services.books.compliance.screening.requests import extend_request, outgoing_key
+from tallystick.services.books.compliance.screening.requests import (
+    extend_request_expiry,
+    outgoing_request_key,
+)
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.controls import find_binding_orders_position
-from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
@@ -102,20 +105,20 @@ class HitEnforcement:
 
     async def run_round(self) -> bool:
         """Do one step of each task, and return whether more work is waiting."""
-        if not await self._books.run_query(_may_have_work):
+        if not await self._books.run_query(_has_enforcement_work):
             self._applied.clear()
             return False
         if (bank := await self._books.run_query(self._find_bank)) is None:
             return False
         has_more = await self._rescreen_payments(bank)
         try:
-            return await self._update_payments(bank) or has_more
+            return await self._enforce_payment_hits(bank) or has_more
         finally:  # A payment that cannot be updated must not delay a freeze.
             await self._update_freezes(bank)
 
     def _find_bank(self, snapshot: ReadSnapshot) -> int | None:
         """Return the bank whose attester this is, or None if the ledger gives it no such role."""
-        party = parties_by_account(snapshot, [self._account]).get(self._account)
+        party = load_parties_by_account(snapshot, [self._account]).get(self._account)
         if party is None or (bank := party.participant) is None:
             return None
         if find_binding_orders_position(snapshot.connection, snapshot.tables) is None:
@@ -135,13 +138,13 @@ class HitEnforcement:
         )
         if not payments:
             return False
-        findings = await self._match_payments(bank, lists, payments)
+        findings = await self._find_sanctions_matches(bank, lists, payments)
 
         def write_findings(connection: Connection) -> None:
             record_findings(connection, self._vault, findings, self._clock_ms())
             for payment in payments:
-                extend_request(
-                    connection, outgoing_key(payment.payer, payment.id), payment.until_ms
+                extend_request_expiry(
+                    connection, outgoing_request_key(payment.payer, payment.id), payment.until_ms
                 )
 
         if findings:
@@ -151,7 +154,7 @@ class HitEnforcement:
         self._screened_position = payments[-1].position
         return len(payments) == BATCH_SIZE
 
-    async def _match_payments(
+    async def _find_sanctions_matches(
         self, bank: int, lists: LoadedLists, payments: Sequence[BankPayment]
     ) -> list[Finding]:
         """Return a finding for each party to these payments that matches a sanctions list."""
@@ -167,16 +170,16 @@ class HitEnforcement:
                 payment.amount_minor,
                 self._clock_ms(),
             )
-            for party in lists.expand_text(payment_parties):
+            for party in lists.expand_free_text_parties(payment_parties):
                 await lists.prefetch_matches(party)
                 if matches := lists.find_matches(party):
                     findings.append(Finding(bank, party, matches, payment.payer, blocked_payment))
         return findings
 
-    async def _update_payments(self, bank: int) -> bool:
+    async def _enforce_payment_hits(self, bank: int) -> bool:
         """Pause, resume or end a batch of payments with hits. Return whether more are due."""
         hits = await self._books.run_query(find_pending_hits, bank)
-        actions = {digest: _choose_action(states.values()) for digest, states in hits.items()}
+        actions = {digest: _choose_pause_action(states.values()) for digest, states in hits.items()}
         self._applied = {
             digest: action
             for digest, action in self._applied.items()
@@ -201,14 +204,19 @@ class HitEnforcement:
             payment for payment in payments if actions[payment.digest] is PauseAction.END
         ]
         if amount_blocks := [
-            block for payment in ending_payments for block in self._build_blocks(payment)
+            block
+            for payment in ending_payments
+            for block in self._build_amount_restrictions(payment)
         ]:
             _require_accepted(
                 await self._submit(amount_blocks),
                 harmless=(RejectReason.NOT_PERMITTED, RejectReason.TOO_MANY_RESTRICTIONS),
             )
         reasons = await self._submit(
-            [self._build_pause(payment, actions[payment.digest]) for payment in payments]
+            [
+                self._build_pause_attestation(payment, actions[payment.digest])
+                for payment in payments
+            ]
         )
         for payment, reason in zip(payments, reasons, strict=True):
             if reason in (None, RejectReason.NOT_PENDING):
@@ -266,14 +274,14 @@ class HitEnforcement:
             for hit in freezes.list_due_freezes(snapshot.connection, self._vault, bank)
         ]
 
-    def _build_pause(self, payment: BankPayment, action: PauseAction) -> Attest:
+    def _build_pause_attestation(self, payment: BankPayment, action: PauseAction) -> Attest:
         basis, payer = payment.digest, ZERO
         if payment.is_instruction:
             basis = payment.id
             payer = payment.payer.rjust(len(ZERO), b"\0")
         return Attest(*self._build_envelope(payer), int(Subject.PAUSE), int(action), basis)
 
-    def _build_blocks(self, payment: BankPayment) -> list[Restrict]:
+    def _build_amount_restrictions(self, payment: BankPayment) -> list[Restrict]:
         """Return what blocks a held payment's amounts, as a hit does when it declines a payment."""
         if payment.state is not PendingState.REVIEW:
             return []
@@ -296,17 +304,17 @@ class HitEnforcement:
         )
 
 
-def _may_have_work(snapshot: ReadSnapshot) -> bool:
+def _has_enforcement_work(snapshot: ReadSnapshot) -> bool:
     """Return whether any bank has a pending payment or a due freeze."""
-    return bool(snapshot.connection.scalar(_select_any_work(snapshot.tables.waits)))
+    return bool(snapshot.connection.scalar(_build_pending_work_query(snapshot.tables.waits)))
 
 
 @lru_cache(maxsize=2)
-def _select_any_work(waits: Table) -> Select[Any]:
+def _build_pending_work_query(waits: Table) -> Select[Any]:
     return select(exists().where(waits.c.ended.is_(None)) | exists().where(freezes.IS_DUE))
 
 
-def _choose_action(states: Collection[HitState]) -> PauseAction:
+def _choose_pause_action(states: Collection[HitState]) -> PauseAction:
     if "confirmed" in states:
         return PauseAction.END
     return PauseAction.PAUSE if "open" in states else PauseAction.RESUME

@@ -56,7 +56,7 @@ class Evaluation(NamedTuple):
 _Scored = Sequence[tuple[float, bool]]
 
 
-def read_pairs(path: Path) -> list[Pair]:
+def read_labelled_name_pairs(path: Path) -> list[Pair]:
     """Read a CSV file with the columns name1, name2 and is_match. Raise `InvalidListFile` if a row
     is malformed, or if there are too few pairs to cross-validate.
     """

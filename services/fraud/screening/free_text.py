@@ -43,13 +43,15 @@ class PhraseFinder:
         words = []
         keys_by_word = []
         for word in _WORD.finditer(text):
-            if keys := _significant_keys(word.group()):
+            if keys := _significant_phonetic_keys(word.group()):
                 words.append(word)
                 keys_by_word.append(keys)
         phrases = []
         covered_until = 0
         for start, word in enumerate(words):
-            end = start + self._measure_phrase(keys_by_word[start : start + PHRASE_WORDS_MAX])
+            end = start + self._longest_phrase_length(
+                keys_by_word[start : start + PHRASE_WORDS_MAX]
+            )
             if end > max(start, covered_until):
                 phrases.append(text[word.start() : words[end - 1].end()])
                 covered_until = end
@@ -63,7 +65,7 @@ class PhraseFinder:
         return word in self._single_words or (len(word) >= BIC8 and identifier in self._identifiers)
 
     def _add_name(self, name: str, entry: ListEntry) -> None:
-        keys = _significant_keys(name)
+        keys = _significant_phonetic_keys(name)
         if len(keys) > 1:
             # A person's middle names are often left out.
             required = max(2, (len(keys) + 1) // 2) if entry.kind == "person" else len(keys)
@@ -75,7 +77,7 @@ class PhraseFinder:
             if len(words) == 1 and len(words[0].text) >= SINGLE_WORD_LETTERS_MIN:
                 self._single_words.add(words[0].text.upper())
 
-    def _measure_phrase(self, keys_by_word: Sequence[frozenset[str]]) -> int:
+    def _longest_phrase_length(self, keys_by_word: Sequence[frozenset[str]]) -> int:
         """Return the length of the longest phrase that starts at the first word, or 0."""
         candidates: set[int] = set()
         seen_keys: set[str] = set()
@@ -97,7 +99,7 @@ class PhraseFinder:
         return length
 
 
-def _significant_keys(text: str) -> frozenset[str]:
+def _significant_phonetic_keys(text: str) -> frozenset[str]:
     """Return the phonetic keys of the words, without particles, initials, titles or legal forms."""
     return frozenset(
         word.sound

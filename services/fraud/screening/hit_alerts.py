@@ -54,7 +54,7 @@ def read_finding_state(connection: Connection, vault: Vault, finding: Finding) -
     """Return "confirmed" if a reviewer has confirmed one of a finding's matches, "cleared" if all
     of them are cleared, and otherwise "open".
     """
-    uncleared, unreviewed = _read_review_state(connection, vault, finding)
+    uncleared, unreviewed = _find_hits_and_new_matches(connection, vault, finding)
     if any(hit.state == "confirmed" for hit in uncleared):
         return "confirmed"
     return "open" if uncleared or unreviewed else "cleared"
@@ -70,7 +70,7 @@ def record_findings(
     """
     new_hit_count = 0
     for finding in findings:
-        uncleared_hits, new_matches = _read_review_state(connection, vault, finding)
+        uncleared_hits, new_matches = _find_hits_and_new_matches(connection, vault, finding)
         for hit in uncleared_hits:
             if hit.party.account is None and finding.party.account is not None:
                 link_account(connection, vault, hit, finding.party.account)
@@ -90,7 +90,7 @@ def record_findings(
     return new_hit_count
 
 
-def _read_review_state(
+def _find_hits_and_new_matches(
     connection: Connection, vault: Vault, finding: Finding
 ) -> tuple[list[Hit], list[ListMatch]]:
     """Return the open or confirmed hits that cover the matches, and the matches without a hit."""

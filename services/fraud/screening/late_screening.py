@@ -40,17 +40,19 @@ async def screen_ordered_payments(screener: Screener, payments: Sequence[Observe
     await screener.load_changed_lists()
     for bank in {payment.bank for payment in accepted}:
         positions = {payment.position for payment in accepted if payment.bank == bank}
-        await _screen_positions(screener, bank, positions)
+        await _screen_payments_at_positions(screener, bank, positions)
 
 
 async def screen_earlier_payments(screener: Screener, bank: int, account: bytes) -> None:
     """Screen the bank's latest payments from or to an account that settled without a result."""
-    await _screen_positions(
+    await _screen_payments_at_positions(
         screener, bank, await screener.books.run_query(_find_settled_positions, bank, account)
     )
 
 
-async def _screen_positions(screener: Screener, bank: int, positions: Collection[int]) -> None:
+async def _screen_payments_at_positions(
+    screener: Screener, bank: int, positions: Collection[int]
+) -> None:
     """Screen ordered payments, and record the findings for those that had no screening result."""
     lists = screener.lists.get(bank)
     if lists is None or not positions:
@@ -68,7 +70,7 @@ async def _screen_positions(screener: Screener, bank: int, positions: Collection
     )
     findings = []
     for position, payment, payment_parties in zip(legs, payments, all_parties, strict=True):
-        for party in lists.expand_text(payment_parties.parties):
+        for party in lists.expand_free_text_parties(payment_parties.parties):
             await lists.prefetch_matches(party)
             if matches := lists.find_matches(party):
                 findings.append(

@@ -23,7 +23,7 @@ from tallystick.services.books.database.store.access_log import (
     OPERATOR_AUTHOR,
     Access,
     AccessAction,
-    append_access,
+    append_access_log_entry,
 )
 from tallystick.services.fraud.screening import ofac
 from tallystick.services.fraud.screening.entries import SanctionsList, encode_entries
@@ -85,7 +85,7 @@ def import_list(
         (version for version in list_versions(connection, bank) if version.name == name), None
     )
     if current_version is not None and not force:
-        problem = _find_regression(current_version, sanctions_list)
+        problem = _describe_list_regression(current_version, sanctions_list)
         if problem:
             raise OperationalError(
                 f"{problem}. Download it again, or pass --force if this is intended"
@@ -110,12 +110,12 @@ def _log_change(
     connection: Connection, bank: int, now_ms: int, change: str, digest: bytes = b""
 ) -> None:
     subject = f"sanctions list {change}"
-    append_access(
+    append_access_log_entry(
         connection, Access(bank, now_ms, OPERATOR_AUTHOR, AccessAction.CHANGE, subject, digest)
     )
 
 
-def _find_regression(current: ListVersion, new: SanctionsList) -> str:
+def _describe_list_regression(current: ListVersion, new: SanctionsList) -> str:
     if new.published and new.published < current.published:
         return f"this list is dated {new.published}, but the one in force {current.published}"
     for label, before, after in (

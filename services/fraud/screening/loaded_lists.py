@@ -19,7 +19,7 @@ from tallystick.services.books.compliance.screening.hits import (
 from tallystick.services.books.compliance.screening.lists import (
     EMBARGO_LIST,
     ListVersion,
-    list_set_digest,
+    compute_lists_digest,
     load_list_content,
 )
 from tallystick.services.books.database.connections import Database
@@ -68,12 +68,12 @@ class LoadedLists:
         a name without a match may still be listed.
         """
         return (
-            self.digest == list_set_digest(in_force)
-            and any(version.has_names for version in in_force)
+            self.digest == compute_lists_digest(in_force)
+            and any(version.is_name_list for version in in_force)
             and not any(version.needs_import for version in in_force)
         )
 
-    def expand_text(self, parties: Iterable[ScreenedParty]) -> list[ScreenedParty]:
+    def expand_free_text_parties(self, parties: Iterable[ScreenedParty]) -> list[ScreenedParty]:
         """Return the parties, with a message's free text replaced by the names that it may have."""
         expanded = []
         for party in parties:
@@ -142,7 +142,7 @@ async def load_lists(
             if content is None:
                 raise OperationalError(f"the list {version.name} was replaced while it was loading")
             lists[version.name] = decode_entries(version.name, content, version.digest)
-        return LoadedLists(lists, list_set_digest(versions), threshold)
+        return LoadedLists(lists, compute_lists_digest(versions), threshold)
 
     return await asyncio.to_thread(build_index, await database.read(read_contents))
 

@@ -35,7 +35,7 @@ class ScreeningStatus:
             labels=["bank", "list"],
         )
         for version in self.lists:
-            if not version.has_names:
+            if not version.is_name_list:
                 continue
             age.add_metric([str(version.bank), version.name], version.age_ms(unix_ms()) / 1_000)
             entries.add_metric([str(version.bank), version.name], version.entries)

@@ -12,7 +12,11 @@ from typing import Final, NamedTuple
 from tallystick.services.fraud.screening.candidates import CandidateFilter
 from tallystick.services.fraud.screening.entries import BIC8, ListEntry
 from tallystick.services.fraud.screening.identifiers import compact_identifier, list_lookup_keys
-from tallystick.services.fraud.screening.namesakes import NO_DETAILS, PartyDetails, compare_details
+from tallystick.services.fraud.screening.namesakes import (
+    NO_DETAILS,
+    PartyDetails,
+    find_conflicting_details,
+)
 from tallystick.services.fraud.screening.normalization import Name, Word, normalize_name, parse_word
 from tallystick.services.fraud.screening.similarity import Difference, compare_names
 
@@ -121,7 +125,7 @@ def _match_name(
         score -= WEAK_ALIAS_PENALTY
         differences += (Difference("weak alias", "", candidate.text, WEAK_ALIAS_PENALTY),)
     if score >= threshold and details != NO_DETAILS:
-        contradictions = tuple(compare_details(details, candidate.entry))
+        contradictions = tuple(find_conflicting_details(details, candidate.entry))
         score -= round(sum(difference.points for difference in contradictions))
         differences += contradictions
     if score < threshold:

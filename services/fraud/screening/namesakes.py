@@ -51,7 +51,7 @@ def parse_details(party_type: str, birth_date: str, country: str) -> PartyDetail
     return PartyDetails(*values)
 
 
-def compare_details(details: PartyDetails, entry: ListEntry) -> Iterator[Difference]:
+def find_conflicting_details(details: PartyDetails, entry: ListEntry) -> Iterator[Difference]:
     """Yield the facts in which a party contradicts a list entry."""
     party_type = details.party_type or (PERSON if details.birth_date else "")
     if party_type and entry.kind not in (party_type, "other") and not entry.may_be_person:

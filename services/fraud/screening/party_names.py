@@ -11,7 +11,10 @@ from sqlalchemy import Connection
 
 from tallystick.services.books.compliance.screening import requests as screening_requests
 from tallystick.services.books.compliance.screening.hits import ScreenedParty
-from tallystick.services.books.compliance.screening.requests import ScreeningRequest, outgoing_key
+from tallystick.services.books.compliance.screening.requests import (
+    ScreeningRequest,
+    outgoing_request_key,
+)
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.fraud.screening.account_holders import AccountHolder, AccountHolders
 from tallystick.services.fraud.screening.bank_parties import (
@@ -136,5 +139,5 @@ def _build_request(
 ) -> ScreeningRequest | None:
     if not until_ms or party.account is None:
         return None
-    key = outgoing_key(payment.payer, payment.id)
+    key = outgoing_request_key(payment.payer, payment.id)
     return ScreeningRequest(key, payment.bank, payment.payer, None, until_ms, (), (party,))

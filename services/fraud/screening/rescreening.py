@@ -234,7 +234,7 @@ async def _match_parties(
     bank: int, lists: LoadedLists, parties: Iterable[ScreenedParty]
 ) -> list[Finding]:
     findings = []
-    expanded = lists.expand_text(parties)
+    expanded = lists.expand_free_text_parties(parties)
     await lists.prefetch_matches(*expanded)
     for party in expanded:
         if matches := lists.find_matches(party):

@@ -19,7 +19,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.compliance.screening.hits import BlockedPayment, HitState
 from tallystick.services.books.compliance.screening.lists import (
     ListVersion,
-    list_set_digest,
+    compute_lists_digest,
     list_versions,
 )
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
@@ -134,7 +134,7 @@ class Screener:
                 errors.append(
                     f"bank {bank}: import {', '.join(stale_lists)} again after the restore"
                 )
-            digest = list_set_digest(versions)
+            digest = compute_lists_digest(versions)
             if bank in self.lists and self.lists[bank].digest == digest:
                 continue
             identical_lists = next(
@@ -264,7 +264,7 @@ class Screener:
             )
             findings += [
                 Finding(bank, party, matches, payment.payer, blocked_payment)
-                for party in lists.expand_text(payment_parties.parties)
+                for party in lists.expand_free_text_parties(payment_parties.parties)
                 if (matches := lists.find_matches(party))
             ]
             if not payment_parties.is_complete:

@@ -92,7 +92,7 @@ def compare_names(screened: Name, listed: Name) -> Similarity:
     if not alignments:
         return Similarity(0, ())
     differences = min(alignments, key=_sum_points)
-    if differences and screened.is_chinese and _is_other_chinese_name(listed, differences):
+    if differences and screened.is_chinese and _is_different_chinese_name(listed, differences):
         differences.append(Difference("other Chinese name", "", "", OTHER_SYLLABLES_COST))
     score = max(0, round(100 - _sum_points(differences)))
     return Similarity(score, tuple(differences))
@@ -153,7 +153,7 @@ def _compare_without_spaces(screened: Name, listed: Name) -> Iterator[Difference
             yield Difference("cut short", screened_text, listed_text, points)
 
 
-def _is_other_chinese_name(listed: Name, differences: list[Difference]) -> bool:
+def _is_different_chinese_name(listed: Name, differences: list[Difference]) -> bool:
     """Return whether these differences rule out a Chinese name, whose words are short and common.
 
     Another Chinese name may differ only in spacing, or by a typo in a given name of two syllables.
@@ -206,7 +206,7 @@ def _explain_pairs(screened: Name, listed: Name, pairs: list[WordPair]) -> list[
     )
     has_same_words = is_complete and all(pair.kind in _SAME_WORD_KINDS for pair in pairs)
     if is_complete and _sum_points(additions) > (BRANCH_COST if shared_words else 0):
-        branch = _find_branch(
+        branch = _find_branch_suffix(
             screened, pairs, added_positions, has_distinctive_word=bool(shared_words)
         )
         if branch:
@@ -217,10 +217,12 @@ def _explain_pairs(screened: Name, listed: Name, pairs: list[WordPair]) -> list[
     )
     if not shared_words and (has_added_word or not has_same_words):
         differences.append(Difference("no distinctive word in common", "", "", WEAK_OVERLAP_COST))
-    return differences + omissions + additions + _explain_only_word(screened, listed, pairs)
+    return differences + omissions + additions + _explain_single_word_match(screened, listed, pairs)
 
 
-def _explain_only_word(screened: Name, listed: Name, pairs: list[WordPair]) -> list[Difference]:
+def _explain_single_word_match(
+    screened: Name, listed: Name, pairs: list[WordPair]
+) -> list[Difference]:
     if len(pairs) == 1 and pairs[0].kind == "spelling":
         word, other = screened.words[pairs[0].screened[0]], listed.words[pairs[0].listed[0]]
         if len(other.text) <= ONLY_WORD_LETTERS_MAX and _is_unlikely_typo(word, other):
@@ -287,7 +289,7 @@ def _unpaired_word_costs(
     return [(word.text, scale * cost) for word, cost in zip(unpaired, costs, strict=True)]
 
 
-def _find_branch(
+def _find_branch_suffix(
     screened: Name, pairs: list[WordPair], added_positions: list[int], *, has_distinctive_word: bool
 ) -> Difference | None:
     """Return the added words as one difference if they follow the listed name like a branch.

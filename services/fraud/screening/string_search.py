@@ -32,7 +32,7 @@ class StringSearch:
         self._strings = np.array(strings, object)[self._order]
         self._masks = _build_letter_masks(self._strings.tolist(), self._lengths)
 
-    def find_within(self, query: str, edits_max: int) -> tuple[Indexes, Indexes]:
+    def find_within_edit_distance(self, query: str, edits_max: int) -> tuple[Indexes, Indexes]:
         """Return the indexes of the strings that at most `edits_max` insertions, deletions,
         substitutions or transpositions turn into the query, and their distances.
         """
@@ -71,12 +71,12 @@ class Postings:
         """Return the places of the strings that start with `prefix`."""
         return self._find_range(prefix, prefix + chr(sys.maxunicode))
 
-    def find_within(self, query: str, edits_max: int) -> tuple[Indexes, Indexes]:
+    def find_within_edit_distance(self, query: str, edits_max: int) -> tuple[Indexes, Indexes]:
         """Return the places of the strings within this edit distance, and their distances."""
         if not edits_max:
             places = self.find_equal(query)
             return places, np.zeros_like(places)
-        indexes, distances = self._search.find_within(query, edits_max)
+        indexes, distances = self._search.find_within_edit_distance(query, edits_max)
         if not len(indexes):
             return indexes, distances
         counts = self._counts[indexes]

@@ -63,17 +63,19 @@ class WordIndex:
         self._joins = Postings(joins)
         self._lengths = np.array(lengths, np.intp)
 
-    def find_partners(self, name: Name, budget: float) -> Iterator[PairCandidates]:
+    def find_pairable_words(self, name: Name, budget: float) -> Iterator[PairCandidates]:
         """Yield the listed words that may pair with a word of `name` for at most `budget` points.
         Pairs of unrelated words and pairs of particles are left out.
         """
         for position, word in enumerate(name.words):
             if word.text in PARTICLES:
                 continue
-            yield PairCandidates(position, *self._find_spellings(word, name.letter_count, budget))
-            yield from self._find_short_forms(word, position)
+            yield PairCandidates(
+                position, *self._find_similar_spellings(word, name.letter_count, budget)
+            )
+            yield from self._find_abbreviation_matches(word, position)
             edits_max = 1 if len(word.sound) >= word_pairs.INEXACT_JOIN_LETTERS_MIN else 0
-            slots, edits = self._joins.find_within(word.sound, edits_max)
+            slots, edits = self._joins.find_within_edit_distance(word.sound, edits_max)
             yield PairCandidates(position, slots, _joined_word_cost(edits))
         if name.length >= word_pairs.FULL_FIELD_LENGTH and len(name.words[-1].text) > 1:
             # The name fills its field, so its last word may have been cut short.
@@ -81,11 +83,11 @@ class WordIndex:
             yield PairCandidates(len(name.words) - 1, slots, word_pairs.CUT_WORD_COST)
         for sound, positions in word_pairs.list_joinable_words(name):
             edits_max = 1 if len(sound) + 1 >= word_pairs.INEXACT_JOIN_LETTERS_MIN else 0
-            slots, edits = self._sounds.find_within(sound, edits_max)
+            slots, edits = self._sounds.find_within_edit_distance(sound, edits_max)
             costs = _joined_word_cost(edits)
             yield from (PairCandidates(position, slots, costs) for position in positions)
 
-    def _find_spellings(
+    def _find_similar_spellings(
         self, word: Word, letter_count: int, budget: float
     ) -> tuple[Indexes, Costs]:
         """Return the slots of the words that are spelled or sound alike, and their costs."""
@@ -95,8 +97,8 @@ class WordIndex:
             edits * word_pairs.compute_edit_cost(length + edits, letter_count) <= budget
             for edits in range(1, length // 2 + 1)
         )
-        text_slots, text_edits = self._texts.find_within(word.text, edits_max)
-        sound_slots, distances = self._sounds.find_within(
+        text_slots, text_edits = self._texts.find_within_edit_distance(word.text, edits_max)
+        sound_slots, distances = self._sounds.find_within_edit_distance(
             word.sound, word_pairs.max_phonetic_distance(word)
         )
         consonant_slots = self._consonants.find_equal(word_pairs.strip_vowels(word.sound))
@@ -112,7 +114,7 @@ class WordIndex:
         is_possible = (costs <= budget) & (2 * edits <= np.minimum(lengths, length))
         return slots[is_possible], costs[is_possible]
 
-    def _find_short_forms(self, word: Word, position: int) -> Iterator[PairCandidates]:
+    def _find_abbreviation_matches(self, word: Word, position: int) -> Iterator[PairCandidates]:
         """Yield the words that this one abbreviates, and those that abbreviate it."""
         texts, text = self._texts, word.text
         initials = texts.find_by_prefix(text) if len(text) == 1 else texts.find_equal(text[0])

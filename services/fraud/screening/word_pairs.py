@@ -72,11 +72,11 @@ def list_pairings(screened: Name, listed: Name) -> Iterator[list[WordPair]]:
     yield _select_disjoint(pairs)
     joins = [
         WordPair(points, "spacing", positions, (position,))
-        for points, positions, position in _find_joins(screened, listed, letter_count)
+        for points, positions, position in _find_joined_words(screened, listed, letter_count)
     ]
     joins += [
         WordPair(points, "spacing", (position,), positions)
-        for points, positions, position in _find_joins(listed, screened, letter_count)
+        for points, positions, position in _find_joined_words(listed, screened, letter_count)
     ]
     if joins:
         joins.sort(key=lambda join: (join.points, -len(join.screened + join.listed)))
@@ -125,7 +125,7 @@ def _select_disjoint(pairs: list[WordPair]) -> list[WordPair]:
     return selected
 
 
-def _find_joins(
+def _find_joined_words(
     name: Name, other_name: Name, letter_count: int
 ) -> Iterator[tuple[float, tuple[int, ...], int]]:
     """Yield the cost and the positions of words that the other name writes as one word."""

@@ -140,7 +140,7 @@ def _generate_windfall(rng: Random, population: Population, time_ms: int) -> Pay
     yield PaymentAttempt(time_ms, person.account, payee, amount * rng.randint(40, 100) // 100)
 
 
-def _generate_collection(rng: Random, population: Population, time_ms: int) -> Payments:
+def _generate_fundraiser(rng: Random, population: Population, time_ms: int) -> Payments:
     """Yield a collection for a gift, a trip or a charity, which the organizer then spends."""
     organizer = random_resident(rng, population)
     median = random_amount_near(rng, 45_00, 0.9)
@@ -230,7 +230,7 @@ _EVENTS: Final[tuple[tuple[Callable[[Random, Population, int], Payments], float]
     (_generate_used_car_sale, 0.0004),
     (_generate_renovation, 0.001),
     (_generate_windfall, 0.0006),
-    (_generate_collection, 0.0005),
+    (_generate_fundraiser, 0.0005),
     (_generate_shared_costs, 0.0008),
     (_generate_family_loan, 0.0008),
     (_generate_new_supplier, 0.004),

@@ -30,7 +30,7 @@ def generate_romance_scam(rng: Random, town: Population, time_ms: int) -> Paymen
     """Generate a victim's payments to one account over weeks, in amounts that tend to grow."""
     victim = random_resident(rng, town)
     scammer = _pick_mule(rng, town)
-    exit_accounts = _pick_exit_accounts(rng, town)
+    exit_accounts = _pick_cash_out_accounts(rng, town)
     typical_amount = float(random_amount_near(rng, 250_00))
     growth = rng.uniform(1.05, 1.7)
     for _ in range(rng.randint(4, 10)):
@@ -48,7 +48,7 @@ def generate_investment_scam(rng: Random, town: Population, begin_ms: int) -> Pa
         if rng.random() < 0.6
         else _pick_mule(rng, town)
     )
-    exit_accounts = _pick_exit_accounts(rng, town)
+    exit_accounts = _pick_cash_out_accounts(rng, town)
     for _ in range(rng.randint(1, 4)):
         victim = random_resident(rng, town)
         time_ms = begin_ms + rng.randrange(10 * DAY_MS)
@@ -65,7 +65,7 @@ def generate_investment_scam(rng: Random, town: Population, begin_ms: int) -> Pa
 def generate_structuring(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a large sum that moves in parts below the legal threshold, over hours or days."""
     payers = [_pick_mule(rng, town) for _ in range(rng.choice((1, 1, 1, 3)))]
-    payees = [_pick_exit_account(rng, town) for _ in range(rng.choice((1, 1, 2, 4)))]
+    payees = [_pick_cash_out_account(rng, town) for _ in range(rng.choice((1, 1, 2, 4)))]
     if rng.random() < 0.2:
         payers = [random_business(rng, town)]
     lowest_percent = rng.choice((70, 80, 90, 95))
@@ -79,7 +79,7 @@ def generate_structuring(rng: Random, town: Population, time_ms: int) -> Payment
 def generate_slow_mule(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a mule that collects from strangers over days and forwards the money in batches."""
     mule = _pick_mule(rng, town)
-    exit_accounts = _pick_exit_accounts(rng, town)
+    exit_accounts = _pick_cash_out_accounts(rng, town)
     collected_minor = 0
     typical_amount = random_amount_near(rng, 500_00, 1.0)
     gap_ms = rng.choice((3 * HOUR_MS, DAY_MS, 2 * DAY_MS))
@@ -100,7 +100,7 @@ def generate_layering(rng: Random, town: Population, time_ms: int) -> Payments:
     )
     amount = random_amount_near(rng, 6_000_00, 0.8)
     for _ in range(rng.randint(3, 6)):
-        payee = _pick_exit_account(rng, town)
+        payee = _pick_cash_out_account(rng, town)
         yield PaymentAttempt(time_ms, holder, payee, amount)
         holder = payee
         amount = amount * rng.randint(88, 99) // 100
@@ -111,7 +111,7 @@ def generate_drained_account(rng: Random, town: Population, time_ms: int) -> Pay
     """Generate a few large payments to one or two mules, by an intruder or a deceived customer."""
     victim = random_business(rng, town) if rng.random() < 0.1 else random_resident(rng, town)
     mules = [_pick_mule(rng, town) for _ in range(rng.randint(1, 2))]
-    exit_accounts = _pick_exit_accounts(rng, town)
+    exit_accounts = _pick_cash_out_accounts(rng, town)
     typical_amount = random_amount_near(rng, 2_000_00)
     if rng.random() < 0.3:  # a small trial payment
         yield PaymentAttempt(time_ms, victim, mules[0], random_amount_near(rng, 3_00))
@@ -126,7 +126,7 @@ def generate_drained_account(rng: Random, town: Population, time_ms: int) -> Pay
 def generate_false_invoice(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a business's payments to an impostor, who disperses them."""
     victim = random_business(rng, town)
-    exit_accounts = _pick_exit_accounts(rng, town)
+    exit_accounts = _pick_cash_out_accounts(rng, town)
     impostor = (
         random_external_account(rng, town, "business")
         if rng.random() < 0.5
@@ -142,7 +142,7 @@ def generate_false_invoice(rng: Random, town: Population, time_ms: int) -> Payme
 def generate_reactivated_account(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate an account that was unused for weeks and is then emptied or used as a mule."""
     account = random_external_account(rng, town, "person")
-    exit_accounts = _pick_exit_accounts(rng, town)
+    exit_accounts = _pick_cash_out_accounts(rng, town)
     last_used_ms = time_ms - rng.randint(20, 55) * DAY_MS
     yield PaymentAttempt(
         last_used_ms, account, random_business(rng, town), random_amount_near(rng, 30_00)
@@ -152,7 +152,7 @@ def generate_reactivated_account(rng: Random, town: Population, time_ms: int) ->
         amount = random_amount_near(rng, 3_000_00)
         if is_mule:
             yield PaymentAttempt(time_ms, random_resident(rng, town), account, amount)
-        payees = exit_accounts or [_pick_exit_account(rng, town)]
+        payees = exit_accounts or [_pick_cash_out_account(rng, town)]
         yield from _forward_proceeds(rng, time_ms, account, payees, amount)
         time_ms += random_delay_ms(rng, HOUR_MS, 2 * DAY_MS)
 
@@ -165,15 +165,15 @@ def _pick_mule(rng: Random, town: Population) -> bytes:
     )
 
 
-def _pick_exit_account(rng: Random, town: Population) -> bytes:
+def _pick_cash_out_account(rng: Random, town: Population) -> bytes:
     if rng.random() < 0.6:
         return _pick_mule(rng, town)
     return rng.choice((random_business(rng, town), random_external_account(rng, town, "business")))
 
 
-def _pick_exit_accounts(rng: Random, town: Population) -> list[bytes]:
+def _pick_cash_out_accounts(rng: Random, town: Population) -> list[bytes]:
     """Return the accounts that receive the proceeds; none if they are withdrawn as cash."""
-    return [_pick_exit_account(rng, town) for _ in range(rng.choice((0, 1, 1, 2, 3)))]
+    return [_pick_cash_out_account(rng, town) for _ in range(rng.choice((0, 1, 1, 2, 3)))]
 
 
 def _forward_proceeds(

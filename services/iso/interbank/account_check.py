@@ -9,10 +9,10 @@ from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
-from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, RejectedMessage
 from tallystick.services.iso.interbank.message_validation import build_rejection
-from tallystick.services.personal_data.payee_directory import build_lookup_mark
+from tallystick.services.personal_data.payee_directory import build_lookup_identifier
 
 Directory = Callable[[ReadSnapshot, Collection[str]], Mapping[str, AccountId]]
 """Maps account identifiers to the ledger accounts in this bank's payee directory."""
@@ -65,7 +65,7 @@ def _read_account_banks(
     return {
         account: party.participant
         for start in range(0, len(sorted_accounts), ACCOUNTS_PER_QUERY)
-        for account, party in parties_by_account(
+        for account, party in load_parties_by_account(
             snapshot, sorted_accounts[start : start + ACCOUNTS_PER_QUERY]
         ).items()
     }
@@ -127,4 +127,4 @@ def _get_payee_identifier(message: Message) -> str | None:
     if payment.creditor_account is None:
         return None
     account = payment.creditor_account
-    return build_lookup_mark(account.iban, payment.creditor_agent.bic, account.number) or ""
+    return build_lookup_identifier(account.iban, payment.creditor_agent.bic, account.number) or ""

@@ -159,7 +159,7 @@ _UNSIGNED: Final = bytes(64)
 _encode: Final = msgspec.msgpack.encode
 
 
-def seal_envelope(
+def encrypt_and_sign_envelope(
     batch: Batch,
     sender: GatewayDescriptor,
     signing_key: Ed25519PrivateKey,
@@ -180,7 +180,9 @@ def seal_envelope(
     return ENVELOPE.encode(structs.replace(envelope, signature=signature))
 
 
-def open_envelope(envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]) -> Batch:
+def verify_and_decrypt_envelope(
+    envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]
+) -> Batch:
     """Verify and decrypt an envelope. `keys` maps the receiver's public keys to its private keys.
 
     Raises:

@@ -19,7 +19,7 @@ from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.keys import verify_spend
+from tallystick.network.wire.keys import verify_spend_signature
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Bytes32, Chain, SignatureBytes, TimeMs
 from tallystick.services.iso.interbank import bounds
@@ -118,7 +118,10 @@ def find_descriptor_signers(
     """Return which of the given public keys have signed the gateway descriptor."""
     digest = descriptor_digest(digester, card)
     return {
-        key for key in keys for signature in card.signatures if verify_spend(key, digest, signature)
+        key
+        for key in keys
+        for signature in card.signatures
+        if verify_spend_signature(key, digest, signature)
     }
 
 

@@ -22,7 +22,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.app.reader import sleep_unless_stopped
-from tallystick.services.books.compliance.screening.requests import incoming_key
+from tallystick.services.books.compliance.screening.requests import incoming_request_key
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.interbank import store
@@ -251,7 +251,7 @@ def _to_screening_request(
     settled: SettledInboundPayment, message: AnnouncedPayment
 ) -> MessageToScreen:
     position = settled.place.position
-    key = incoming_key(position)
+    key = incoming_request_key(position)
     return MessageToScreen(message.document, settled.row.people, key, settled.payee, position)
 
 

@@ -22,7 +22,7 @@ class LocalGateway:
         """Load both files, raising `OperationalError` if one is missing or they do not match."""
         self._files = card, keys
         self._loaded_stamps: tuple[object, ...] = ()
-        self._card, self._keys = self._load_card_and_keys()
+        self._card, self._keys = self._load_descriptor_and_keys()
 
     @property
     def card(self) -> GatewayDescriptor:
@@ -42,9 +42,9 @@ class LocalGateway:
 
     def _reload_if_changed(self) -> None:
         if self._read_file_stamps() != self._loaded_stamps:
-            self._card, self._keys = self._load_card_and_keys()
+            self._card, self._keys = self._load_descriptor_and_keys()
 
-    def _load_card_and_keys(self) -> tuple[GatewayDescriptor, GatewayKeys]:
+    def _load_descriptor_and_keys(self) -> tuple[GatewayDescriptor, GatewayKeys]:
         stamps = self._read_file_stamps()
         card_file, keys_file = self._files
         try:

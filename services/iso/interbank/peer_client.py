@@ -13,7 +13,7 @@ import aiohttp
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 from tallystick.wallet.transport.http import describe_connection_error, read_limited_body
-from tallystick.wallet.transport.tls import Credentials, pinned_context
+from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
 
 PATH: Final = "/v1/iso20022/passed"
 """The URL path at which a gateway receives envelopes."""
@@ -85,7 +85,7 @@ class GatewayClient:
         reused.
         """
         if key_hash not in self._contexts:
-            self._contexts[key_hash] = pinned_context(key_hash, Credentials())
+            self._contexts[key_hash] = create_pinned_tls_context(key_hash, Credentials())
         return self._contexts[key_hash]
 
 

@@ -35,8 +35,8 @@ from tallystick.services.iso.interbank.envelope import (
     EnvelopeResponse,
     Notice,
     RejectedMessage,
-    open_envelope,
     sign_acknowledgement,
+    verify_and_decrypt_envelope,
 )
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 from tallystick.services.iso.interbank.local_identity import LocalGateway
@@ -133,7 +133,9 @@ class EnvelopeReceiver:
                 f"bank {own_descriptor.bank}",
             )
         await self._descriptors.store_received(envelope.card)
-        batch = await asyncio.to_thread(open_envelope, envelope, self._own.decryption_keys)
+        batch = await asyncio.to_thread(
+            verify_and_decrypt_envelope, envelope, self._own.decryption_keys
+        )
         valid, rejections = await asyncio.to_thread(self._validate_batch, batch)
         sender = envelope.card
         payments = [(item, parsed) for item, parsed in valid if isinstance(item, AnnouncedPayment)]

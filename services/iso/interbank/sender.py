@@ -37,8 +37,8 @@ from tallystick.services.iso.interbank.envelope import (
     Batch,
     EnvelopeResponse,
     Notice,
+    encrypt_and_sign_envelope,
     is_valid_acknowledgement,
-    seal_envelope,
 )
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 from tallystick.services.iso.interbank.local_identity import LocalGateway
@@ -179,7 +179,7 @@ class InterbankSender:
         replies: dict[bytes, bytes | DeliveryFailure] = {}
         for batch in _split_into_batches(requests):
             replies |= await self._send_batch(bank, Batch(1, (), batch), {})
-        return [_resend_result(replies[message_id]) for message_id in payments]
+        return [_to_resend_status(replies[message_id]) for message_id in payments]
 
     async def resend(
         self, bank: int, payments: Sequence[bytes], now_ms: int
@@ -201,7 +201,7 @@ class InterbankSender:
         results: dict[bytes, bytes | DeliveryFailure] = {}
         for batch in _split_into_batches(announced):
             results |= await self._send_batch(bank, Batch(1, batch, ()), contents)
-        return [_resend_result(results.get(message_id, _NOT_STORED)) for message_id in payments]
+        return [_to_resend_status(results.get(message_id, _NOT_STORED)) for message_id in payments]
 
     async def close(self) -> None:
         """Close the connections."""
@@ -218,7 +218,7 @@ class InterbankSender:
             descriptor = await self._descriptors.get_approved_descriptor(bank)
             own_descriptor = self._own.card
             envelope = await asyncio.to_thread(
-                seal_envelope, batch, own_descriptor, self._own.signing_key, descriptor
+                encrypt_and_sign_envelope, batch, own_descriptor, self._own.signing_key, descriptor
             )
             response = ANSWER.decode(await self.client.post_envelope(descriptor, envelope))
             if response.card is not None and response.card.bank == bank:
@@ -273,7 +273,7 @@ _TOO_LARGE: Final = DeliveryFailure(
 )
 
 
-def _resend_result(result: bytes | DeliveryFailure) -> DeliveryFailure:
+def _to_resend_status(result: bytes | DeliveryFailure) -> DeliveryFailure:
     return result if isinstance(result, DeliveryFailure) else _RESENT
 
 

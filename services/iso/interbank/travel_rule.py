@@ -52,14 +52,14 @@ def find_missing_fields(content: Content) -> tuple[MissingField, ...]:
     """Return the travel rule data that a message lacks. Only customer payments are checked."""
     match content:
         case CustomerTransfer():
-            return _check_required_fields(content, content.instructing, content.instructed)
+            return _list_missing_party_fields(content, content.instructing, content.instructed)
         case BankTransfer(covers=Underlying() as underlying):
-            return _check_required_fields(underlying, content.instructing, content.instructed)
+            return _list_missing_party_fields(underlying, content.instructing, content.instructed)
         case _:
             return ()
 
 
-def _check_required_fields(
+def _list_missing_party_fields(
     payment: CustomerTransfer | Underlying, *settling_agents: Agent
 ) -> tuple[MissingField, ...]:
     payer, payee = payment.debtor, payment.creditor

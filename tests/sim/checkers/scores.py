@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS
 from tallystick.network.proofs.governance_records import SCORE_MAX, ScoreRule
-from tallystick.network.proofs.hold_records import attested_key
+from tallystick.network.proofs.hold_records import attestation_key
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -65,7 +65,7 @@ class ScoreChecker:
         for key in sorted(self._stored):
             until_ms, record = (
                 self.said[key].valid_until_ms,
-                ledger.state.record(attested_key(*key)),
+                ledger.state.record(attestation_key(*key)),
             )
             if until_ms >= ledger.time_ms:
                 require(record is not None, "I10", f"{name} has lost a statement that counts")

@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 
 from tallystick.cli.alerts.commands import write_alarms
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 
 NOW_MS = 1_700_000_000_000
 SPECIAL_NAME = "Zürich 'A' \"B\" {{ $labels }} #1: x"
@@ -140,7 +140,7 @@ def test_invalid_option_gives_clear_error(network: Path, words: list[str], sente
 
 def test_certificate_with_wrong_key_is_refused(network: Path) -> None:
     path = network / "nodes" / "bank-a" / "keys" / "tls.crt"
-    create_identity("other", network / "other.key", path)
+    create_tls_identity("other", network / "other.key", path)
     exit_code, output = run_alarms_command(network)
     assert exit_code == 1
     assert "does not match the key pinned for bank-a" in output

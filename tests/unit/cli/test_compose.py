@@ -13,7 +13,7 @@ from msgspec import structs
 
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Membership, RetiredValidator
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.node.composition import compose_node
@@ -48,7 +48,7 @@ def with_other_checkpoint_key(config: NodeConfig, folder: Path) -> NodeConfig:
 
 
 def with_other_tls_key(config: NodeConfig, folder: Path) -> NodeConfig:
-    create_identity("other", folder / "tls.key", folder / "tls.crt")
+    create_tls_identity("other", folder / "tls.key", folder / "tls.crt")
     return replace(config, tls_key=folder / "tls.key", tls_certificate=folder / "tls.crt")
 
 
@@ -73,7 +73,7 @@ def with_other_peer(config: NodeConfig, folder: Path) -> NodeConfig:
     """Return a configuration whose peer has a matching certificate and pin, but for the wrong
     identity.
     """
-    pin = create_identity("peer", folder / "peer.key", folder / "peer.crt").hex()
+    pin = create_tls_identity("peer", folder / "peer.key", folder / "peer.crt").hex()
     peer = replace(config.peers[0], tls_key_hash=pin, certificate=folder / "peer.crt")
     return replace(config, peers=(peer,))
 

@@ -20,7 +20,7 @@ from typer.testing import CliRunner, Result
 
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.cli.node.commands import node_app
-from tallystick.network.transport.tls import create_identity, spki_hash
+from tallystick.network.transport.tls import create_tls_identity, spki_hash
 from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
 from tallystick.node.runtime.vote_signer import write_vote_key
@@ -89,7 +89,7 @@ def corrupt_genesis(folder: Path) -> None:
 
 
 def replace_tls_certificate(folder: Path) -> None:
-    create_identity("other", folder / "other.key", folder / "other.crt")
+    create_tls_identity("other", folder / "other.key", folder / "other.crt")
     shutil.copy(folder / "other.crt", folder / "keys" / "tls.crt")
 
 
@@ -145,7 +145,7 @@ def test_peer_pin_differing_from_genesis_is_reported(node_folder: Path) -> None:
     keys_folder = node_folder.parent / "bank-b" / "keys"
     old_pin = spki_hash((keys_folder / "tls.crt").read_bytes()).hex()
     (keys_folder / "tls.key").unlink()
-    new_pin = create_identity("other", keys_folder / "tls.key", keys_folder / "tls.crt").hex()
+    new_pin = create_tls_identity("other", keys_folder / "tls.key", keys_folder / "tls.crt").hex()
     config = node_folder / "node.toml"
     config.write_text(config.read_text().replace(old_pin, new_pin))
     report = json.loads(run_check(node_folder, "--json").output)

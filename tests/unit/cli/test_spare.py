@@ -16,7 +16,7 @@ from tallystick.cli.members import commands as membership
 from tallystick.cli.node.commands import node_app
 from tallystick.cli.onboarding.add_peer import add_peer
 from tallystick.cli.onboarding.node_descriptors import Card
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire import bls
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.keys import is_valid_vote_key
@@ -77,7 +77,7 @@ def test_spare_node_copies_certificates_of_peers_added_later(tmp_path: Path) -> 
     """
     create_network(NetworkPlan(tmp_path / "network", members=4), NOW_MS)
     old = load_config(tmp_path / "network" / "nodes" / "bank-b" / "node.toml")
-    create_identity("bank-h", tmp_path / "tls.key", tmp_path / "tls.crt")
+    create_tls_identity("bank-h", tmp_path / "tls.key", tmp_path / "tls.crt")
     certificate = (tmp_path / "tls.crt").read_text()
     assert add_peer(
         old, Card(id=7, name="bank-h", certificate=certificate, host="127.0.0.1", port=7_777)

@@ -11,7 +11,7 @@ from tallystick.contracts.aml.control_state import (
     SENT,
     ControlState,
     decode_state,
-    start_rings,
+    ensure_counter_rings,
 )
 from tallystick.contracts.aml.counters import SLOT_MS, SPANS, get_column_index
 from tallystick.network.proofs.control_records import CONTROLS_RECORD, ControlsRecord
@@ -39,7 +39,7 @@ def test_running_totals_equal_payment_sums(steps: list[tuple[int, int]]) -> None
     state, time_ms, payments = ControlState(), 40 * DAY_MS, []
     for wait_ms, amount_minor in steps:
         time_ms += wait_ms
-        tally = start_rings(state.get_flows("EUR"), SENT, ALL_RINGS, time_ms)
+        tally = ensure_counter_rings(state.get_flow_counters("EUR"), SENT, ALL_RINGS, time_ms)
         tally.amount_minor += amount_minor
         tally.payments += 1
         payments.append((time_ms, amount_minor))
@@ -99,11 +99,18 @@ def test_linked_account_is_included_in_counter_started_in_same_block() -> None:
 
 def test_reserved_payments_count_in_daily_total_for_25_hours() -> None:
     state, time_ms = ControlState(), 100 * HOUR_MS
-    tally = start_rings(state.get_flows("EUR"), DEFERRED, 1 << SPANS[Period.DAY].ring, time_ms)
+    tally = ensure_counter_rings(
+        state.get_flow_counters("EUR"), DEFERRED, 1 << SPANS[Period.DAY].ring, time_ms
+    )
     tally.amount_minor, tally.payments = 5, 1
     waits_ms = 0, HOUR_MS, 25 * HOUR_MS - 1, 25 * HOUR_MS
-    assert [state.unchecked_minor("EUR", time_ms + ms) for ms in waits_ms] == [5, 5, 5, None]
-    assert state.unchecked_minor("JPY", time_ms) == 0
+    assert [state.fast_path_deferred_minor("EUR", time_ms + ms) for ms in waits_ms] == [
+        5,
+        5,
+        5,
+        None,
+    ]
+    assert state.fast_path_deferred_minor("JPY", time_ms) == 0
 
 
 def test_counter_without_limit_uses_current_time_slot() -> None:

@@ -15,7 +15,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ChangePolicy, LinkCustomer, Resolve
-from tallystick.node.core.sync.block_ranges import encode_incoming_batches, run_from
+from tallystick.node.core.sync.block_ranges import encode_incoming_findings, run_from
 from tallystick.node.core.sync.block_server import serve_block_range
 
 SMALL = Parameters(block_transactions_max=50, block_work_max=700)
@@ -102,4 +102,4 @@ def test_block_at_largest_parameters_can_be_served(kind):
     )
     assert len(run_from(ledger, ledger.height)) < limit_bytes
     if kind is Resolve:
-        assert 100_000 < len(encode_incoming_batches(ledger, ledger.height, 0)) < limit_bytes
+        assert 100_000 < len(encode_incoming_findings(ledger, ledger.height, 0)) < limit_bytes

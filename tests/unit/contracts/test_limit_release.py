@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from tallystick.contracts.aml.control_state import SENT, ControlState, start_rings
+from tallystick.contracts.aml.control_state import SENT, ControlState, ensure_counter_rings
 from tallystick.contracts.aml.counters import get_column_index
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
@@ -113,7 +113,7 @@ def test_authorization_from_before_upgrade_still_counts_toward_limit():
 
 
 def test_saturated_bucket_is_never_reduced():
-    tally = start_rings(ControlState().get_flows("EUR"), SENT, 0b111, HOUR_MS)
+    tally = ensure_counter_rings(ControlState().get_flow_counters("EUR"), SENT, 0b111, HOUR_MS)
     tally.amount_minor, tally.payments = AMOUNT_MINOR_MAX + 5, 2
     tally.subtract(AMOUNT_MINOR_MAX, HOUR_MS, 0b111, HOUR_MS)
     assert tally.earlier[get_column_index(Period.DAY, False)] == AMOUNT_MINOR_MAX

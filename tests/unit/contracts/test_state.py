@@ -13,7 +13,7 @@ from tallystick.contracts import (
     participant_key,
 )
 from tallystick.contracts.aml.rolling_window import BUCKETS, Window
-from tallystick.contracts.invariants import check_consumed_once, check_supply
+from tallystick.contracts.invariants import check_processed_exactly_once, check_supply
 from tallystick.contracts.state import (
     ACCOUNT,
     ASSET,
@@ -278,16 +278,20 @@ def test_negative_or_missing_balance_halts_without_leaking_seed() -> None:
 def test_execution_halts_unless_each_transaction_is_consumed_exactly_once() -> None:
     two_entries, one_entry = {0: bytes(2 * ENTRY_BYTES)}, {0: bytes(ENTRY_BYTES)}
     valid = BlockResult({}, {}, [b"", b""], [0, 100], {b"k": b"d"}, [b"b"], two_entries)
-    check_consumed_once(valid, 2)
+    check_processed_exactly_once(valid, 2)
     with pytest.raises(InvariantError, match="consumed"):
-        check_consumed_once(BlockResult({}, {}, [b""], [0], {b"k": b"d"}, [b"b"], one_entry), 1)
+        check_processed_exactly_once(
+            BlockResult({}, {}, [b""], [0], {b"k": b"d"}, [b"b"], one_entry), 1
+        )
     with pytest.raises(InvariantError, match="consumed"):
-        check_consumed_once(BlockResult({}, {}, [b""], [0], {}, [], one_entry), 1)
+        check_processed_exactly_once(BlockResult({}, {}, [b""], [0], {}, [], one_entry), 1)
     with pytest.raises(InvariantError, match="outcome"):
-        check_consumed_once(BlockResult({}, {}, [], [], {b"k": b"d"}, [], one_entry), 1)
+        check_processed_exactly_once(BlockResult({}, {}, [], [], {b"k": b"d"}, [], one_entry), 1)
     for entries in ({}, two_entries):
         with pytest.raises(InvariantError, match="window entries"):
-            check_consumed_once(BlockResult({}, {}, [b""], [0], {b"k": b"d"}, [], entries), 1)
+            check_processed_exactly_once(
+                BlockResult({}, {}, [b""], [0], {b"k": b"d"}, [], entries), 1
+            )
 
 
 def test_undecodable_stored_record_raises_invariant_error() -> None:

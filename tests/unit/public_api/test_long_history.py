@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from tallystick import NetworkFile, Settled, Wallet, load_genesis, verify_receipt
-from tallystick.network.proofs.checkpoints import document_to_bytes
+from tallystick.network.proofs.checkpoints import checkpoint_to_bytes
 from tallystick.network.proofs.json_format import receipt_from_bytes, receipt_to_bytes
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import SpareEntry
 from tallystick.services.books.index.account_proofs import enable_proofs, store_proof
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.core.tx_builder import build_change_members, parse_id
+from tallystick.wallet.core.tx_builder import build_validator_set_change, parse_id
 from tests.unit.public_api.test_key_rotation import PARAMETERS, rotate, run_cli
 from tests.unit.public_api.test_members import wait_until
 from tests.verifier.test_package import app, run_command  # noqa: F401
@@ -31,7 +31,7 @@ def change_validator_set(network: RunningNetwork, epochs: range) -> None:
     with network.blocking_wallet("central-bank") as governor:
         wallet = governor.wallet
         for epoch in epochs:
-            change = build_change_members(
+            change = build_validator_set_change(
                 wallet.terms,
                 account=wallet.account,
                 spares=[SpareEntry(NodeId(600 + epoch), ParticipantId(2))],
@@ -128,7 +128,7 @@ def test_offline_commands_explain_how_to_update_trust_file(
     reader = network.node("bank-a").driver.reader
     wait_until(lambda: reader.checkpoint(None)[0].checkpoint.statement.epoch == LAST_EPOCH, "none")
     (folder / "receipt").write_bytes(receipt_to_bytes(receipt))
-    (folder / "checkpoint").write_bytes(document_to_bytes(reader.checkpoint(None)[0]))
+    (folder / "checkpoint").write_bytes(checkpoint_to_bytes(reader.checkpoint(None)[0]))
     commands = [
         (kind, "verify", folder / kind, "--genesis", folder / "genesis.json")
         for kind in ("receipt", "checkpoint")

@@ -8,7 +8,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal, Scope
-from tallystick.server.http.client_levels import ClientLevels, read_stated_level
+from tallystick.server.http.client_levels import ClientLevels, read_client_protocol_level
 
 GOVERNOR, BANK, COMPETITOR = 1, 2, 3
 
@@ -39,7 +39,7 @@ def test_clients_report_newest_protocol_level() -> None:
     ],
 )
 def test_level_is_read_from_either_header(headers: dict[str, str], level: int | None) -> None:
-    assert read_stated_level(headers) == level
+    assert read_client_protocol_level(headers) == level
 
 
 def test_current_client_does_not_hide_outdated_client_with_same_subject() -> None:

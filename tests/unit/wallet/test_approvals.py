@@ -5,7 +5,7 @@ import pytest
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId, TxDigest
-from tallystick.network.wire.keys import SECP256K1_ORDER, verify_spend
+from tallystick.network.wire.keys import SECP256K1_ORDER, verify_spend_signature
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet.core import approvals, tx_builder
@@ -42,7 +42,7 @@ def test_two_of_three_signatures_complete_approval_and_are_sorted_by_key() -> No
     keys = [witness.key for witness in transaction.witnesses]
     assert keys == sorted([ANNA.key, CLEO.key])
     assert all(
-        verify_spend(signature.key, approval.digest, signature.signature)
+        verify_spend_signature(signature.key, approval.digest, signature.signature)
         for signature in transaction.witnesses
     )
 

@@ -269,5 +269,7 @@ def test_dual_approval_requires_second_reviewer() -> None:
     fields["two_above"] = {"USD": "5000.00"}
     for reviewers in ([], [PAYER]):
         with pytest.raises(Refused, match="at least one reviewer besides"):
-            hold_builder.build_appoint(NETWORK.terms, deciders=reviewers, **fields)
-    assert hold_builder.build_appoint(NETWORK.terms, deciders=[CREDITOR], **fields).two_above
+            hold_builder.build_reviewer_appointment(NETWORK.terms, deciders=reviewers, **fields)
+    assert hold_builder.build_reviewer_appointment(
+        NETWORK.terms, deciders=[CREDITOR], **fields
+    ).two_above

@@ -13,7 +13,7 @@ from typer.testing import CliRunner, Result
 from tallystick.cli.checkpoint import commands as checkpoints
 from tallystick.network.proofs.checkpoints import (
     StoredCheckpoint,
-    document_from_bytes,
+    checkpoint_from_bytes,
     to_signed_note,
 )
 from tallystick.network.proofs.quorum_certificates import CertVote
@@ -77,7 +77,7 @@ def test_signed_note_from_later_epoch_requires_checkpoint_document(folder: Path)
     validator set.
     """
     network = ExampleNetwork()
-    document = document_from_bytes(PUBLISHED["file_epoch_1"].encode())
+    document = checkpoint_from_bytes(PUBLISHED["file_epoch_1"].encode())
     members = MemberSet.of(document.epochs[-1].members, "pbft")
     text = document.checkpoint.statement.head(network.genesis).text().encode()
     lines = tuple(

@@ -12,8 +12,12 @@ from yarl import URL
 
 from tallystick.network.proofs.receipts import BlockProof
 from tallystick.network.proofs.signed_reads import SIGNED_STATEMENTS, SignedStatements
-from tallystick.network.proofs.state_records import describe_record, record_to_bytes, verify_record
-from tallystick.network.proofs.trust import get_trust
+from tallystick.network.proofs.state_records import (
+    record_to_bytes,
+    record_to_statement,
+    verify_record,
+)
+from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Unreachable
 from tallystick.wallet.reads.node_reader import Reader
@@ -56,7 +60,7 @@ class FakeValidators(Endpoints):
         record = self.tamper(node, replace(record, epoch_step=self.step if epoch else None))
         content_type, body = "application/json", record_to_bytes(record)
         if is_cosigner:
-            statements = (describe_record(record),)
+            statements = (record_to_statement(record),)
             signed = SignedStatements(statements, record.epoch_step, record.signatures)
             content_type, body = "application/msgpack", SIGNED_STATEMENTS.encode(signed)
         return HttpAnswer(endpoint.name, 200, content_type, body, key=endpoint.entry.pin)
@@ -87,7 +91,7 @@ async def test_validator_that_is_still_in_the_old_epoch_does_not_count():
 async def test_retired_keys_are_refused_once_the_next_epoch_is_known():
     validators = FakeValidators({0: 0, 1: 0, 2: 0, 3: 0})
     assert list_signers(await validators.reader.record("rules")) == [(0, 0), (1, 0)]
-    get_trust(validators.network.genesis).extend([validators.step])
+    get_shared_trust(validators.network.genesis).extend([validators.step])
     with pytest.raises(Unreachable, match="validator set has changed"):
         await validators.reader.record("rules")
 

@@ -158,12 +158,12 @@ def test_bad_genesis_files_are_refused(tmp_path: Path, content: bytes) -> None:
 
 
 def test_unreadable_client_certificate_error_names_file(tmp_path: Path) -> None:
-    from tallystick.wallet.transport.tls import pinned_context
+    from tallystick.wallet.transport.tls import create_pinned_tls_context
 
     certificate, key, _ = write_tls_files(tmp_path, "bank")
-    pinned_context(bytes(32), Credentials(None, certificate, key))
+    create_pinned_tls_context(bytes(32), Credentials(None, certificate, key))
     with pytest.raises(BadFile, match=r"absent\.crt"):
-        pinned_context(bytes(32), Credentials(None, tmp_path / "absent.crt", key))
+        create_pinned_tls_context(bytes(32), Credentials(None, tmp_path / "absent.crt", key))
 
 
 def record_latency(

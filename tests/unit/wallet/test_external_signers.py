@@ -19,7 +19,7 @@ from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.key_source import parse_key_source
 from tallystick.errors import BadFile, BadKeystore, SignerUnavailable
 from tallystick.network.pkcs11_session import TOKEN_LOCK
-from tallystick.network.wire.keys import SECP256K1_ORDER, verify_spend
+from tallystick.network.wire.keys import SECP256K1_ORDER, verify_spend_signature
 from tallystick.wallet.keys import external
 from tallystick.wallet.keys.external import find_signer_problem, run_signing
 from tallystick.wallet.web3.session import to_signer
@@ -54,7 +54,7 @@ def test_hardware_token_key_produces_low_s_signatures(hsm: SoftHsm) -> None:
     key, signer = create_key(uri), open_signer(uri)
     digests = [sha256(bytes([number])).digest() for number in range(40)]
     assert signer.key == key == to_signer(uri).key
-    assert all(verify_spend(key, digest, signer.sign(digest)) for digest in digests)
+    assert all(verify_spend_signature(key, digest, signer.sign(digest)) for digest in digests)
 
 
 def test_hardware_token_key_is_never_overwritten_or_exported(hsm: SoftHsm) -> None:
@@ -103,9 +103,9 @@ def test_signing_fails_until_removed_token_is_reinserted(hsm: SoftHsm) -> None:
     hsm.remove_token("root")
     with pytest.raises(SignerUnavailable, match="token 'root': the token is not present"):
         root.sign(DIGEST)
-    assert verify_spend(other.key, DIGEST, other.sign(DIGEST))
+    assert verify_spend_signature(other.key, DIGEST, other.sign(DIGEST))
     hsm.insert_token("root")
-    assert verify_spend(root.key, DIGEST, root.sign(DIGEST))
+    assert verify_spend_signature(root.key, DIGEST, root.sign(DIGEST))
 
 
 def test_key_that_was_replaced_under_its_label_is_refused(hsm: SoftHsm) -> None:

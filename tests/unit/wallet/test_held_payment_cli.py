@@ -17,7 +17,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import Appoint, NewLimit
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tallystick.wallet.core.hold_builder import build_appoint
+from tallystick.wallet.core.hold_builder import build_reviewer_appointment
 from tallystick.wallet.core.outcomes import RuleFinding
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent
@@ -31,7 +31,7 @@ TERMS = Terms.of(small_network().genesis)
 
 def build_appointment(amount: str | Decimal) -> Appoint:
     fields = {"account": b"r" * 20, "deciders": [b"d" * 20], "present": None, "id": bytes(32)}
-    return build_appoint(TERMS, **fields, two_above={"USD": amount}, now_ms=1_000)
+    return build_reviewer_appointment(TERMS, **fields, two_above={"USD": amount}, now_ms=1_000)
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.outcomes import Interim, Settled, is_final
 from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.errors import OutcomeUnknown, Untrusted
-from tallystick.wallet.submission.retry import prove_expired
+from tallystick.wallet.submission.retry import resolve_outcome_after_deadline
 from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 from tests.unit.wallet.fake_node import queue_all, reject_with, settle_all
 from tests.unit.wallet.networks import small_network
@@ -63,7 +63,7 @@ async def test_queued_payment_past_deadline_is_not_expired(world: FakeCluster) -
         await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", timeout_s=0.1)
     signed = encode_signed(decode(world.submitted[0]), wallet.digester)
     world.ledger.time_ms = signed.valid_until_ms + 1
-    assert await prove_expired(wallet.endpoints, wallet.checker, signed) is None
+    assert await resolve_outcome_after_deadline(wallet.endpoints, wallet.checker, signed) is None
 
 
 async def test_resolve_returns_interim_outcome_unless_given_transaction(

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from tallystick.cli.level.upgrade import PendingUpgradeFile
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
-from tallystick.contracts.upgrade import ready_count_required
+from tallystick.contracts.upgrade import required_ready_validators
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import Epoch, NodeId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -88,7 +88,7 @@ def test_required_number_of_ready_validators_matches_ledger(engine: Any) -> None
         members = MemberSet(
             Epoch(0), {NodeId(node_id): bytes([node_id]) for node_id in range(count)}, engine
         )
-        assert required_ready_count(members) == ready_count_required(members)
+        assert required_ready_count(members) == required_ready_validators(members)
 
 
 def test_invalid_signatures_are_excluded_with_reason(network: SmallNetwork) -> None:
@@ -145,12 +145,12 @@ def test_upgrade_deadline_is_capped_by_signature_expiry(network: SmallNetwork) -
         "id": PaymentId(bytes(32)),
         "now_ms": NOW_MS,
     }
-    upgrade = tx_builder.build_raise_level(
+    upgrade = tx_builder.build_protocol_upgrade(
         network.terms, ready=check_readiness(network, *answers), **fields
     )
     assert (upgrade.level, upgrade.meaning, upgrade.valid_until_ms) == (2, LEVEL_DIGEST, until_ms)
     with pytest.raises(NotSent) as exc_info:
-        tx_builder.build_raise_level(
+        tx_builder.build_protocol_upgrade(
             network.terms, ready=check_readiness(network, *answers[:3]), **fields
         )
     assert exc_info.value.reason is RejectReason.TOO_FEW_READY
@@ -169,7 +169,7 @@ def test_pending_upgrade_is_saved_for_resending(
         "id": PaymentId(bytes(32)),
         "now_ms": NOW_MS,
     }
-    unsigned = tx_builder.build_raise_level(
+    unsigned = tx_builder.build_protocol_upgrade(
         network.terms, ready=check_readiness(network, *answers), **fields
     )
     signed_upgrade = encode_signed(

@@ -17,7 +17,7 @@ from tallystick.wallet.core.outcomes import (
     Interim,
     Rejected,
     Settled,
-    mark_as_earlier,
+    mark_as_earlier_attempt,
 )
 from tallystick.wallet.core.signed_transaction import Signed, encode_signed
 from tallystick.wallet.errors import BadProof, NotSent, NotTaken, WalletError
@@ -89,7 +89,7 @@ def test_outcome_equality_ignores_certificate(kind, reason, said) -> None:
     first, second = (make_proven_outcome(reason, signers, **said) for signers in (3, 4))
     assert isinstance(first, kind)
     assert first.receipt != second.receipt
-    assert first == second == mark_as_earlier(second)
+    assert first == second == mark_as_earlier_attempt(second)
     assert len({first, second}) == 1
     assert first != make_proven_outcome(reason, height=1, **said)
     assert first != make_proven_outcome(RejectReason.DENIED)

@@ -6,7 +6,7 @@ import pytest
 
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.cli.controls.reports import STARTER_TEMPLATE
-from tallystick.contracts.aml.explanations import describe_row, explain_control
+from tallystick.contracts.aml.explanations import describe_row, explain_control_finding
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.contracts.aml.profile import MISSING
 from tallystick.network.proofs.aml_findings import Finding2
@@ -154,7 +154,7 @@ def test_generated_file_converts_bypassable_rule_to_limit_entry(genesis: Genesis
     text = build_replacement_file(find_avoidable_rules(state.limits, state.height))
     assert plan_rows(genesis, text, state) == (MONTHLY, LimitRow(6, 0, False, 50, HOLD, HOLD, 20))
     assert [
-        limit.limit_minor for limit in build_planner(genesis, text).build_parts(state).limits
+        limit.limit_minor for limit in build_planner(genesis, text).build_change_items(state).limits
     ] == [SCORES_OFF]
 
 
@@ -182,11 +182,13 @@ def test_every_measure_can_be_described() -> None:
         row = LimitRow(measure.number, measure.periods[-1], False, 0, REJECT)
         assert measure.noun in describe_row(row, str)
     weekly = Finding2(251, 1, REJECT, 0, 7 * 86_400, 12, 10, 0)
-    assert explain_control(weekly, str) == (
+    assert explain_control_finding(weekly, str) == (
         "Bank rule: the amount sent per customer in 7 days is 12, against a threshold of 10: "
         "rejected."
     )
-    assert "no result" in str(explain_control(Finding2(106, 1, HOLD, 2, 0, MISSING, 1, 0), str))
+    assert "no result" in str(
+        explain_control_finding(Finding2(106, 1, HOLD, 2, 0, MISSING, 1, 0), str)
+    )
 
 
 def test_pseudonym_depends_on_key_but_not_formatting() -> None:

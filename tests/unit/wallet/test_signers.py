@@ -9,7 +9,7 @@ from tallystick import NetworkFile, Wallet
 from tallystick.errors import NotSent
 from tallystick.network.wire.eip712 import build_typed_data
 from tallystick.network.wire.ids import PaymentId
-from tallystick.network.wire.keys import SECP256K1_ORDER, is_low_s, verify_spend
+from tallystick.network.wire.keys import SECP256K1_ORDER, is_low_s, verify_spend_signature
 from tallystick.network.wire.transactions import Issue, OpenAccount, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core import approvals, tx_builder
@@ -62,7 +62,7 @@ def test_signatures_are_compatible_with_eth_account(
     eth_signed = Account.sign_typed_data(SECRET, full_message=document)
     digest = NETWORK.digester.digest(transaction)
     assert eth_signed.message_hash == digest
-    assert verify_spend(SIGNER.key, digest, bytes(eth_signed.signature)[:64])
+    assert verify_spend_signature(SIGNER.key, digest, bytes(eth_signed.signature)[:64])
 
     signature = SIGNER.sign(digest, transaction)
     assert signature == bytes(eth_signed.signature)[:64]  # RFC 6979: the same nonce
@@ -80,7 +80,9 @@ def test_signatures_are_low_s_and_64_bytes() -> None:
         signed = approvals.sign_transaction(payment, NETWORK.digester.digest(payment), signer)
         (witness,) = signed.witnesses
         assert is_low_s(witness.signature)
-        assert verify_spend(signer.key, NETWORK.digester.digest(signed), witness.signature)
+        assert verify_spend_signature(
+            signer.key, NETWORK.digester.digest(signed), witness.signature
+        )
 
 
 @dataclass

@@ -167,7 +167,9 @@ async def test_unknown_event_type_acts_as_keepalive(
         alice.network.books, alice.endpoints.credentials, PATIENCE
     )
     path = f"/v1/accounts/{alice.account.hex()}/stream"
-    assert [item async for item in stream._read_connection(alice.network.books[0], path)] == [None]
+    assert [
+        item async for item in stream._stream_connection_events(alice.network.books[0], path)
+    ] == [None]
     assert stream.place == "7-0"
 
 

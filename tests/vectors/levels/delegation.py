@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from tallystick.contracts.aml.rule_outcome import HOLD
-from tallystick.network.proofs.signing_limits import decode_usages, signing_limits_key
+from tallystick.network.proofs.signing_limits import decode_limit_usages, signing_limits_key
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
     Issue,
@@ -51,7 +51,7 @@ class CustodyScenario(QueueScenario):
         return self.sign(SetSigningLimits, account, limits=limits)
 
     def used_minor(self, account: bytes, asset: str = "EUR") -> int:
-        usages = decode_usages(self.record(signing_limits_key(account)))
+        usages = decode_limit_usages(self.record(signing_limits_key(account)))
         return usages[asset].used_minor(self.builder.time_ms)
 
     def open_by(self, sender: bytes) -> OpenAccount:

@@ -9,7 +9,7 @@ from tallystick.services.books.api.table_export import EXPORTS
 from tallystick.services.books.compliance.cases.access_log_queries import (
     list_access_entries,
     require_log_institution,
-    verify_log,
+    verify_access_log_chain,
 )
 from tallystick.services.books.compliance.cases.filters import parse_access_query
 from tallystick.services.books.compliance.cases.pages import (
@@ -47,7 +47,9 @@ async def show_access_log_page(page_request: PageRequest) -> web.StreamResponse:
     if page_request.query_parameter("verify"):
         with page_request.request.app[EXPORTS].reserve(page_request.viewer.name, 1):
             head = page_request.query_parameter("head")
-            verification = await books.database.read(verify_log, books.keys, institution, head)
+            verification = await books.database.read(
+                verify_access_log_chain, books.keys, institution, head
+            )
     return page_request.render_page(
         "access_log.html",
         page=page,

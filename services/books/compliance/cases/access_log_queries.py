@@ -125,7 +125,7 @@ def list_access_entries(
     return PageOfAccessLog(entries, next_cursor, _read_head(connection, institution))
 
 
-def verify_log(
+def verify_access_log_chain(
     connection: Connection, vault: Vault, institution: int, earlier_head: str = ""
 ) -> AccessLogVerification:
     """Recompute an institution's hash chain, and compare each case event with its log entry.

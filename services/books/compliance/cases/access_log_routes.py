@@ -20,7 +20,7 @@ from tallystick.services.books.compliance.cases.access_log_queries import (
     PageOfAccessLog,
     list_access_entries,
     require_log_institution,
-    verify_log,
+    verify_access_log_chain,
 )
 from tallystick.services.books.compliance.cases.filters import Period, parse_access_query
 from tallystick.services.books.database.store.access_log import AccessAction
@@ -75,7 +75,7 @@ ACCESS_LOG_ROUTES: Final = (
 )
 
 
-def with_logged_views(handlers: Mapping[str, Handler]) -> dict[str, Handler]:
+def with_access_logging(handlers: Mapping[str, Handler]) -> dict[str, Handler]:
     """Return the handlers, with those of `LOGGED_ROUTES` writing an access log entry first."""
 
     def with_logging(handler: Handler) -> Handler:
@@ -130,7 +130,7 @@ async def verify_access_log(request: web.Request) -> web.Response:
     institution = require_log_institution(viewer, compliance=has_compliance_scope(request))
     head = read_query_params(request, frozenset({"head"})).get("head", "")
     with request.app[EXPORTS].reserve(viewer.name, 1):
-        result = await books.database.read(verify_log, books.keys, institution, head)
+        result = await books.database.read(verify_access_log_chain, books.keys, institution, head)
     return web.json_response(asdict(result), headers=NO_STORE)
 
 

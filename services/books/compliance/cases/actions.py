@@ -31,7 +31,7 @@ from tallystick.services.books.compliance.cases.store import (
 from tallystick.services.books.compliance.cases.views import CaseOutcome
 from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.access_log import lock_head
+from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.books.database.store.encryption import lookup_account_owners
 from tallystick.services.books.queries.name_lookup import require_readable_account
@@ -96,7 +96,7 @@ async def open_case(
     (person_id,) = await asyncio.to_thread(lookup_account_owners, vault, [account])
 
     def write_case(connection: Connection) -> int:
-        lock_head(connection, officer.bank)
+        lock_access_log_head(connection, officer.bank)
         if (case := find_open_case(connection, officer.bank, accounts)) is not None:
             key = CaseKey(officer.bank, case.number)
             _require_event_capacity(case)
@@ -133,7 +133,7 @@ async def change_case(
         accounts = await books.run_query(_read_case_accounts, key)
 
     def apply_change(connection: Connection) -> int:
-        lock_head(connection, key.bank)
+        lock_access_log_head(connection, key.bank)
         case = require_case(connection, key)
         events = [event]
         if event.kind is EventKind.REOPENED:

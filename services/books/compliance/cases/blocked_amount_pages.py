@@ -15,7 +15,7 @@ from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
-    list_blocked_in_case,
+    list_case_blocked_amounts,
 )
 from tallystick.services.books.compliance.cases.filters import parse_case_number
 from tallystick.services.books.compliance.cases.queries import load_case_file
@@ -30,7 +30,7 @@ from tallystick.services.books.database.officer import Officer, require_officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.payments import control_signing
 from tallystick.services.books.people.payee_directory import resolve_payee
-from tallystick.services.books.queries.limit_findings import amount_formatter
+from tallystick.services.books.queries.limit_findings import make_amount_formatter
 from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import control_builder, hold_builder
@@ -56,7 +56,7 @@ async def handle_blocked_amount_form(page_request: PageRequest) -> web.StreamRes
     officer = _require_officer(page_request)
     form = await control_signing.read_bank_form(page_request)
     case, amounts = await page_request.run_query(
-        lambda snapshot, _: _load_case_amounts(snapshot, page_request)
+        lambda snapshot, _: _load_case_blocked_amounts(snapshot, page_request)
     )
     referenced_amounts = [
         amount
@@ -114,7 +114,7 @@ def _render_release_page(
 ) -> web.Response:
     """Render the signing page that frees all amounts under one reference."""
     first_amount = blocked_amounts[0]
-    draft = control_builder.build_restrict(
+    draft = control_builder.build_restrict_transaction(
         Terms.of(page_request.pages.books.genesis),
         account=signer,
         holder=AccountId(first_amount.account),
@@ -125,7 +125,8 @@ def _render_release_page(
         valid_for_ms=control_signing.VALID_MS,
     )
     amount_texts = (
-        amount_formatter(entry.asset)(entry.restriction.amount_minor) for entry in blocked_amounts
+        make_amount_formatter(entry.asset)(entry.restriction.amount_minor)
+        for entry in blocked_amounts
     )
     title = f"Release {' and '.join(amount_texts)}"
     effect = "The customer can spend the amount again. The declined payment is not repeated."
@@ -140,14 +141,14 @@ def _render_seizure_page(
 ) -> web.Response:
     """Render the signing page for the signature that a seizure still lacks."""
     seizure = plan.transaction
-    amount_text = amount_formatter(blocked_amount.asset)(seizure.amount_minor)
+    amount_text = make_amount_formatter(blocked_amount.asset)(seizure.amount_minor)
     facts = [("From", seizure.holder.hex()), ("To blocked account", seizure.creditor.hex())]
     if plan.is_endorsed:
         facts.append(("Endorsed by", seizure.cosigner.hex()))
         return control_signing.render_sign_page(
             page_request, seizure, f"Seize {amount_text}", facts, _page_path(case_number)
         )
-    endorsement = hold_builder.build_attest(
+    endorsement = hold_builder.build_attest_transaction(
         Terms.of(page_request.pages.books.genesis),
         account=AccountId(seizure.cosigner),
         payment=plan.digest,
@@ -170,7 +171,7 @@ async def _render_amounts_page(
     _require_officer(page_request)
     case, amounts = await run_query(
         page_request.request,
-        lambda snapshot: _load_case_amounts(with_payee_names(snapshot), page_request),
+        lambda snapshot: _load_case_blocked_amounts(with_payee_names(snapshot), page_request),
     )
     await page_request.pages.recorder.record_view(
         page_request.viewer, _page_path(case.summary.number), "", page_request.now_ms
@@ -187,7 +188,7 @@ async def _render_amounts_page(
     )
 
 
-def _load_case_amounts(
+def _load_case_blocked_amounts(
     snapshot: ReadSnapshot, page_request: PageRequest
 ) -> tuple[CaseFile, list[_AmountWithPlan]]:
     officer = _require_officer(page_request)
@@ -197,7 +198,7 @@ def _load_case_amounts(
         _AmountWithPlan(
             blocked, get_planned_seizure(snapshot, officer, case_no, blocked, page_request.now_ms)
         )
-        for blocked in list_blocked_in_case(snapshot, officer.viewer, case)
+        for blocked in list_case_blocked_amounts(snapshot, officer.viewer, case)
     ]
 
 

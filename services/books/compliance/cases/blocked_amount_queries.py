@@ -93,7 +93,7 @@ def list_blocked_amounts(
     ]
 
 
-def list_blocked_in_case(
+def list_case_blocked_amounts(
     snapshot: ReadSnapshot, viewer: Viewer, case: CaseFile
 ) -> list[BlockedAmount]:
     """Return the amounts that the hits of a case still block."""
@@ -171,7 +171,9 @@ def _load_claims(
     claims = []
     for digest, hit_rows in hits_by_digest.items():
         first_version = versions[0]
-        attempt = _find_attempt(snapshot, viewer, restriction, digest, first_version.position)
+        attempt = _find_declined_payment(
+            snapshot, viewer, restriction, digest, first_version.position
+        )
         if attempt is None and digest != restriction.reference:
             continue
         position, amount_minor = attempt or (first_version.position, first_version.amount_minor)
@@ -185,7 +187,7 @@ def _load_claims(
     return claims
 
 
-def _find_attempt(
+def _find_declined_payment(
     snapshot: ReadSnapshot,
     viewer: Viewer,
     restriction: IndexedRestriction,

@@ -4,14 +4,14 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Struct
 
-from tallystick.network.proofs.history_entries import Hex, Minor, one_of
+from tallystick.network.proofs.history_entries import Hex, Minor, openapi_enum
 from tallystick.services.books.api.documents import Payment
 from tallystick.services.books.compliance.alerts.store import AlertSide, AlertSource
 from tallystick.services.books.compliance.cases.store import EventKind
 from tallystick.services.books.compliance.cases.views import CaseOutcome, LedgerEventKind
 from tallystick.services.books.database.view_models import AsOf
 
-HitState: TypeAlias = Annotated[str, one_of("open", "cleared", "confirmed")]
+HitState: TypeAlias = Annotated[str, openapi_enum("open", "cleared", "confirmed")]
 
 
 class CaseAlertCount(Struct, frozen=True, kw_only=True):

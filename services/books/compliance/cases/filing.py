@@ -37,7 +37,7 @@ from tallystick.services.books.compliance.cases.store import (
 from tallystick.services.books.compliance.fraud_alerts.queries import load_fraud_alerts_at
 from tallystick.services.books.database.cursor import decode_position, last_block_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.access_log import lock_head
+from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.store.case_tables import CASES, HEADS, OPERATOR
 from tallystick.services.books.database.store.encryption import (
     BANK_PERSON_MARK,
@@ -63,9 +63,11 @@ async def file_alerts(books: Books, now_ms: int, batches_max: int = 1_000) -> in
     """File the alerts that have no case yet, at most `batches_max` batches. Return their number."""
     filed_count = 0
     for _ in range(batches_max):
-        model_alerts, last_position = await books.run_query(_read_new_model_alerts)
+        model_alerts, last_position = await books.run_query(_read_new_fraud_score_alerts)
         if last_position is not None:
-            await books.database.write_durably(_store_model_alerts, model_alerts, last_position)
+            await books.database.write_durably(
+                _store_fraud_score_alerts, model_alerts, last_position
+            )
         rows, customers, pooled_accounts = await books.run_query(_read_unfiled_alerts)
         if rows:
             filed_count += await books.database.write_durably(
@@ -76,7 +78,7 @@ async def file_alerts(books: Books, now_ms: int, batches_max: int = 1_000) -> in
     return filed_count
 
 
-async def run_filing(books: Books) -> None:
+async def run_alert_filing_loop(books: Books) -> None:
     """File new alerts until cancelled, and write new access log heads to the service's log.
 
     A head that is stored outside the database shows whether the access log was rewritten later.
@@ -112,7 +114,7 @@ def find_open_case(connection: Connection, bank: int, accounts: Sequence[bytes])
     return connection.execute(query.limit(1)).first()
 
 
-def _read_new_model_alerts(snapshot: ReadSnapshot) -> tuple[list[NewAlert], int | None]:
+def _read_new_fraud_score_alerts(snapshot: ReadSnapshot) -> tuple[list[NewAlert], int | None]:
     """Return the next high scores that their bank has not reviewed, and the last position read."""
     last_position = snapshot.connection.scalar(
         select(HEADS.c.model_position).where(HEADS.c.institution == OPERATOR)
@@ -152,10 +154,10 @@ def _read_new_model_alerts(snapshot: ReadSnapshot) -> tuple[list[NewAlert], int 
     return alerts, rows[-1].position if rows else None
 
 
-def _store_model_alerts(
+def _store_fraud_score_alerts(
     connection: Connection, alerts: Sequence[NewAlert], last_position: int
 ) -> None:
-    stored_position = lock_head(connection, OPERATOR).model_position
+    stored_position = lock_access_log_head(connection, OPERATOR).model_position
     raise_alerts(connection, (alert for alert in alerts if (alert.position or 0) > stored_position))
     statement = update(HEADS).where(HEADS.c.institution == OPERATOR)
     connection.execute(statement.values(model_position=max(stored_position, last_position)))
@@ -188,7 +190,7 @@ def _file_alert_batch(
 ) -> int:
     """Add each alert to an open case or a new one, and return how many were filed."""
     for bank in sorted({row.bank for row in rows}):
-        lock_head(connection, bank)
+        lock_access_log_head(connection, bank)
     # Read the alerts again under the lock, because another process may have filed some.
     number_filter = ALERTS.c.number.in_([row.number for row in rows])
     query = select(ALERTS).where(number_filter, ALERTS.c.case_number.is_(None))

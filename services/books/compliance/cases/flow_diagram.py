@@ -49,8 +49,8 @@ def build_flow_diagram(flow: AssetFlow) -> FlowDiagram:
     received_widths = [band_width(counterparty) for counterparty in flow.received]
     sent_widths = [band_width(counterparty) for counterparty in flow.sent]
     bands = (
-        *_build_bands(flow.received, received_widths, height, is_received=True),
-        *_build_bands(flow.sent, sent_widths, height, is_received=False),
+        *_iter_flow_bands(flow.received, received_widths, height, is_received=True),
+        *_iter_flow_bands(flow.sent, sent_widths, height, is_received=False),
     )
     padding_px = 12
     customer_height = max(sum(received_widths), sum(sent_widths)) + padding_px
@@ -59,7 +59,7 @@ def build_flow_diagram(flow: AssetFlow) -> FlowDiagram:
     )
 
 
-def _build_bands(
+def _iter_flow_bands(
     side: Sequence[Counterparty], widths: Sequence[float], height: int, *, is_received: bool
 ) -> Iterator[Band]:
     """Yield a curved SVG band from each counterparty's row to the customer's box."""

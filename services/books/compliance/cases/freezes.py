@@ -17,7 +17,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.vault import Vault
@@ -55,7 +55,7 @@ def list_accounts_to_freeze(
     entries = payee_directory.find_entries(snapshot.connection, vault, bank, marks)
     accounts = {bytes(entry.payee.account) for group in entries.values() for entry in group}
     accounts.update(filter(None, [hit.party.account]))
-    parties = parties_by_account(snapshot, accounts - list_pooled_accounts(snapshot, bank))
+    parties = load_parties_by_account(snapshot, accounts - list_pooled_accounts(snapshot, bank))
     return sorted(account for account, party in parties.items() if party.participant == bank)
 
 

@@ -23,7 +23,7 @@ from tallystick.services.books.compliance.screening.hits import (
     confirm_hit,
     load_hits,
     record_first_approval,
-    requires_dual_clearing,
+    requires_dual_approval_to_clear,
 )
 from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -48,7 +48,7 @@ def decide_hit(
     if hit is None:
         raise Refused(RejectReason.NOT_FOUND, f"Case {key.number} has no such sanctions hit.")
     if event.kind is EventKind.HIT_CLEARED:
-        return [_clear_or_approve(connection, key.bank, hit, event)]
+        return [_approve_hit_clearance(connection, key.bank, hit, event)]
     should_freeze = not no_freeze_reason
     if not should_freeze and hit.freeze_state == "done":
         _raise_bad_field("The accounts are already frozen. Lift that on their controls page.")
@@ -91,10 +91,12 @@ def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) 
                 )
 
 
-def _clear_or_approve(connection: Connection, bank: int, hit: Hit, event: NewEvent) -> NewEvent:
+def _approve_hit_clearance(
+    connection: Connection, bank: int, hit: Hit, event: NewEvent
+) -> NewEvent:
     if hit.state == "cleared":
         _raise_bad_field("The hit is already cleared.")
-    if requires_dual_clearing(connection, bank):
+    if requires_dual_approval_to_clear(connection, bank):
         if hit.first_approver == event.author:
             _raise_bad_field("You have already approved clearing. A second officer must clear it.")
         if hit.first_approver is None:

@@ -21,7 +21,7 @@ from tallystick.services.books.compliance.screening.lists import ListVersion, li
 from tallystick.services.books.compliance.screening.tables import BLOCKED
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.name_lookup import assets_by_code
+from tallystick.services.books.queries.name_lookup import load_assets_by_code
 from tallystick.services.personal_data.authors import resolve_pseudonyms
 from tallystick.services.personal_data.person_keys import batched
 
@@ -78,7 +78,7 @@ def list_ledger_events(
         for batch in batched(references)
         for row in snapshot.connection.execute(changes_query.where(table.c.reference.in_(batch)))
     ]
-    assets = assets_by_code(snapshot, (row.asset for row in rows))
+    assets = load_assets_by_code(snapshot, (row.asset for row in rows))
     events = []
     amounts_by_restriction: dict[tuple[bytes, bytes], dict[str, int]] = {}
     for row in sorted(rows, key=lambda row: (row.position, row.step)):

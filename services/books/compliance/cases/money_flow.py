@@ -12,7 +12,10 @@ from tallystick.services.books.database.cursor import first_block_position, last
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.index_ranges import entry_join_condition, list_held_assets
+from tallystick.services.books.queries.index_ranges import (
+    entry_join_condition,
+    list_assets_with_entries,
+)
 from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.periods import find_height_at
@@ -96,7 +99,7 @@ def _load_settled_entries(
     )
     rows: list[Any] = []
     for account in sorted(own_accounts):
-        for asset in list_held_assets(snapshot, account):
+        for asset in list_assets_with_entries(snapshot, account):
             # Once the list is full, older entries cannot enter it.
             min_position = rows[-1].position if len(rows) > ENTRIES_MAX else first_position
             rows += snapshot.connection.execute(

@@ -18,7 +18,7 @@ from tallystick.services.books.compliance.cases.actions import (
 )
 from tallystick.services.books.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
-    list_blocked_in_case,
+    list_case_blocked_amounts,
 )
 from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.cases.filters import (
@@ -193,7 +193,7 @@ def _load_case(
     snapshot: ReadSnapshot, viewer: Viewer, officer: Officer, number: int
 ) -> tuple[CaseFile, list[BlockedAmount]]:
     case = load_case_file(snapshot, officer, number)
-    return case, list_blocked_in_case(snapshot, viewer, case)
+    return case, list_case_blocked_amounts(snapshot, viewer, case)
 
 
 def _parse_case_change(

@@ -52,7 +52,7 @@ from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import IndexedPayment, Party
 from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.personal_data.authors import format_pseudonym, resolve_pseudonyms
 from tallystick.services.personal_data.identifiers import USER
@@ -387,7 +387,7 @@ def _load_parties(
     snapshot: ReadSnapshot, officer: Officer, accounts: Sequence[bytes]
 ) -> dict[bytes, Party]:
     """Return these accounts in order, with the names from the bank's directory."""
-    known_parties = parties_by_account(snapshot, accounts)
+    known_parties = load_parties_by_account(snapshot, accounts)
     parties_by_index = {
         index: known_parties.get(account, Party(account, None, ""))
         for index, account in enumerate(accounts)

@@ -23,8 +23,8 @@ from tallystick.services.books.database.store.access_log import (
     OPERATOR_AUTHOR,
     Access,
     AccessAction,
-    append_access,
-    lock_head,
+    append_access_log_entry,
+    lock_access_log_head,
 )
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.personal_data.identifiers import ledger_account_identifier
@@ -78,13 +78,13 @@ def _erase_cases(connection: Connection, subject: DataSubject) -> int:
     """Delete a person's cases and remaining alerts, and return how many there were."""
     keys = sorted(_find_customer_cases(connection, subject), key=lambda key: (key.bank, key.number))
     for key in keys:
-        lock_head(connection, key.bank)
+        lock_access_log_head(connection, key.bank)
         case_filter = ALERTS.c.bank == key.bank, ALERTS.c.case_number == key.number
         connection.execute(delete(ALERTS).where(*case_filter))
         connection.execute(delete(CASE_EVENTS).where(key.events()))
         connection.execute(delete(CASES).where(key.matches()))
         detail = f"case {key.number}"
-        append_access(
+        append_access_log_entry(
             connection, Access(key.bank, unix_ms(), OPERATOR_AUTHOR, AccessAction.ERASURE, detail)
         )
     result = connection.execute(delete(ALERTS).where(_subject_filter(ALERTS, subject)))

@@ -16,7 +16,7 @@ from tallystick.server.http.route import Route
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer
 from tallystick.services.books.api.query_parameters import parse_account_param, read_query_params
 from tallystick.services.books.api.request_bodies import parse_json_body
-from tallystick.services.books.api.serializers import json_text
+from tallystick.services.books.api.serializers import encode_compact_json
 from tallystick.services.books.api.table_export import EXPORTS, XLSX_CONTENT_TYPE, send_table
 from tallystick.services.books.compliance.cases import documents, schemas
 from tallystick.services.books.compliance.cases.access_log_routes import (
@@ -233,4 +233,4 @@ def _require_officer(request: web.Request) -> Officer:
 
 
 def _json_response(document: Struct) -> web.Response:
-    return web.json_response(text=json_text(document), headers=NO_STORE)
+    return web.json_response(text=encode_compact_json(document), headers=NO_STORE)

@@ -35,12 +35,12 @@ from tallystick.services.books.compliance.restrictions.customers import find_cus
 from tallystick.services.books.compliance.restrictions.queries import list_active_restrictions
 from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.access_log import lock_head
+from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS
 from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.index.projection.controls import find_binding_orders_position
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
-from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.books.queries.payment_lookup import find_positions_by_id
 from tallystick.services.books.queries.rejection_advice import format_money
 from tallystick.services.books.queries.versions import ControlQuery
@@ -109,7 +109,7 @@ async def plan_seizure(
     encoded_plan = json.encode(plan).decode()
 
     def write_event(connection: Connection) -> None:
-        lock_head(connection, key.bank)
+        lock_access_log_head(connection, key.bank)
         require_case(connection, key)
         event = NewEvent(EventKind.SEIZURE, now_ms, author, encoded_plan, text=text)
         append_event(connection, books.keys, key, event)
@@ -187,7 +187,7 @@ def _find_sent_transactions(
 def _check_accounts(
     snapshot: ReadSnapshot, officer: Officer, blocked: BlockedAmount, accounts: SeizureAccounts
 ) -> None:
-    parties = parties_by_account(snapshot, accounts)
+    parties = load_parties_by_account(snapshot, accounts)
     for account in accounts:
         if account not in parties or parties[account].participant != officer.bank:
             _raise_bad_field(f"Your bank has no account {account.hex()}.")

@@ -1,7 +1,7 @@
 """Creates cases and appends to their history.
 
-The caller must hold the bank's lock (`access_log.lock_head`). Every event also gets an access log
-entry with its digest, so a later change to the history can be detected.
+The caller must hold the bank's lock (`access_log.lock_access_log_head`). Every event also gets an
+access log entry with its digest, so a later change to the history can be detected.
 """
 
 from collections.abc import Sequence
@@ -17,8 +17,8 @@ from sqlalchemy import ColumnElement, Connection, Row, insert, select, update
 from tallystick.services.books.database.store.access_log import (
     Access,
     AccessAction,
-    append_access,
-    lock_head,
+    append_access_log_entry,
+    lock_access_log_head,
 )
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES, HEADS
 from tallystick.services.personal_data.vault import PersonId, Vault
@@ -92,7 +92,7 @@ def create_case(
 ) -> CaseKey:
     """Create a case about an (account, person). The value of `opened_event` is its deadline."""
     account, person = subject
-    key = CaseKey(bank, lock_head(connection, bank).cases + 1)
+    key = CaseKey(bank, lock_access_log_head(connection, bank).cases + 1)
     connection.execute(update(HEADS).where(HEADS.c.institution == bank).values(cases=key.number))
     connection.execute(
         insert(CASES).values(
@@ -137,7 +137,9 @@ def append_event(connection: Connection, vault: Vault, key: CaseKey, event: NewE
     *event_fields, _text = astuple(event)
     digest = _hash_event((*astuple(key), number, *event_fields), salted_text)
     author = event.author or SERVICE_AUTHOR
-    append_access(connection, Access(key.bank, event.time_ms, author, action, subject, digest))
+    append_access_log_entry(
+        connection, Access(key.bank, event.time_ms, author, action, subject, digest)
+    )
 
 
 def decrypt_event_texts(vault: Vault, rows: Sequence[Row[Any]]) -> list[bytes | None]:

@@ -7,10 +7,17 @@ from typing import Annotated, TypeAlias
 from msgspec import Struct
 
 from tallystick.network.proofs.aml_findings import DECISIONS
-from tallystick.network.proofs.history_entries import Finding, Hex, Minor, Party, PlaceText, one_of
+from tallystick.network.proofs.history_entries import (
+    Finding,
+    Hex,
+    Minor,
+    Party,
+    PlaceText,
+    openapi_enum,
+)
 from tallystick.services.books.database.view_models import AsOf
 
-Action: TypeAlias = Annotated[str, one_of(*DECISIONS)]
+Action: TypeAlias = Annotated[str, openapi_enum(*DECISIONS)]
 
 
 class LimitRow(Struct, frozen=True, kw_only=True):
@@ -19,7 +26,7 @@ class LimitRow(Struct, frozen=True, kw_only=True):
     measure: str
     unit: str
     """The unit of `threshold`: `minor`, `count` or `basis_points`."""
-    period: Annotated[str, one_of("payment", "hour", "day", "week", "month")]
+    period: Annotated[str, openapi_enum("payment", "hour", "day", "week", "month")]
     per_customer: bool
     threshold: Minor
     action: Action
@@ -40,7 +47,7 @@ class LimitSetChange(Struct, frozen=True, kw_only=True):
 class LimitSet(Struct, frozen=True, kw_only=True):
     """The limit rows of the network or a bank for one asset and one tier or account."""
 
-    source: Annotated[str, one_of("network", "bank", "account")]
+    source: Annotated[str, openapi_enum("network", "bank", "account")]
     participant: int | None
     asset: str
     exponent: int
@@ -86,7 +93,7 @@ class Restriction(Struct, frozen=True, kw_only=True):
 
     place: PlaceText
     time_ms: int
-    cause: Annotated[str, one_of("restrict", "screening_hit", "seizure")]
+    cause: Annotated[str, openapi_enum("restrict", "screening_hit", "seizure")]
     signed_by: Party | None
     participant: int
     bank: str

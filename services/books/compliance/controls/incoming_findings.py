@@ -21,9 +21,15 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import ALARMS, INCOMING, id_suffixes
 from tallystick.services.books.database.view_models import AsOf, Asset
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
-from tallystick.services.books.index.incoming_findings import GAP_ALERT, find_complete_height
+from tallystick.services.books.index.incoming_findings import (
+    GAP_ALERT,
+    find_findings_complete_height,
+)
 from tallystick.services.books.queries.index_ranges import settled_condition
-from tallystick.services.books.queries.name_lookup import assets_by_code, require_readable_account
+from tallystick.services.books.queries.name_lookup import (
+    load_assets_by_code,
+    require_readable_account,
+)
 from tallystick.services.books.queries.versions import (
     ControlQuery,
     fetch_versions_page,
@@ -79,7 +85,7 @@ def list_incoming_findings(
     filters = {"account": query.account, "bank": query.bank, "asset": query.asset}
     conditions += [table.c[name] == value for name, value in filters.items() if value is not None]
     rows, cursor = fetch_versions_page(snapshot, table, conditions, query)
-    assets = assets_by_code(snapshot, (row.asset for row in rows))
+    assets = load_assets_by_code(snapshot, (row.asset for row in rows))
     positions = _find_settled_positions(snapshot, rows)
     findings = tuple(
         IndexedIncomingFinding(
@@ -97,7 +103,7 @@ def list_incoming_findings(
         for row in rows
     )
     complete_height = min(
-        find_complete_height(snapshot.connection, snapshot.shard), snapshot.as_of.height
+        find_findings_complete_height(snapshot.connection, snapshot.shard), snapshot.as_of.height
     )
     gap_alert_query = select(ALARMS.c.number).where(
         ALARMS.c.about == GAP_ALERT, ALARMS.c.ended_ms.is_(None)

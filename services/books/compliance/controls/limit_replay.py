@@ -56,12 +56,12 @@ from tallystick.services.books.queries.active_limits import (
     list_asset_codes,
 )
 from tallystick.services.books.queries.filter_sql import build_visibility_conditions
-from tallystick.services.books.queries.index_ranges import payment_range, settled_condition
+from tallystick.services.books.queries.index_ranges import payment_index_range, settled_condition
 from tallystick.services.books.queries.name_lookup import (
     assets_by_number,
+    lookup_account_bank,
     lookup_account_number,
     lookup_asset_number,
-    lookup_participant,
 )
 from tallystick.services.books.queries.periods import find_height_at
 from tallystick.services.books.queries.reserved_funds import load_reserved_funds
@@ -191,7 +191,7 @@ def replay_change(
             ReplayTotal(replayed_assets[asset], old, new, count, sums[asset, old, new])
             for (asset, old, new), count in sorted(counts.items())
         ),
-        differences=tuple(_iter_differences(snapshot, viewer, changed_rows)),
+        differences=tuple(_iter_replay_differences(snapshot, viewer, changed_rows)),
         stopped=newly_stopped,
         passed=newly_passed,
     )
@@ -239,7 +239,7 @@ def _validate_replay_request(
     snapshot: ReadSnapshot, viewer: Viewer, change: ChangePolicy, days: int
 ) -> int | None:
     """Validate a request, and return the bank whose rows change, or None for the network."""
-    bank = lookup_participant(snapshot, change.account) if change.for_bank else None
+    bank = lookup_account_bank(snapshot, change.account) if change.for_bank else None
     viewed_bank = bank if change.for_bank else viewer.bank
     if not viewer.can_see_controls(ControlDetail.HIDDEN_ROWS, viewed_bank):
         raise Refused(
@@ -294,7 +294,7 @@ def _load_past_legs(
         first_height = decode_position(cutoff_position).height + 1
     is_interim = payments.status.in_([int(status) for status in INTERIM_STATUSES])
     query = (
-        payment_range(snapshot, (), ())
+        payment_index_range(snapshot, (), ())
         .statement.add_columns(payments.digest_end)
         .where(
             payments.position.between(first_block_position(first_height), end_position),
@@ -446,7 +446,7 @@ def _can_be_held(row: Any) -> bool | None:
     return None
 
 
-def _iter_differences(
+def _iter_replay_differences(
     snapshot: ReadSnapshot, viewer: Viewer, changed_rows: Sequence[Any]
 ) -> Iterator[Difference]:
     legs_by_position = load_legs_at(snapshot, viewer, {row.position for row, *_ in changed_rows})

@@ -36,7 +36,7 @@ from tallystick.services.books.database.view_models import Page, Party
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
 from tallystick.services.books.payments import control_signing
 from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.limit_findings import amount_formatter
+from tallystick.services.books.queries.limit_findings import make_amount_formatter
 from tallystick.services.books.queries.limit_rows import IndexedLimitSet, list_active_limit_sets
 from tallystick.services.books.queries.name_lookup import (
     parties_by_number,
@@ -121,7 +121,7 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
         whole_customer = bool(restrictions[0].customer)
         reference = restrictions[0].reference
         freed_amounts = [
-            amount_formatter(entry.asset)(entry.amount_minor)
+            make_amount_formatter(entry.asset)(entry.amount_minor)
             for entry in restrictions
             if entry.asset
         ]
@@ -131,7 +131,7 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
             effect += f" Frees {' and '.join(freed_amounts)}."
     if whole_customer and controls.customer is None:
         raise Refused(RejectReason.BAD_FIELD, "This account is not linked to a customer.")
-    draft = control_builder.build_restrict(
+    draft = control_builder.build_restrict_transaction(
         Terms.of(page_request.pages.books.genesis),
         account=parse_account(form.get("signer", "")),
         holder=AccountId(account),

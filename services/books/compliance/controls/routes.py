@@ -29,7 +29,7 @@ from tallystick.services.books.api.query_parameters import (
 from tallystick.services.books.api.request_bodies import parse_json_body
 from tallystick.services.books.api.serializers import (
     format_position,
-    party_document,
+    serialize_optional_party,
     serialize_party,
 )
 from tallystick.services.books.api.table_export import EXPORTS
@@ -43,7 +43,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Page
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import limit_rows
-from tallystick.services.books.queries.limit_findings import finding_document, flag_names
+from tallystick.services.books.queries.limit_findings import flag_names, serialize_limit_finding
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.versions import ControlQuery
 
@@ -208,7 +208,7 @@ async def _list_incoming_findings(request: web.Request) -> web.Response:
             asset=finding.asset.code,
             exponent=finding.asset.exponent,
             amount_minor=str(finding.amount_minor),
-            finding=finding_document(finding.finding),
+            finding=serialize_limit_finding(finding.finding),
         )
         for finding in page.lines
     ]
@@ -299,7 +299,7 @@ def _serialize_difference(difference: Difference) -> documents.LimitReplayDiffer
         time_ms=payment.time_ms,
         id=payment.id.hex(),
         payer=serialize_party(payment.payer),
-        payee=party_document(payment.payee),
+        payee=serialize_optional_party(payment.payee),
         asset=asset.code,
         exponent=asset.exponent,
         amount_minor=str(difference.amount_minor),
@@ -307,7 +307,7 @@ def _serialize_difference(difference: Difference) -> documents.LimitReplayDiffer
         after=DECISIONS[new_result.action],
         may_wait=difference.may_wait,
         account=deciding_result.account.hex(),
-        finding=finding_document(
+        finding=serialize_limit_finding(
             require_present(deciding_result.finding, "a row acted without a finding")
         ),
     )
@@ -372,7 +372,7 @@ def _serialize_restriction(restriction: restrictions.IndexedRestriction) -> docu
         place=str(restriction.place),
         time_ms=restriction.time_ms,
         cause=restriction.cause.value,
-        signed_by=party_document(restriction.actor),
+        signed_by=serialize_optional_party(restriction.actor),
         participant=restriction.participant,
         bank=restriction.bank,
         customer=_format_optional_hex(restriction.customer),
@@ -384,7 +384,7 @@ def _serialize_restriction(restriction: restrictions.IndexedRestriction) -> docu
         asset=None if asset is None else asset.code,
         exponent=None if asset is None else asset.exponent,
         amount_minor=str(restriction.amount_minor),
-        payee=party_document(restriction.payee),
+        payee=serialize_optional_party(restriction.payee),
     )
 
 

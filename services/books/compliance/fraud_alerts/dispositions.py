@@ -10,7 +10,11 @@ from tallystick.services.books.compliance.fraud_alerts.queries import require_fr
 from tallystick.services.books.compliance.fraud_alerts.views import Verdict
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.access_log import Access, AccessAction, append_access
+from tallystick.services.books.database.store.access_log import (
+    Access,
+    AccessAction,
+    append_access_log_entry,
+)
 from tallystick.services.books.database.store.fraud_dispositions import (
     DispositionRecord,
     store_disposition,
@@ -59,7 +63,7 @@ async def record_disposition(
 
     def store(connection: Connection) -> None:
         store_disposition(connection, disposition, author_pseudonym, now_ms)
-        append_access(
+        append_access_log_entry(
             connection,
             Access(institution, now_ms, author_pseudonym, AccessAction.DECISION, subject),
         )

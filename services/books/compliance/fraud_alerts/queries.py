@@ -316,7 +316,9 @@ def _can_see_alert(viewer: Viewer, known_payment: IndexedPayment) -> bool:
     return (
         PaymentDetail.NOTICE
         in VISIBLE_DETAILS[
-            viewer.get_side(known_payment.payer.account, known_payment.payer.participant, *payee)
+            viewer.get_payment_relationship(
+                known_payment.payer.account, known_payment.payer.participant, *payee
+            )
         ]
     )
 

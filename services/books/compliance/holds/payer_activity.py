@@ -16,12 +16,12 @@ from tallystick.services.books.database.view_models import Asset, PayerActivity
 from tallystick.services.books.index.projection.writer_cache import NO_ASSET
 from tallystick.services.books.queries.index_ranges import (
     entry_join_condition,
-    is_payer_entry,
-    list_held_assets,
+    list_assets_with_entries,
+    payer_entry_condition,
     settled_condition,
 )
 from tallystick.services.books.queries.name_lookup import assets_by_number
-from tallystick.services.books.queries.reserved_funds import review_condition
+from tallystick.services.books.queries.reserved_funds import held_for_review_condition
 from tallystick.services.books.queries.row_mapping import AnyRow
 
 SETTLED_MAX: Final = 1_000
@@ -68,7 +68,7 @@ def _load_later_payments(
         snapshot.tables.entries, snapshot.tables.payments, entry_join_condition(snapshot)
     ).where(
         entries.account == payer,
-        is_payer_entry(snapshot),
+        payer_entry_condition(snapshot),
         entries.position.between(after_position + 1, end_position),
         settled_condition(snapshot),
     )
@@ -80,12 +80,14 @@ def _load_later_payments(
     open_holds = snapshot.connection.execute(
         held_query.where(
             waits.payer == payer,
-            review_condition(snapshot),
+            held_for_review_condition(snapshot),
             waits.position.between(after_position + 1, end_position),
             waits.ended.is_(None) | (waits.ended > end_position),
         )
     ).all()
-    asset_numbers = [number for number in list_held_assets(snapshot, payer) if number != NO_ASSET]
+    asset_numbers = [
+        number for number in list_assets_with_entries(snapshot, payer) if number != NO_ASSET
+    ]
     held_assets = assets_by_number(snapshot, asset_numbers)
     rows_by_asset = {}
     for number, asset in sorted(held_assets.items(), key=lambda pair: pair[1].code):

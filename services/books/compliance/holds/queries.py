@@ -33,8 +33,8 @@ from tallystick.services.books.index.projection.decoded_transactions import INST
 from tallystick.services.books.queries.index_ranges import (
     bank_condition,
     entry_join_condition,
-    is_payer_entry,
-    payment_range,
+    payer_entry_condition,
+    payment_index_range,
 )
 from tallystick.services.books.queries.name_lookup import lookup_account_number, parties_by_number
 from tallystick.services.books.queries.reserved_funds import review_case_condition
@@ -140,7 +140,7 @@ def _build_review_cases(
             continue
         has_ended = row.ended is not None and row.ended <= end_position
         payee = payment.payee
-        side = viewer.get_side(
+        side = viewer.get_payment_relationship(
             payment.payer.account,
             payment.payer.participant,
             None if payee is None else payee.account,
@@ -192,7 +192,7 @@ def load_legs_at(
     """Return the legs that the viewer may see at each of these positions, in order."""
     if not positions:
         return {}
-    statement = payment_range(snapshot, (), ()).statement
+    statement = payment_index_range(snapshot, (), ()).statement
     payments = snapshot.tables.payments.c
     legs = dict[int, list[IndexedPayment]]()
     query = statement.where(payments.position.in_(sorted(positions))).order_by(payments.leg)
@@ -263,7 +263,7 @@ def _summarize_typical_activity(snapshot: ReadSnapshot, hold: Any) -> TypicalAct
         .where(
             entries.account == hold.payer,
             entries.asset == hold.asset,
-            is_payer_entry(snapshot),
+            payer_entry_condition(snapshot),
             entries.position.between(first_block_position(first_height), hold.position - 1),
             payments.status == int(Status.SETTLED),
         )

@@ -71,7 +71,7 @@ async def list_held_payments(request: web.Request) -> web.Response:
 
     page, as_of = await run_query(request, read_page, get_viewer(request))
     document = documents.Cases(
-        cases=list(map(serializers.serialize_case, page.cases)),
+        cases=list(map(serializers.serialize_held_payment, page.cases)),
         total=page.total,
         next=serializers.format_position(page.next),
         as_of=as_of,

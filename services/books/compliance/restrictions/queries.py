@@ -23,9 +23,9 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Page, Party
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
 from tallystick.services.books.queries.name_lookup import (
-    assets_by_code,
     bank_name,
-    parties_by_account,
+    load_assets_by_code,
+    load_parties_by_account,
     require_readable_account,
 )
 from tallystick.services.books.queries.versions import (
@@ -135,10 +135,10 @@ def _fetch_restriction_page(
 def _build_restrictions(
     snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[Any]
 ) -> tuple[IndexedRestriction, ...]:
-    parties = parties_by_account(
+    parties = load_parties_by_account(
         snapshot, (account for row in rows for account in (row.actor, row.creditor))
     )
-    assets = assets_by_code(snapshot, (row.asset for row in rows))
+    assets = load_assets_by_code(snapshot, (row.asset for row in rows))
     restrictions = []
     for row in rows:
         customer = None if len(row.subject) == _ACCOUNT_BYTES else row.subject

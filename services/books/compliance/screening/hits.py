@@ -29,8 +29,8 @@ from tallystick.services.books.database.store.access_log import (
     OPERATOR_AUTHOR,
     Access,
     AccessAction,
-    append_access,
-    lock_head,
+    append_access_log_entry,
+    lock_access_log_head,
 )
 from tallystick.services.personal_data.identifiers import fold_text, name_identifier
 from tallystick.services.personal_data.person_keys import batched
@@ -176,16 +176,20 @@ def record_first_approval(connection: Connection, hit: bytes, officer: str) -> N
     connection.execute(update(HITS).filter_by(id=hit).values(first_approver=officer))
 
 
-def requires_dual_clearing(connection: Connection, bank: int) -> bool:
+def requires_dual_approval_to_clear(connection: Connection, bank: int) -> bool:
     """Return whether two officers must clear each of the bank's hits."""
     return bool(connection.scalar(select(SETTINGS.c.dual_clearing).filter_by(bank=bank)))
 
 
-def set_dual_clearing(connection: Connection, bank: int, is_required: bool, now_ms: int) -> None:
+def set_dual_approval_to_clear(
+    connection: Connection, bank: int, is_required: bool, now_ms: int
+) -> None:
     """Set whether two officers must clear each of the bank's hits, and log the change."""
-    lock_head(connection, bank)
+    lock_access_log_head(connection, bank)
     subject = f"dual clearing of hits: {'on' if is_required else 'off'}"
-    append_access(connection, Access(bank, now_ms, OPERATOR_AUTHOR, AccessAction.CHANGE, subject))
+    append_access_log_entry(
+        connection, Access(bank, now_ms, OPERATOR_AUTHOR, AccessAction.CHANGE, subject)
+    )
     connection.execute(delete(SETTINGS).filter_by(bank=bank))
     connection.execute(insert(SETTINGS).values(bank=bank, dual_clearing=is_required))
 
@@ -249,7 +253,7 @@ def add_hit(
     return hit
 
 
-def move_hit(connection: Connection, vault: Vault, hit: Hit, person: PersonId) -> None:
+def reassign_hit(connection: Connection, vault: Vault, hit: Hit, person: PersonId) -> None:
     """Re-encrypt a hit under another data subject's key."""
     values = _encrypt_hit(vault, hit._replace(person=person))
     connection.execute(update(HITS).filter_by(id=hit.id).values(values))

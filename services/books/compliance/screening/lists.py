@@ -39,7 +39,7 @@ class ListVersion(NamedTuple):
     ended_ms: int | None = None
 
     @property
-    def has_names(self) -> bool:
+    def is_name_list(self) -> bool:
         """Whether this is a published list of names, and not the bank's embargoed countries."""
         return self.name != EMBARGO_LIST
 
@@ -96,7 +96,7 @@ def _select_versions(bank: int | None, ended: bool) -> Select[*tuple[Any, ...]]:
     return statement
 
 
-def list_set_digest(versions: Iterable[ListVersion]) -> bytes:
+def compute_lists_digest(versions: Iterable[ListVersion]) -> bytes:
     """Return a digest that identifies a set of lists."""
     return sha256(
         msgspec.msgpack.encode(sorted((version.name, version.digest) for version in versions))
@@ -139,7 +139,7 @@ def deactivate_list(connection: Connection, bank: int, name: str, now_ms: int) -
     return bool(connection.execute(statement.values(ended_ms=now_ms, content=None)).rowcount)
 
 
-def require_imports(connection: Connection) -> None:
+def mark_lists_for_reimport(connection: Connection) -> None:
     """Mark every list in force as possibly outdated, until its next import."""
     connection.execute(update(LISTS).filter_by(ended_ms=None).values(checked_ms=0))
 

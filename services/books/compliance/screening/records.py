@@ -8,7 +8,7 @@ from typing import Final
 from sqlalchemy import Connection, delete, func, select
 
 from tallystick.services.books.compliance.screening import requests as screening_requests
-from tallystick.services.books.compliance.screening.hits import load_hits_for_people, move_hit
+from tallystick.services.books.compliance.screening.hits import load_hits_for_people, reassign_hit
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
 from tallystick.services.personal_data.record_kinds import (
     DataSubject,
@@ -41,7 +41,7 @@ def _erase_screening_data(connection: Connection, subject: DataSubject) -> int:
 def _reassign_hits(connection: Connection, vault: Vault, separation: Separation) -> None:
     for hit in load_hits_for_people(connection, vault, None, separation.ids):
         if (owner := separation.owners.get(hit.party.mark, hit.person)) != hit.person:
-            move_hit(connection, vault, hit, owner)
+            reassign_hit(connection, vault, hit, owner)
 
 
 SCREENING_RECORDS: Final = RecordKind(

@@ -37,12 +37,12 @@ class ScreeningRequest(NamedTuple):
     parties: tuple[ScreenedParty, ...]
 
 
-def outgoing_key(payer: bytes, payment_id: bytes) -> bytes:
+def outgoing_request_key(payer: bytes, payment_id: bytes) -> bytes:
     """Return the key of the request for a payment that is about to be submitted."""
     return payer + payment_id
 
 
-def incoming_key(position: int) -> bytes:
+def incoming_request_key(position: int) -> bytes:
     """Return the key of the request for a payment that the bank has received."""
     return position.to_bytes(8)
 
@@ -137,7 +137,7 @@ def mark_screened(connection: Connection, keys: Iterable[bytes]) -> None:
         connection.execute(update(REQUESTS).where(REQUESTS.c.key.in_(batch)), {"is_screened": True})
 
 
-def extend_request(connection: Connection, key: bytes, until_ms: int) -> None:
+def extend_request_expiry(connection: Connection, key: bytes, until_ms: int) -> None:
     """Keep a pending payment's request until its deadline, so that it can be screened again."""
     statement = update(REQUESTS).where(REQUESTS.c.key == key, REQUESTS.c.until_ms < until_ms)
     connection.execute(statement.values(until_ms=until_ms))

@@ -47,7 +47,7 @@ class Access:
     digest: bytes = b""
 
 
-def lock_head(connection: Connection, institution: int) -> Row[Any]:
+def lock_access_log_head(connection: Connection, institution: int) -> Row[Any]:
     """Lock an institution's row of `HEADS` until the transaction ends, and return it."""
     dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
     initial_values = {"cases": 0, "entries": 0, "hash": FIRST_HASH, "model_position": -1}
@@ -60,13 +60,13 @@ def lock_head(connection: Connection, institution: int) -> Row[Any]:
     return connection.execute(query.with_for_update()).one()
 
 
-def append_access(connection: Connection, access: Access) -> int:
+def append_access_log_entry(connection: Connection, access: Access) -> int:
     """Append an entry to its institution's log, and return the entry's number."""
     subject = "".join(
         character for character in access.subject[:SUBJECT_MAX] if character.isprintable()
     )
     entry = replace(access, action=str(access.action), subject=subject)
-    head = lock_head(connection, entry.institution)
+    head = lock_access_log_head(connection, entry.institution)
     number: int = head.entries + 1
     new_hash = entry_hash(head.hash, number, entry)
     connection.execute(

@@ -15,8 +15,8 @@ from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.store.encryption import (
     approval_associated_data,
-    decode_people,
-    encode_people,
+    decode_person_ids,
+    encode_person_ids,
     lookup_account_owners,
 )
 from tallystick.services.books.database.store.tables import APPROVALS
@@ -91,7 +91,7 @@ def save_approval(connection: Connection, vault: Vault, approval: StoredApproval
     associated_data = approval_associated_data(transaction.account, transaction.id)
     is_open = not (approval.is_complete or approval.is_closed)
     values = {
-        "people": encode_people(owners),
+        "people": encode_person_ids(owners),
         "sealed": vault.encrypt(owners, msgpack.encode(approval), associated_data),
         "open_until_ms": transaction.valid_until_ms if is_open else 0,
     }
@@ -104,7 +104,7 @@ def save_approval(connection: Connection, vault: Vault, approval: StoredApproval
 def decrypt_approvals(vault: Vault, rows: Iterable[Row[Any]]) -> list[StoredApproval]:
     """Decrypt rows of `APPROVALS`, skipping those whose account holder has been erased."""
     contents = vault.decrypt_many(
-        (decode_people(row.people), row.sealed, approval_associated_data(row.account, row.id))
+        (decode_person_ids(row.people), row.sealed, approval_associated_data(row.account, row.id))
         for row in rows
     )
     return [_DECODER.decode(content) for content in contents if content is not None]

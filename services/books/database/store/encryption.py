@@ -22,12 +22,12 @@ def lookup_account_owners(vault: Vault, accounts: Sequence[bytes]) -> list[Perso
     )
 
 
-def encode_people(people: Iterable[PersonId]) -> bytes:
+def encode_person_ids(people: Iterable[PersonId]) -> bytes:
     """Encode the ids of the people whose keys encrypt a row, for the row's `people` column."""
     return b"".join(people)
 
 
-def decode_people(column: bytes) -> list[PersonId]:
+def decode_person_ids(column: bytes) -> list[PersonId]:
     """Decode a row's `people` column into the ids of the people whose keys encrypt the row."""
     if len(column) == ID_BYTES:  # the common case
         return [PersonId(column)]

@@ -10,8 +10,8 @@ from sqlalchemy import ColumnElement, Connection, Row, insert, select, update
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.store.encryption import (
-    decode_people,
-    encode_people,
+    decode_person_ids,
+    encode_person_ids,
     lookup_account_owners,
     note_associated_data,
 )
@@ -66,7 +66,7 @@ def add_note(
         "owner": owner,
         "account": account,
         "id": payment_id,
-        "people": encode_people(people),
+        "people": encode_person_ids(people),
         "sealed": vault.encrypt(
             people, _NOTE_ENCODER.encode((text, author)), note_associated_data(account, payment_id)
         ),
@@ -103,7 +103,7 @@ def decrypt_note_rows(vault: Vault, rows: Iterable[Row[Any]]) -> list[tuple[Row[
     """
     rows = list(rows)
     contents = vault.decrypt_many(
-        (decode_people(row.people), row.sealed, note_associated_data(row.account, row.id))
+        (decode_person_ids(row.people), row.sealed, note_associated_data(row.account, row.id))
         for row in rows
     )
     return [
@@ -123,7 +123,7 @@ def pseudonymize_plaintext_authors(connection: Connection, vault: Vault) -> None
         if not is_pseudonym(note.author):
             plaintext = _NOTE_ENCODER.encode((note.text, conceal_principal(vault, note.author)))
             ciphertext = vault.encrypt(
-                decode_people(row.people), plaintext, note_associated_data(row.account, row.id)
+                decode_person_ids(row.people), plaintext, note_associated_data(row.account, row.id)
             )
             connection.execute(
                 update(NOTES).where(NOTES.c.number == row.number).values(sealed=ciphertext)

@@ -28,8 +28,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import BIDI_CONTROLS, INVISIBLE_CHARACTERS, plain
 from tallystick.services.books.database.store.encryption import (
     REFERENCE_PURPOSE,
-    decode_people,
-    encode_people,
+    decode_person_ids,
+    encode_person_ids,
     lookup_account_owners,
     reference_associated_data,
 )
@@ -96,7 +96,7 @@ def encrypt_reference_rows(
         {
             "account": account,
             "id": payment_id,
-            "people": encode_people([owner_by_account[account]]),
+            "people": encode_person_ids([owner_by_account[account]]),
             "sealed": ciphertext,
             "token": vault.search_tokens(fold_text(text), REFERENCE_PURPOSE)[0],
             "noted_ms": now_ms,
@@ -124,7 +124,7 @@ def decrypt_references(vault: Vault, rows: Iterable[Row[Any]]) -> dict[PaymentKe
     records = [(row.account, row.id, row.people, row.sealed) for row in rows]
     plaintexts = vault.decrypt_many(
         [
-            (decode_people(people), ciphertext, reference_associated_data(account, payment_id))
+            (decode_person_ids(people), ciphertext, reference_associated_data(account, payment_id))
             for account, payment_id, people, ciphertext in records
         ]
     )

@@ -123,7 +123,7 @@ def load_blocks_from(connection: Connection, height: int) -> tuple[Block, ...]:
     return stored.blocks()[height - stored.first :]
 
 
-def load_epoch_steps(
+def load_validator_set_changes(
     connection: Connection, last: int | None = None, first: int = 1
 ) -> tuple[EpochStep, ...]:
     """Return the validator set changes that opened the epochs `first` to `last`, by default all."""

@@ -12,7 +12,7 @@ from functools import partial
 from sqlalchemy import Connection, select
 
 from tallystick.network.proofs.block_range import BlockRange
-from tallystick.network.proofs.epoch_steps import list_proven_epochs
+from tallystick.network.proofs.epoch_steps import list_epochs_in_proof
 from tallystick.network.proofs.merkle import Log, Tree, leaf_hash
 from tallystick.network.proofs.receipts import (
     OUTCOME,
@@ -29,8 +29,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
 from tallystick.services.books.index.block_store.block_ranges import (
-    load_epoch_steps,
     load_stored_range,
+    load_validator_set_changes,
 )
 from tallystick.services.books.index.block_store.stored_range import StoredRange
 
@@ -61,7 +61,7 @@ class ReceiptBuilder:
         if body is not None:
             return block.build_receipt(place.index, body)
         ordered_position = self._find_ordered_position(block.get_digest(place.index))
-        return block.build_receipt(place.index, self._load_body(ordered_position))
+        return block.build_receipt(place.index, self._load_signed_transaction(ordered_position))
 
     def get_block_proof(self, height: int) -> BlockProof:
         """Return the proof that a block was certified, which all its receipts share."""
@@ -76,7 +76,7 @@ class ReceiptBuilder:
         query = select(waits.position).where(waits.digest == digest).limit(1)
         return decode_position(self._connection.execute(query).scalar_one())
 
-    def _load_body(self, position: LedgerPosition) -> bytes:
+    def _load_signed_transaction(self, position: LedgerPosition) -> bytes:
         """Return the signed bytes of the transaction at this position."""
         block_range = load_stored_range(self._connection, position.height).run
         return block_range.blocks[position.height - _first_height(block_range)].bodies[
@@ -97,13 +97,15 @@ class ReceiptBuilder:
             stored_range = self._cached_range = load_stored_range(self._connection, height)
         block_range = stored_range.run
         epoch = block_range.certificate.epoch
-        epochs = load_epoch_steps(self._connection, epoch, list_proven_epochs(epoch).start)
+        epochs = load_validator_set_changes(
+            self._connection, epoch, list_epochs_in_proof(epoch).start
+        )
         block = block_range.blocks[height - _first_height(block_range)]
         proof = BlockProof(
             block.header,
             block.result,
             block_range.certificate,
-            _build_anchor(block_range, height),
+            _build_ancestry_proof(block_range, height),
             epochs,
         )
         return _ProvableBlock(stored_range, height - stored_range.first, proof)
@@ -164,7 +166,7 @@ def _first_height(block_range: BlockRange) -> int:
     return block_range.blocks[0].header.height
 
 
-def _build_anchor(block_range: BlockRange, height: int) -> Anchor | None:
+def _build_ancestry_proof(block_range: BlockRange, height: int) -> Anchor | None:
     """Return a Merkle proof that a block is an ancestor of the last block in its range, which
     carries the quorum certificate. Return None for the last block itself.
     """

@@ -69,7 +69,7 @@ def add_flows(
         if isinstance(move, NettingPass):
             _add_netting_pass(sums, move)
         else:
-            _add_move(sums, move)
+            _add_payment_to_flows(sums, move)
     if shard is not None:
         sums = {key: row for key, row in sums.items() if key[1] in shard}
     _write_flows(connection, tables, sums, stored_sums)
@@ -127,12 +127,12 @@ def _add_netting_pass(sums: FlowSums, netting_pass: NettingPass) -> None:
     keys = {(netting_pass.quarter, move[1] or 0, move[3], SETTLED) for move in netting_pass.moves}
     lowest_before = {key: sums[key][_LOWEST] for key in keys}
     for move in netting_pass.moves:
-        _add_move(sums, move)
+        _add_payment_to_flows(sums, move)
     for key, previous_low in lowest_before.items():
         sums[key][_LOWEST] = min(previous_low, _net_amount(sums[key]))
 
 
-def _add_move(sums: FlowSums, move: Move) -> None:
+def _add_payment_to_flows(sums: FlowSums, move: Move) -> None:
     """Add one payment to the totals of the payer's bank and, if it settled, of the payee's."""
     quarter, payer_bank, payee_bank, asset, amount_minor, reason, has_deadline = move
     payer_sums = sums[quarter, NO_BANK if payer_bank is None else payer_bank, asset, reason]

@@ -66,11 +66,11 @@ def _find_due_at_close(
     queued = tables.queues.queued.c
     conditions = queued.asset == asset, queued.time_ms < close_ms, queued.earliest_ms < close_ms
     rows = connection.execute(select(queued.digest, queued.position).where(*conditions)).all()
-    spared_until = _find_last_shortening(connection, tables.queues, asset, date) if rows else 0
+    spared_until = _find_last_day_shortening(connection, tables.queues, asset, date) if rows else 0
     return [digest for digest, position in rows if position > spared_until]
 
 
-def _find_last_shortening(
+def _find_last_day_shortening(
     connection: Connection, tables: QueueTables, asset: str, date: int
 ) -> int:
     """Return the last position of the block that last added or shortened a day."""

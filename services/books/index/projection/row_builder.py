@@ -128,14 +128,14 @@ def build_row_batch(
         transaction.holder for transaction, _ in other_pairs if isinstance(transaction, Restrict)
     }
     cache.load_accounts(connection, batch.mentioned_accounts)
-    cache.load_codes(
+    cache.load_asset_numbers(
         connection, {code for _, code in account_assets} | _new_asset_codes(other_pairs)
     )
     for block, decoded in zip(blocks, decoded_blocks, strict=True):
         header = block.header
         batch.blocks.append((header.height, header.time_ms, block.link, len(block.bodies)))
-        if decoded.other_pairs or not _have_numbers(cache, decoded.account_assets):
-            _assign_numbers(batch, cache, block, decoded.pairs)
+        if decoded.other_pairs or not _have_internal_numbers(cache, decoded.account_assets):
+            _assign_internal_numbers(batch, cache, block, decoded.pairs)
     cache.load_running_totals(connection, _to_internal_numbers(batch, cache, account_assets))
     for block, decoded in zip(blocks, decoded_blocks, strict=True):
         rows = BlockRows(batch, cache, block)
@@ -183,13 +183,13 @@ def _new_asset_codes(pairs: Iterable[TransactionWithOutcome]) -> set[str]:
     return {asset.code for change in changes for asset in change.assets}
 
 
-def _have_numbers(cache: WriterCache, sides: Iterable[tuple[bytes, str]]) -> bool:
+def _have_internal_numbers(cache: WriterCache, sides: Iterable[tuple[bytes, str]]) -> bool:
     """Return whether all these accounts and asset codes already have internal numbers."""
     accounts, codes = cache.accounts, cache.codes
     return all(account in accounts and code in codes for account, code in sides)
 
 
-def _assign_numbers(
+def _assign_internal_numbers(
     batch: RowBatch, cache: WriterCache, block: Block, pairs: Sequence[TransactionWithOutcome]
 ) -> None:
     """Assign internal numbers to the new accounts and asset codes in a block, and add their
@@ -211,7 +211,7 @@ def _assign_numbers(
                 batch.accounts[account] = (number, account, None, None, None, None)
         for code in asset_codes:
             if code not in codes:
-                batch.assets.append((cache.assign_code_number(code), code, None, None))
+                batch.assets.append((cache.assign_asset_number(code), code, None, None))
         if asset_codes:
             continue
         if outcome.opened:
@@ -278,7 +278,7 @@ def _add_governance_change_rows(
     for asset in change.assets:
         batch.new_assets[asset.code] = asset
         if asset.code not in cache.codes:
-            batch.assets.append((cache.assign_code_number(asset.code), asset.code, None, None))
+            batch.assets.append((cache.assign_asset_number(asset.code), asset.code, None, None))
 
 
 def _add_opened_account_rows(

@@ -118,12 +118,12 @@ class _Selector:
         if isinstance(transaction, ChangeBank) and outcome.status == Status.SETTLED:
             root = get_root_account(transaction.chain, transaction.bank)
             self._bank_by_account[root] = transaction.bank
-        is_kept = self._is_needed(transaction, outcome)
+        is_kept = self._is_needed_by_shard(transaction, outcome)
         if is_kept and outcome.status in INTERIM_STATUSES:
             self.pending.add(outcome.digest)
         return is_kept
 
-    def _is_needed(self, transaction: Any, outcome: RawOutcome) -> bool:
+    def _is_needed_by_shard(self, transaction: Any, outcome: RawOutcome) -> bool:
         banks = [self._bank_by_account.get(account) for account in _involved_accounts(transaction)]
         if None in banks or not self._banks.isdisjoint(banks):  # any bank may open an account later
             return True

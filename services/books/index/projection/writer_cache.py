@@ -79,7 +79,7 @@ class WriterCache:
         self.accounts[account] = number, None
         return number
 
-    def assign_code_number(self, code: str) -> int:
+    def assign_asset_number(self, code: str) -> int:
         """Assign an internal number to a newly seen asset code."""
         number, self.next_code_number = self.next_code_number, self.next_code_number + 1
         self.codes[code] = number
@@ -107,7 +107,7 @@ class WriterCache:
             for account, number, participant in connection.execute(statement, {"wanted": batch}):
                 self.accounts[account] = number, participant
 
-    def load_codes(self, connection: Connection, asset_codes: Iterable[str]) -> None:
+    def load_asset_numbers(self, connection: Connection, asset_codes: Iterable[str]) -> None:
         """Load the internal number of each given asset code that is not cached yet. Codes that are
         not in the database are skipped.
         """

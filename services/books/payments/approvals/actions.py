@@ -26,8 +26,8 @@ from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import (
     Access,
     AccessAction,
-    append_access,
-    lock_head,
+    append_access_log_entry,
+    lock_access_log_head,
 )
 from tallystick.services.books.database.store.approvals import (
     Step,
@@ -46,7 +46,7 @@ from tallystick.services.books.payments.approvals.queries import (
     visibility_condition,
 )
 from tallystick.services.books.queries.name_lookup import (
-    lookup_participant,
+    lookup_account_bank,
     require_readable_account,
 )
 from tallystick.services.personal_data.authors import pseudonymize_subject
@@ -141,7 +141,7 @@ class ApprovalActions:
             payee_credential=_normalize_credential(payee_credential),
         )
         step = await self._build_signing_step(StepAction.PREPARED, draft, key, signature)
-        approval = await self.books.database.write_durably(self._store_preparation, draft, step)
+        approval = await self.books.database.write_durably(self._store_new_approval, draft, step)
         return await self.books.run_query(build_view, self.viewer, approval, self.now_ms)
 
     async def approve(self, id_text: str, key: bytes, signature: bytes) -> ApprovalView:
@@ -151,7 +151,7 @@ class ApprovalActions:
             raise Refused(RejectReason.BAD_FIELD, _NOT_WAITING[view.state])
         step = await self._build_signing_step(StepAction.APPROVED, view.stored, key, signature)
         if view.state is not ApprovalState.WAITING:
-            _require_other_person(view.stored, step)
+            _require_different_approver(view.stored, step)
             return view
         current_keys = await self._fetch_keys(view.stored.transaction.account)
         if current_keys != (view.stored.keys, view.stored.threshold):
@@ -233,11 +233,11 @@ class ApprovalActions:
             ) from None
         return Step(action, await self.get_pseudonym(), self.now_ms, key, normalized_signature)
 
-    def _store_preparation(
+    def _store_new_approval(
         self, connection: Connection, draft: StoredApproval, step: Step
     ) -> StoredApproval:
         """Store a new approval, or return the live one with the same id and intent."""
-        lock_head(connection, draft.bank)
+        lock_access_log_head(connection, draft.bank)
         transaction = draft.transaction
         columns = APPROVALS.c
         same_account = columns.account == transaction.account
@@ -276,7 +276,7 @@ class ApprovalActions:
         """Append a step if `is_needed` accepts it for the approval as it is under the lock."""
 
         def append(connection: Connection) -> StoredApproval:
-            lock_head(connection, approval.bank)
+            lock_access_log_head(connection, approval.bank)
             query = select(APPROVALS).where(APPROVALS.c.digest == approval.digest)
             matches = decrypt_approvals(self.books.keys, connection.execute(query))
             if not matches:
@@ -302,7 +302,7 @@ class ApprovalActions:
         is_preparation = step.action is StepAction.PREPARED
         action = AccessAction.CHANGE if is_preparation else AccessAction.DECISION
         subject = f"approval {approval.digest.hex()} {step.action}"
-        append_access(
+        append_access_log_entry(
             connection,
             Access(approval.bank, step.time_ms, step.author, action, subject, approval.digest),
         )
@@ -327,7 +327,7 @@ def _require_own_account(snapshot: ReadSnapshot, viewer: Viewer, account: bytes)
     """Return the bank of an account for which the viewer may prepare approvals."""
     visibility_condition(viewer)
     require_readable_account(snapshot, viewer, account)
-    return lookup_participant(snapshot, account) or 0
+    return lookup_account_bank(snapshot, account) or 0
 
 
 def _require_open(approval: StoredApproval, _: Step) -> bool:
@@ -339,7 +339,7 @@ def _require_open(approval: StoredApproval, _: Step) -> bool:
     return True
 
 
-def _require_other_person(approval: StoredApproval, step: Step) -> None:
+def _require_different_approver(approval: StoredApproval, step: Step) -> None:
     preparation = approval.signing_steps[0]
     if step.author == preparation.author or step.key == preparation.key:
         raise Refused(
@@ -350,7 +350,7 @@ def _require_other_person(approval: StoredApproval, step: Step) -> None:
 
 def _is_new_signature(approval: StoredApproval, step: Step) -> bool:
     """Return whether a step adds a missing signature. Raises `Refused` if it is not allowed."""
-    _require_other_person(approval, step)
+    _require_different_approver(approval, step)
     if approval.is_complete:
         return False
     _require_open(approval, step)

@@ -1,6 +1,6 @@
 """The page on which a user signs first, when a form's transaction needs several signatures.
 
-Each form calls `offer_approval` before it renders its own signing page.
+Each form calls `render_approval_if_required` before it renders its own signing page.
 """
 
 from typing import Any
@@ -18,7 +18,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES
-from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.payments import get_payment_legs
 from tallystick.services.books.web.browser_signatures import json_safe_typed_data
@@ -40,7 +40,7 @@ from tallystick.wallet.errors import WalletError
 log = structlog.get_logger("tallystick.books.pages")
 
 
-async def offer_approval(
+async def render_approval_if_required(
     page_request: PageRequest,
     draft: Approvable,
     back: str,
@@ -74,11 +74,11 @@ async def offer_approval(
         payee_credential="" if request is None else str(request.badge),
         back=back,
         transaction=encode(draft).hex(),
-        **build_signing_values(page_request, draft),
+        **build_signing_template_values(page_request, draft),
     )
 
 
-def build_signing_values(page_request: PageRequest, draft: Transaction) -> dict[str, Any]:
+def build_signing_template_values(page_request: PageRequest, draft: Transaction) -> dict[str, Any]:
     """Return the template values with which a browser wallet signs `draft`."""
     terms = Terms.of(page_request.pages.books.genesis)
     typed_data = build_typed_data(Domain(terms.chain, terms.genesis_hash), draft)
@@ -93,7 +93,7 @@ def describe_for_viewer(
 ) -> Description:
     """Describe a transaction with the names of banks and of the viewer's payees."""
     terms = Terms.of(snapshot.genesis)
-    parties = parties_by_account(snapshot, list_named_accounts(transaction))
+    parties = load_parties_by_account(snapshot, list_named_accounts(transaction))
     named_parties = attach_payee_names(snapshot, viewer, dict(enumerate(parties.values())))
     names = {party.account: _format_party(party, terms) for party in named_parties.values()}
     describer = TransactionDescriber(
@@ -101,12 +101,15 @@ def describe_for_viewer(
     )
     description = describer.describe(transaction)
     if isinstance(transaction, ManageQueue | Resolve):
-        facts = (*_describe_target(snapshot, viewer, transaction, terms), *description.facts)
+        facts = (
+            *_describe_target_payment(snapshot, viewer, transaction, terms),
+            *description.facts,
+        )
         return Description(description.title, facts)
     return description
 
 
-def _describe_target(
+def _describe_target_payment(
     snapshot: ReadSnapshot, viewer: Viewer, action: ManageQueue | Resolve, terms: Terms
 ) -> list[Fact]:
     """Describe the payment that an action names only by its digest."""

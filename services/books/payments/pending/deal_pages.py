@@ -131,7 +131,7 @@ async def prepare_commitment(page_request: PageRequest) -> web.StreamResponse:
         return await _render_form(page_request, form, error.detail)
 
 
-async def commit_to_side(
+async def prepare_matching_commitment(
     page_request: PageRequest, side: Instruction, account: AccountId, back_url: str
 ) -> web.Response:
     """Render the signing page for exactly the terms that the counterparty has committed."""

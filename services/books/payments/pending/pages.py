@@ -110,7 +110,9 @@ async def prepare_pending_action(page_request: PageRequest) -> web.StreamRespons
             raise Refused(RejectReason.BAD_FIELD, "Choose one of the actions on this page.")
         account = AccountId(signer.account)
         if action == "commit":
-            return await deals.commit_to_side(page_request, payment.instruction, account, page_url)
+            return await deals.prepare_matching_commitment(
+                page_request, payment.instruction, account, page_url
+            )
         pending_key = derive_pending_key(payment.instruction, payment.digest)
         amount_minor = None
         if action == "capture":

@@ -5,7 +5,7 @@ from typing import Annotated, Final
 from aiohttp import web
 from msgspec import Struct
 
-from tallystick.network.proofs.history_entries import Hex, Minor, Party, PlaceText, one_of
+from tallystick.network.proofs.history_entries import Hex, Minor, Party, PlaceText, openapi_enum
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -22,7 +22,7 @@ from tallystick.services.books.api.query_parameters import (
 )
 from tallystick.services.books.api.serializers import (
     format_position,
-    party_document,
+    serialize_optional_party,
     serialize_party,
 )
 from tallystick.services.books.api.struct_models import derive_model
@@ -47,7 +47,9 @@ class PendingLeg(Struct, frozen=True, kw_only=True):
 class TermDifference(Struct, frozen=True, kw_only=True):
     """One difference between the committed terms and those that the counterparty offered."""
 
-    field: Annotated[str, one_of("settle_by_ms", "leg", "payer", "payee", "asset", "amount_minor")]
+    field: Annotated[
+        str, openapi_enum("settle_by_ms", "leg", "payer", "payee", "asset", "amount_minor")
+    ]
     leg: int | None
     committed: str | None
     offered: str | None
@@ -65,7 +67,7 @@ class PendingPayment(Struct, frozen=True, kw_only=True):
 
     place: PlaceText
     time_ms: int
-    type: Annotated[str, one_of("authorization", "deal", "queued")]
+    type: Annotated[str, openapi_enum("authorization", "deal", "queued")]
     digest: Hex
     id: Hex
     payer: Party
@@ -152,8 +154,8 @@ def serialize_pending_payment(payment: pending.PendingPayment) -> PendingPayment
         digest=payment.digest.hex(),
         id=instruction.id.hex(),
         payer=serialize_party(payment.payer),
-        capturer=party_document(payment.capturer),
-        counterparty=party_document(payment.counterparty),
+        capturer=serialize_optional_party(payment.capturer),
+        counterparty=serialize_optional_party(payment.counterparty),
         request=get_payment_reference(instruction).hex() or None,
         until_ms=instruction.settle_by_ms,
         legs=[_serialize_leg(number, leg) for number, leg in enumerate(payment.legs)],

@@ -19,7 +19,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Transfer
-from tallystick.services.books.payments.approvals.preparation import offer_approval
+from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key
 from tallystick.services.books.payments.form import (
     ATTEMPTS_MAX,
@@ -100,7 +100,9 @@ async def prepare_request_payment(page_request: PageRequest) -> web.StreamRespon
     except (Refused, ValueError) as error:
         message = getattr(error, "detail", "The form data is invalid.")
         return await _render_request_page(page_request, text, message, payer)
-    approval_page = await offer_approval(page_request, transfer, "/pay", request=request)
+    approval_page = await render_approval_if_required(
+        page_request, transfer, "/pay", request=request
+    )
     if approval_page is not None:
         return approval_page
     form_input = PaymentFormInput(

@@ -16,10 +16,10 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Line, Page
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.index_ranges import PAYEE, side_range
+from tallystick.services.books.queries.index_ranges import PAYEE, payment_side_index_range
 from tallystick.services.books.queries.index_scan import EXTRA_ROWS_MAX, truncate_page
 from tallystick.services.books.queries.name_lookup import assets_by_number, require_readable_account
-from tallystick.services.books.queries.row_mapping import build_lines
+from tallystick.services.books.queries.row_mapping import build_history_lines
 
 PROCESSING_MAX: Final = 200
 """Maximum number of held payments per response. A request normally has at most one."""
@@ -51,12 +51,12 @@ def list_request_payments(
     conditions = [payments.request == commitment, payments.payee == payee]
     if after is not None:
         conditions.append(payments.position > after.position)
-    query = side_range(snapshot, PAYEE, conditions, ()).statement
+    query = payment_side_index_range(snapshot, PAYEE, conditions, ()).statement
     rows = snapshot.connection.execute(
         query.order_by(payments.position, payments.leg).limit(LIMIT_MAX + EXTRA_ROWS_MAX)
     ).all()
     result = truncate_page(rows, LIMIT_MAX, None)
-    page = Page(build_lines(snapshot, viewer, result.rows), snapshot.as_of, result.next)
+    page = Page(build_history_lines(snapshot, viewer, result.rows), snapshot.as_of, result.next)
     return page, _list_processing_payments(snapshot, payee, commitment)
 
 

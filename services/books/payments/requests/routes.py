@@ -103,7 +103,7 @@ def _read_request_payments(
         if payment.legs[0].payee.account == account
     ]
     return RequestPayments(
-        lines=list(map(serializers.serialize_line, page.lines)),
+        lines=list(map(serializers.serialize_history_entry, page.lines)),
         next=serializers.format_position(page.next),
         processing=[
             ProcessingPayment(

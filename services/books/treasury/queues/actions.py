@@ -20,7 +20,7 @@ from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
-from tallystick.services.books.payments.approvals.preparation import offer_approval
+from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.control_signing import (
     VALID_MS,
     list_signers,
@@ -97,7 +97,9 @@ async def prepare_queue_action(page_request: PageRequest) -> web.StreamResponse:
         ("Payment digest", payment.digest.hex()),
     ]
     return_url = f"/queue/{payment.digest.hex()}"
-    if (approval_page := await offer_approval(page_request, draft, return_url)) is not None:
+    if (
+        approval_page := await render_approval_if_required(page_request, draft, return_url)
+    ) is not None:
         return approval_page
     return render_sign_page(page_request, draft, action.title, details, return_url)
 

@@ -28,10 +28,13 @@ from tallystick.services.books.queries.business_dates import (
     get_current_business_date,
 )
 from tallystick.services.books.queries.limit_rows import get_bank_role_holders
-from tallystick.services.books.queries.name_lookup import lookup_account_number, parties_by_account
+from tallystick.services.books.queries.name_lookup import (
+    load_parties_by_account,
+    lookup_account_number,
+)
 from tallystick.services.books.queries.statements import (
     build_empty_totals,
-    fetch_period_curve,
+    fetch_period_balance_curve,
     fetch_statement_totals,
 )
 from tallystick.services.books.queries.turnover import Turnover, compute_turnover
@@ -170,7 +173,7 @@ def get_bank_liquidity(
     payers = [row.payer for row in bank_rows]
     accounts = list(dict.fromkeys([root_account, *settlement_accounts, *payers]))
     funds = load_funds(snapshot, asset, {*accounts, *(row.payer for row in rows)})
-    parties = parties_by_account(snapshot, accounts)
+    parties = load_parties_by_account(snapshot, accounts)
     positions = []
     heights = period.first_height, period.last_height
     for account in accounts:
@@ -180,8 +183,14 @@ def get_bank_liquidity(
         account_number = lookup_account_number(snapshot, account)
         turnover = compute_turnover(snapshot, account_number, totals, *heights)
         has_duration = period.begin_ms < period.end_ms
-        curve = fetch_period_curve(snapshot, viewer, account, asset, period) if has_duration else ()
-        needs = _compute_queue_needs(account, rows, funds, snapshot) if day == today else None
+        curve = (
+            fetch_period_balance_curve(snapshot, viewer, account, asset, period)
+            if has_duration
+            else ()
+        )
+        needs = (
+            _compute_queue_funding_needs(account, rows, funds, snapshot) if day == today else None
+        )
         positions.append(AccountLiquidity(party, totals, turnover, curve, needs))
     return BankLiquidity(bank, asset_info, day, period, tuple(positions))
 
@@ -214,7 +223,7 @@ def _compute_gridlock(snapshot: ReadSnapshot, asset: str) -> Gridlock:
             stuck_by_payer.setdefault(row.payer, []).append(row)
             if not funds[row.payer].is_stopped:
                 incoming_minor[row.payee] += row.amount_minor
-    parties = parties_by_account(snapshot, stuck_by_payer)
+    parties = load_parties_by_account(snapshot, stuck_by_payer)
     shortfalls = [
         Shortfall(
             account=parties[account],
@@ -236,7 +245,7 @@ def _compute_gridlock(snapshot: ReadSnapshot, asset: str) -> Gridlock:
     )
 
 
-def _compute_queue_needs(
+def _compute_queue_funding_needs(
     account: bytes, rows: Sequence[Any], funds: Mapping[bytes, Funds], snapshot: ReadSnapshot
 ) -> QueueNeeds:
     """Return the funds that an account needs to release its next payment, and all due ones."""
@@ -310,12 +319,14 @@ def _select_netted_payments(rows: Sequence[Any], spendable: Mapping[bytes, int])
         for row in rows
     )
     payer_funds = [spendable[account] for account in payers]
-    selected_indexes = _choose_cached((*payer_funds, 0), payments)
+    selected_indexes = _select_netting_set_cached((*payer_funds, 0), payments)
     return [rows[index] for index in selected_indexes]
 
 
 @lru_cache(maxsize=16)
-def _choose_cached(funds: tuple[int, ...], payments: tuple[Obligation, ...]) -> Sequence[int]:
+def _select_netting_set_cached(
+    funds: tuple[int, ...], payments: tuple[Obligation, ...]
+) -> Sequence[int]:
     """Cached, because open pages ask again every few seconds while a gridlock stays the same."""
     return choose_payments(
         funds, payments, SEARCH_STEPS + STEPS_PER_PAYMENT * len(payments)

@@ -26,12 +26,12 @@ from tallystick.services.books.queries.business_dates import (
 from tallystick.services.books.treasury.queues.liquidity import BankLiquidity, get_bank_liquidity
 from tallystick.services.books.treasury.queues.queries import (
     QueuedPayment,
+    attach_queued_payment_messages,
     get_bank_queue,
     list_queued_assets,
     load_queue_rows,
     require_asset,
     require_readable_bank,
-    with_queue_messages,
 )
 from tallystick.services.books.web.formatting import HOUR_MS
 from tallystick.services.books.web.request_context import PageRequest
@@ -85,7 +85,7 @@ async def show_queue_page(page_request: PageRequest) -> web.StreamResponse:
         "queue.html",
         data.as_of,
         screen=data,
-        payments=await page_request.run_query(with_queue_messages, page_payments),
+        payments=await page_request.run_query(attach_queued_payment_messages, page_payments),
         page=page,
         last_page=last_page,
         bank_field={"bank": data.liquidity.bank} if page_request.viewer.everything else {},

@@ -32,10 +32,10 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.bank_history import load_bank_history
 from tallystick.services.books.queries.message_details import payment_key, read_messages
 from tallystick.services.books.queries.name_lookup import (
-    assets_by_code,
+    load_assets_by_code,
+    load_parties_by_account,
     lookup_account_number,
     lookup_asset_number,
-    parties_by_account,
 )
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.services.books.queries.versions import in_force_condition
@@ -87,7 +87,7 @@ class QueuedPayment:
     waiting_for: WaitingFor
     reference: str | None
     message: PaymentMessage | None = None
-    """Set only by `with_queue_messages`."""
+    """Set only by `attach_queued_payment_messages`."""
 
     @property
     def label(self) -> str | None:
@@ -119,7 +119,7 @@ def require_readable_bank(snapshot: ReadSnapshot, viewer: Viewer, bank: int | No
 def require_asset(snapshot: ReadSnapshot, code: str) -> Asset:
     """Return an asset by its code. Raises `Refused(BAD_REQUEST)` if the code is unknown."""
     lookup_asset_number(snapshot, code)
-    return assets_by_code(snapshot, [code])[code]
+    return load_assets_by_code(snapshot, [code])[code]
 
 
 def list_queued_assets(snapshot: ReadSnapshot, bank: int | None = None) -> list[str]:
@@ -147,7 +147,7 @@ def load_funds(
     end_position = last_block_position(snapshot.as_of.height)
     banks = load_bank_history(snapshot).banks
     suspended_banks = {bank for bank in banks if banks[bank].entry.flags & BankFlag.SUSPENDED}
-    parties = parties_by_account(snapshot, accounts) if suspended_banks else {}
+    parties = load_parties_by_account(snapshot, accounts) if suspended_banks else {}
     funds_by_account = {}
     for account in accounts:
         restrictions = _load_restriction_rows(snapshot, account)
@@ -193,7 +193,7 @@ def get_bank_queue(
     bank = require_readable_bank(snapshot, viewer, bank)
     asset_info = require_asset(snapshot, asset)
     rows = load_queue_rows(snapshot, asset, bank)
-    parties = parties_by_account(
+    parties = load_parties_by_account(
         snapshot, (account for row in rows for account in (row.payer, row.payee))
     )
     funds = load_funds(snapshot, asset, {row.payer for row in rows})
@@ -237,7 +237,7 @@ def get_bank_queue(
     return tuple(payments)
 
 
-def with_queue_messages(
+def attach_queued_payment_messages(
     snapshot: ReadSnapshot, viewer: Viewer, payments: Sequence[QueuedPayment]
 ) -> tuple[QueuedPayment, ...]:
     """Set `message` in each of these payments that has one."""
@@ -264,7 +264,7 @@ def find_queued_payment(
         return None
     queue = get_bank_queue(snapshot, viewer, row.asset, row.bank)
     payments = [payment for payment in queue if payment.digest == digest]
-    return with_queue_messages(snapshot, viewer, payments)[0]
+    return attach_queued_payment_messages(snapshot, viewer, payments)[0]
 
 
 def find_queue_exit_position(

@@ -233,7 +233,7 @@ def _serialize_account(position: liquidity.AccountLiquidity) -> schemas.AccountL
             schemas.CurvePoint(time_ms=point.time_ms, balance_minor=str(point.balance_minor))
             for point in position.curve
         ],
-        queue=None if position.needs is None else _serialize_needs(position.needs),
+        queue=None if position.needs is None else _serialize_funding_needs(position.needs),
     )
 
 
@@ -244,7 +244,7 @@ def _serialize_funds_needed(funds: liquidity.FundsNeeded) -> schemas.FundsNeeded
     )
 
 
-def _serialize_needs(needs: liquidity.QueueNeeds) -> schemas.QueueSummary:
+def _serialize_funding_needs(needs: liquidity.QueueNeeds) -> schemas.QueueSummary:
     return schemas.QueueSummary(
         due=needs.due,
         timed=needs.timed,

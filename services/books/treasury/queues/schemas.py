@@ -4,11 +4,12 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Struct
 
-from tallystick.network.proofs.history_entries import Hex, Minor, Party, PlaceText, one_of
+from tallystick.network.proofs.history_entries import Hex, Minor, Party, PlaceText, openapi_enum
 from tallystick.services.books.database.view_models import AsOf
 
 PhaseName: TypeAlias = Annotated[
-    str, one_of("continuous", "open", "after_customer_cutoff", "after_interbank_cutoff", "closed")
+    str,
+    openapi_enum("continuous", "open", "after_customer_cutoff", "after_interbank_cutoff", "closed"),
 ]
 
 
@@ -23,10 +24,12 @@ class QueuedPayment(Struct, frozen=True, kw_only=True):
     payer: Party
     payee: Party
     amount_minor: Minor
-    priority: Annotated[str, one_of("normal", "high", "urgent")]
+    priority: Annotated[str, openapi_enum("normal", "high", "urgent")]
     earliest_ms: int | None
     settle_by_ms: int
-    waiting_for: Annotated[str, one_of("earliest_time", "restriction", "earlier_payment", "funds")]
+    waiting_for: Annotated[
+        str, openapi_enum("earliest_time", "restriction", "earlier_payment", "funds")
+    ]
 
 
 class PaymentQueue(Struct, frozen=True, kw_only=True):

@@ -25,7 +25,7 @@ from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.middleware import MiddlewareDependencies, make_application
 from tallystick.server.process.credential_expiry import CredentialKind, Expiry, ExpiryMonitor
 from tallystick.server.ratelimit.quotas import Quotas
-from tallystick.server.ratelimit.redis_quotas import create_sharing_gauge
+from tallystick.server.ratelimit.redis_quotas import create_shared_limits_gauge
 from tallystick.services.books.app.status_handlers import BooksGauges
 from tallystick.services.books.database.cache.metrics import CacheMetrics
 from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
@@ -51,7 +51,7 @@ def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
     BooksGauges(registry)
     GatewayMetrics(registry, None, lambda: 0)
     CacheMetrics(registry)
-    create_sharing_gauge(registry)
+    create_shared_limits_gauge(registry)
     IdentityProviders(folder, lambda: None, registry)
 
     async def collect_node_metrics() -> dict[str, set[str]]:

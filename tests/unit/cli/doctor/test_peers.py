@@ -17,8 +17,8 @@ from tallystick.cli.doctor.peers import diagnose_peers
 from tallystick.network.transport.peer_connections import Peer
 from tallystick.network.transport.tls import (
     Identity,
-    create_identity,
     create_server_context,
+    create_tls_identity,
     spki_hash,
 )
 from tallystick.network.wire.ids import NodeId
@@ -28,7 +28,7 @@ ME, PEER = NodeId(0), NodeId(1)
 
 def identity(folder: Path, name: str) -> Identity:
     identity = Identity(folder / f"{name}.key", folder / f"{name}.crt")
-    create_identity(name, identity.key, identity.certificate)
+    create_tls_identity(name, identity.key, identity.certificate)
     return identity
 
 

@@ -41,9 +41,9 @@ def test_idle_network_deadline_includes_idle_time() -> None:
     synchronizer = make_synchronizer()
     synchronizer.on_block_final(10, has_work=False)
     assert synchronizer.deadline_ms == 10 + IDLE + synchronizer.timeout_ms
-    synchronizer.on_work_changed(has_work=True, now_ms=20)
+    synchronizer.on_pending_work_changed(has_work=True, now_ms=20)
     assert synchronizer.deadline_ms == 20 + synchronizer.timeout_ms
-    synchronizer.on_work_changed(has_work=True, now_ms=30)
+    synchronizer.on_pending_work_changed(has_work=True, now_ms=30)
     assert synchronizer.deadline_ms == 20 + synchronizer.timeout_ms, "more work does not put it off"
 
 
@@ -54,7 +54,7 @@ def test_timer_starts_only_after_quorum_leaves_view() -> None:
     assert not synchronizer.check_timeout(10**9)
     deadlines: list[int | None] = []
     for now_ms in (60, 90):
-        synchronizer.on_quorum_left(now_ms)
+        synchronizer.on_quorum_left_view(now_ms)
         deadlines.append(synchronizer.deadline_ms)
     assert deadlines == [60 + TIMEOUT, 60 + TIMEOUT], "said once"
 

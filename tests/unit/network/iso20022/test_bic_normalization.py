@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallystick.network.iso20022.identifier_codes import normalize_bic, parse_typed_bic
+from tallystick.network.iso20022.identifier_codes import normalize_bic, parse_free_form_bic
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.personal_data.payee_entry import build_payee, parse_payee_query
 
@@ -18,9 +18,9 @@ def test_entered_bic_is_normalized_to_head_office(text: str) -> None:
 
 def test_branch_code_is_kept() -> None:
     assert normalize_bic("deut de ff 500") == "DEUTDEFF500"
-    assert parse_typed_bic("deutdeffxxx") == "DEUTDEFFXXX"
+    assert parse_free_form_bic("deutdeffxxx") == "DEUTDEFFXXX"
 
 
 @pytest.mark.parametrize("text", ["", "DEUTDEF", "DEUTDEFF50", "DEUTQQFF", "Bank of England"])
 def test_other_text_is_not_a_bic(text: str) -> None:
-    assert parse_typed_bic(text) is None
+    assert parse_free_form_bic(text) is None

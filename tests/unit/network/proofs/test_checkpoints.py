@@ -17,9 +17,9 @@ from tallystick.network.proofs.checkpoints import (
     Statement,
     StoredCheckpoint,
     check_checkpoint,
+    checkpoint_from_bytes,
+    checkpoint_to_bytes,
     decode_signer_bitmap,
-    document_from_bytes,
-    document_to_bytes,
     encode_signer_bitmap,
     to_signed_note,
     verify_checkpoint,
@@ -56,7 +56,7 @@ def sign_checkpoint(
 
 VALID_CHECKPOINT = sign_checkpoint(0, 1, 3)
 DOCUMENT = CheckpointDocument(FORMAT, 1, VALID_CHECKPOINT)
-TEXT = document_to_bytes(DOCUMENT)
+TEXT = checkpoint_to_bytes(DOCUMENT)
 
 
 def get_verification_error(checkpoint: Checkpoint) -> str:
@@ -72,11 +72,11 @@ def test_quorum_signature_verifies_and_lists_signers() -> None:
     assert check_checkpoint(VALID_CHECKPOINT, CHAIN, GENESIS.lane, MEMBERS) == [0, 1, 3]
     verdict = verify_checkpoint(DOCUMENT, GENESIS)
     assert (verdict.ok, verdict.height, verdict.assurance) == (True, 100, "BFT")
-    assert document_from_bytes(TEXT) == DOCUMENT
+    assert checkpoint_from_bytes(TEXT) == DOCUMENT
     # The size does not depend on the number of signers.
-    assert len(document_to_bytes(replace(DOCUMENT, checkpoint=sign_checkpoint(0, 1, 2, 3)))) == len(
-        TEXT
-    )
+    assert len(
+        checkpoint_to_bytes(replace(DOCUMENT, checkpoint=sign_checkpoint(0, 1, 2, 3)))
+    ) == len(TEXT)
 
 
 def test_too_few_signers_or_wrong_bitmap_is_rejected() -> None:
@@ -152,7 +152,7 @@ def test_document_with_any_changed_byte_is_rejected(position: int, change: int) 
     """Only whitespace may vary. Everything else is signed or has a single valid spelling."""
     tampered = TEXT[:position] + bytes([TEXT[position] ^ change]) + TEXT[position + 1 :]
     try:
-        document = document_from_bytes(tampered)
+        document = checkpoint_from_bytes(tampered)
     except Refused:
         return
     if document == DOCUMENT:
@@ -164,7 +164,7 @@ def test_document_with_any_changed_byte_is_rejected(position: int, change: int) 
 @pytest.mark.parametrize("cut", range(0, len(TEXT) - 2, 17))
 def test_truncated_document_is_rejected(cut: int) -> None:
     with pytest.raises(Refused):
-        document_from_bytes(TEXT[:cut])
+        checkpoint_from_bytes(TEXT[:cut])
 
 
 # -- signed note format --

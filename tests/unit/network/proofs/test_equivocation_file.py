@@ -17,7 +17,7 @@ from tallystick.network.proofs.equivocation import (
     build_block_statement,
     build_new_view_statement,
     build_view_change_statement,
-    signed_bytes,
+    encode_evidence_statement,
     sort_statements,
     verify_evidence,
 )
@@ -68,7 +68,7 @@ def make_equivocation(
     draft = Evidence(*fields, *sort_statements(*statements))
     signing_key = vote_key(signer + 1 if key is None else key)
     first, second = (
-        replace(statement, signature=signing_key.sign(signed_bytes(draft, statement)))
+        replace(statement, signature=signing_key.sign(encode_evidence_statement(draft, statement)))
         for statement in (draft.first, draft.second)
     )
     return replace(draft, first=first, second=second)
@@ -185,7 +185,7 @@ def build_honest_statements() -> list[tuple[SigningPosition, SignedMessage]]:
                 statement = build_new_view_statement(link, bytes(64))
             fields = 1, CHAIN, 0, Epoch(epoch), NodeId(0), kind, View(view), Height(height)
             signature = vote_key(1).sign(
-                signed_bytes(Evidence(*fields, statement, statement), statement)
+                encode_evidence_statement(Evidence(*fields, statement, statement), statement)
             )
             statements.append(
                 ((kind, epoch, view, height), replace(statement, signature=signature))

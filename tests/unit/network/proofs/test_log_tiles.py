@@ -13,7 +13,7 @@ from tallystick.network.proofs.log_tiles import (
     fetch_verified_block_hash,
     format_index_path,
     iter_tiles,
-    verify_log_growth,
+    verify_log_consistency,
 )
 from tallystick.network.proofs.merkle import Log, leaf_hash, verify_consistency
 from tallystick.network.proofs.signed_notes import LogHead
@@ -23,7 +23,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 SIZE_MAX = 70_000
 LINKS = [height.to_bytes(32, "big") for height in range(SIZE_MAX)]
 FULL = Log(map(leaf_hash, LINKS))
-SIZES = st.one_of(st.integers(1, 1_100), st.integers(65_000, SIZE_MAX))
+SIZES = st.openapi_enum(st.integers(1, 1_100), st.integers(65_000, SIZE_MAX))
 
 
 def build_tile_files(size: int) -> dict[str, bytes]:
@@ -80,7 +80,7 @@ def test_roots_and_proofs_are_computed_from_tile_files(size: int, data: st.DataO
     assert (
         fetch_verified_block_hash(files.__getitem__, make_log_head(size), height) == LINKS[height]
     )
-    verify_log_growth(files.__getitem__, make_log_head(older_size), make_log_head(size))
+    verify_log_consistency(files.__getitem__, make_log_head(older_size), make_log_head(size))
 
 
 @settings(max_examples=40, deadline=None)
@@ -158,7 +158,7 @@ def test_older_checkpoint_verifies_after_partial_tiles_are_deleted(
 
     height = data.draw(st.integers(0, size - 1))
     assert fetch_verified_block_hash(fetch, make_log_head(size), height) == LINKS[height]
-    verify_log_growth(fetch, make_log_head(size), make_log_head(size + more))
+    verify_log_consistency(fetch, make_log_head(size), make_log_head(size + more))
     deleted_paths = sorted(
         path for path in older_files if ".p/" in path and path not in retained_paths
     )
@@ -173,12 +173,12 @@ def test_rewritten_history_fails_consistency_proof() -> None:
     forged = Log(map(leaf_hash, links))
     files = {tile.path: tile.build_content(forged, links) for tile in iter_tiles(300)}
     newer_head = LogHead("log", 300, forged.root())
-    verify_log_growth(files.__getitem__, LogHead("log", 100, FULL.root(100)), newer_head)
+    verify_log_consistency(files.__getitem__, LogHead("log", 100, FULL.root(100)), newer_head)
     with pytest.raises(Refused, match="does not extend"):
-        verify_log_growth(files.__getitem__, make_log_head(101), newer_head)
+        verify_log_consistency(files.__getitem__, make_log_head(101), newer_head)
     with pytest.raises(Refused, match="different logs"):
-        verify_log_growth(files.__getitem__, LogHead("other", 100, FULL.root(100)), newer_head)
+        verify_log_consistency(files.__getitem__, LogHead("other", 100, FULL.root(100)), newer_head)
     with pytest.raises(Refused, match="older checkpoint is empty or larger"):
-        verify_log_growth(files.__getitem__, make_log_head(301), newer_head)
+        verify_log_consistency(files.__getitem__, make_log_head(301), newer_head)
     with pytest.raises(Refused, match="ends at height 299"):
         fetch_verified_block_hash(files.__getitem__, newer_head, 300)

@@ -31,7 +31,7 @@ from tallystick.network.proofs.json_format import (
 from tallystick.network.proofs.non_inclusion import (
     ABSENCE,
     Absence,
-    check_absence,
+    check_non_inclusion_proof,
     lowest_authorized_entry,
     verify_absence,
 )
@@ -162,7 +162,11 @@ def test_changing_any_file_byte_fails_verification(held: int) -> None:
             except Refused:
                 rejected_count += 1
                 continue
-            assert not check_absence(verifier, absence).ok, (offset, chr(byte), chr(new_byte))
+            assert not check_non_inclusion_proof(verifier, absence).ok, (
+                offset,
+                chr(byte),
+                chr(new_byte),
+            )
             rejected_count += 1
     assert rejected_count >= len(data)
 
@@ -196,7 +200,7 @@ def test_flipping_encoded_bits_fails_verification() -> None:
                 absence = ABSENCE.decode(tampered)
             except Refused:
                 continue
-            assert not check_absence(verifier, absence).ok, offset
+            assert not check_non_inclusion_proof(verifier, absence).ok, offset
 
 
 # -- comparison with a reference model --

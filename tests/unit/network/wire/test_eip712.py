@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data, encode_type, keccak
 from tallystick.network.wire.eip712_types import TYPES
-from tallystick.network.wire.keys import verify_spend
+from tallystick.network.wire.keys import verify_spend_signature
 from tallystick.network.wire.transactions import KINDS, Transaction
 from tests.unit.network.wire.examples import CHAIN, EVERY_KIND, transfer
 from tests.unit.network.wire.strategies import CHAINS, TRANSACTIONS, bytes_of_size
@@ -44,7 +44,7 @@ def test_typed_data_wallet_signature_verifies(
     account = Account.from_key(b"\x09" * 32)
     signed = account.sign_typed_data(full_message=build_typed_data(DOMAIN, transaction))
     key = account._key_obj.public_key.to_compressed_bytes()
-    assert verify_spend(key, DIGESTER.digest(transaction), bytes(signed.signature[:64]))
+    assert verify_spend_signature(key, DIGESTER.digest(transaction), bytes(signed.signature[:64]))
 
 
 UNSIGNED_FIELDS = {"chain", "attestations", "witnesses"}

@@ -9,10 +9,10 @@ from tallystick.network.wire.errors import InvariantError, Refused
 from tallystick.network.wire.frames import (
     Channel,
     pack,
-    pack_many,
+    pack_frames,
     payload_bytes_max,
     unpack,
-    unpack_many,
+    unpack_frames,
 )
 from tallystick.network.wire.reason_codes import RejectReason
 
@@ -24,16 +24,16 @@ def test_frame_round_trips(channel: Channel, payload: bytes) -> None:
 
 @given(st.lists(st.binary(min_size=1, max_size=50), min_size=1, max_size=20))
 def test_message_round_trips(parts: list[bytes]) -> None:
-    assert unpack_many(pack_many(parts)) == tuple(parts)
+    assert unpack_frames(pack_frames(parts)) == tuple(parts)
 
 
 @given(st.binary(max_size=300))
 def test_arbitrary_message_bytes_round_trip_or_are_refused(data: bytes) -> None:
     try:
-        parts = unpack_many(data)
+        parts = unpack_frames(data)
     except Refused:
         return
-    assert pack_many(parts) == data
+    assert pack_frames(parts) == data
 
 
 @given(st.binary(max_size=20))
@@ -66,27 +66,27 @@ def test_payload_size_is_limited_per_channel(channel: Channel) -> None:
 
 def test_largest_frame_fits_in_message_alone() -> None:
     frame = pack(Channel.CATCH_UP, bytes(payload_bytes_max(Channel.CATCH_UP)))
-    message = pack_many([frame])
+    message = pack_frames([frame])
     assert len(message) == bounds.FRAME_BYTES_MAX
-    assert unpack_many(message) == (frame,)
+    assert unpack_frames(message) == (frame,)
     assert frames.fits_in_message(0, 0, frame)
     assert not frames.fits_in_message(1, 5, frame)
     with pytest.raises(InvariantError):
-        pack_many([frame, b"\x00"])
+        pack_frames([frame, b"\x00"])
     with pytest.raises(Refused) as caught:
-        unpack_many(message + b"\x00")
+        unpack_frames(message + b"\x00")
     assert caught.value.reason is RejectReason.OVERSIZED
 
 
 def test_frames_per_message_are_limited() -> None:
     max_frames = [b"\x00"] * bounds.FRAMES_PER_MESSAGE_MAX
-    message = pack_many(max_frames)
-    assert len(unpack_many(message)) == len(max_frames)
+    message = pack_frames(max_frames)
+    assert len(unpack_frames(message)) == len(max_frames)
     assert not frames.fits_in_message(len(max_frames), len(message), b"\x00")
     with pytest.raises(InvariantError):
-        pack_many([*max_frames, b"\x00"])
+        pack_frames([*max_frames, b"\x00"])
     with pytest.raises(Refused) as caught:
-        unpack_many(message + b"\x00\x00\x00\x01\x00")
+        unpack_frames(message + b"\x00\x00\x00\x01\x00")
     assert caught.value.reason is RejectReason.OVERSIZED
 
 
@@ -96,10 +96,10 @@ def test_frames_per_message_are_limited() -> None:
 )
 def test_truncated_empty_and_trailing_frames_are_refused(data: bytes) -> None:
     with pytest.raises(Refused) as caught:
-        unpack_many(data)
+        unpack_frames(data)
     assert caught.value.reason is RejectReason.MALFORMED
 
 
 def test_empty_message_cannot_be_packed() -> None:
     with pytest.raises(InvariantError):
-        pack_many([])
+        pack_frames([])

@@ -13,7 +13,7 @@ from tallystick.network.wire.keys import (
     is_low_s,
     is_valid_spend_key,
     is_valid_vote_key,
-    verify_spend,
+    verify_spend_signature,
     verify_vote,
 )
 from tests.unit.network.wire.examples import sign_digest, spend_key, vote_key
@@ -29,13 +29,13 @@ def to_scalar_bytes(value: int) -> bytes:
 
 def test_valid_signature_verifies() -> None:
     assert is_low_s(WITNESS.signature)
-    assert verify_spend(WITNESS.key, DIGEST, WITNESS.signature)
+    assert verify_spend_signature(WITNESS.key, DIGEST, WITNESS.signature)
 
 
 def test_high_s_signature_is_refused() -> None:
     high_s_signature = R + to_scalar_bytes(SECP256K1_ORDER - int.from_bytes(S, "big"))
     assert not is_low_s(high_s_signature)
-    assert not verify_spend(WITNESS.key, DIGEST, high_s_signature)
+    assert not verify_spend_signature(WITNESS.key, DIGEST, high_s_signature)
 
 
 def test_low_s_boundary_is_half_curve_order() -> None:
@@ -47,25 +47,27 @@ def test_low_s_boundary_is_half_curve_order() -> None:
 
 @pytest.mark.parametrize("bad", [0, SECP256K1_ORDER, SECP256K1_ORDER + 1, 2**256 - 1])
 def test_r_or_s_out_of_range_is_refused(bad: int) -> None:
-    assert not verify_spend(WITNESS.key, DIGEST, to_scalar_bytes(bad) + S)
-    assert not verify_spend(WITNESS.key, DIGEST, R + to_scalar_bytes(bad))
-    assert not verify_spend(WITNESS.key, DIGEST, to_scalar_bytes(bad) + to_scalar_bytes(bad))
+    assert not verify_spend_signature(WITNESS.key, DIGEST, to_scalar_bytes(bad) + S)
+    assert not verify_spend_signature(WITNESS.key, DIGEST, R + to_scalar_bytes(bad))
+    assert not verify_spend_signature(
+        WITNESS.key, DIGEST, to_scalar_bytes(bad) + to_scalar_bytes(bad)
+    )
 
 
 def test_r_above_curve_order_is_not_reduced() -> None:
     """r + n fits in 256 bits only for a very small r. The library must not silently reduce it."""
-    assert not verify_spend(WITNESS.key, DIGEST, to_scalar_bytes(SECP256K1_ORDER + 1) + S)
+    assert not verify_spend_signature(WITNESS.key, DIGEST, to_scalar_bytes(SECP256K1_ORDER + 1) + S)
 
 
 @pytest.mark.parametrize("size", [0, 1, 32, 63, 65, 71, 128])
 def test_signature_must_be_64_bytes(size: int) -> None:
     padded = (WITNESS.signature + bytes(64))[:size]
-    assert not verify_spend(WITNESS.key, DIGEST, padded)
+    assert not verify_spend_signature(WITNESS.key, DIGEST, padded)
 
 
 @pytest.mark.parametrize("size", [0, 31, 33])
 def test_digest_must_be_32_bytes(size: int) -> None:
-    assert not verify_spend(WITNESS.key, (DIGEST + b"\x00")[:size], WITNESS.signature)
+    assert not verify_spend_signature(WITNESS.key, (DIGEST + b"\x00")[:size], WITNESS.signature)
 
 
 def test_non_compressed_key_encodings_are_refused() -> None:
@@ -74,7 +76,7 @@ def test_non_compressed_key_encodings_are_refused() -> None:
     hybrid = bytes([6 + uncompressed[-1] % 2]) + uncompressed[1:]
     for key in (uncompressed, hybrid, public.format()[1:], public.format() + b"\x00", b""):
         assert not is_valid_spend_key(key)
-        assert not verify_spend(key, DIGEST, WITNESS.signature)
+        assert not verify_spend_signature(key, DIGEST, WITNESS.signature)
 
 
 @pytest.mark.parametrize(
@@ -90,13 +92,13 @@ def test_non_compressed_key_encodings_are_refused() -> None:
 )
 def test_off_curve_spend_key_is_refused(key: bytes) -> None:
     assert not is_valid_spend_key(key)
-    assert not verify_spend(key, DIGEST, WITNESS.signature)
+    assert not verify_spend_signature(key, DIGEST, WITNESS.signature)
 
 
 def test_negated_point_is_different_key() -> None:
     mirrored = bytes([5 - WITNESS.key[0]]) + WITNESS.key[1:]
     assert is_valid_spend_key(mirrored)
-    assert not verify_spend(mirrored, DIGEST, WITNESS.signature)
+    assert not verify_spend_signature(mirrored, DIGEST, WITNESS.signature)
 
 
 def test_parsed_key_cache_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -104,19 +106,19 @@ def test_parsed_key_cache_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keys, "_parsed_keys", {})
     witnesses = [sign_digest(spend_key(number), DIGEST) for number in range(1, 8)]
     for count, witness in enumerate(witnesses, start=1):
-        assert verify_spend(witness.key, DIGEST, witness.signature)
+        assert verify_spend_signature(witness.key, DIGEST, witness.signature)
         assert len(keys._parsed_keys) == min(count, 4)
     assert list(keys._parsed_keys) == [recent.key for recent in witnesses[-4:]], (
         "the oldest are forgotten"
     )
-    assert verify_spend(witnesses[0].key, DIGEST, witnesses[0].signature)
+    assert verify_spend_signature(witnesses[0].key, DIGEST, witnesses[0].signature)
 
 
 @given(st.binary(max_size=40), st.binary(max_size=40), st.binary(max_size=70))
 def test_arbitrary_bytes_fail_verification_without_raising(
     key: bytes, digest: bytes, signature: bytes
 ) -> None:
-    assert not verify_spend(key, digest, signature)
+    assert not verify_spend_signature(key, digest, signature)
     assert not verify_vote(key, digest, signature)
 
 
@@ -124,7 +126,7 @@ def test_arbitrary_bytes_fail_verification_without_raising(
 def test_flipped_bit_invalidates_spend_and_vote_signatures(bit: int) -> None:
     mask = (1 << bit).to_bytes(64, "little")
     corrupted = bytes(a ^ b for a, b in zip(WITNESS.signature, mask, strict=True))
-    assert not verify_spend(WITNESS.key, DIGEST, corrupted)
+    assert not verify_spend_signature(WITNESS.key, DIGEST, corrupted)
     key = vote_key(3)
     signature = key.sign(DIGEST)
     public = key.public_key().public_bytes_raw()

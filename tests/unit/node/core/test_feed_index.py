@@ -29,7 +29,7 @@ def test_recent_blocks_give_same_feed_as_stored_blocks(monkeypatch):
         reader = readers.setdefault(ledger, LedgerReader(ledger))
         reader.cache_block(layer)
         if ledger.height > 1:  # the first request turns the cache on
-            assert reader.start_feed_page(ALDER, ledger.height, None).add_cached_blocks()
+            assert reader.create_feed_builder(ALDER, ledger.height, None).add_cached_blocks()
         banks = ALDER, BIRCH, CEDAR, CENTRAL
         recent_pages.extend(build_page(reader, bank, ledger.height) for bank in banks)
         return layer
@@ -41,14 +41,16 @@ def test_recent_blocks_give_same_feed_as_stored_blocks(monkeypatch):
         assert [page.blocks[0] for page in recent_pages if page.bank == bank] == stored_blocks
         for block in stored_blocks:
             check_feed_block(block)
-    assert not readers[ledger].start_feed_page(ALDER, 2, None).add_cached_blocks()
+    assert not readers[ledger].create_feed_builder(ALDER, 2, None).add_cached_blocks()
 
 
 def test_grouping_of_findings_does_not_reveal_another_banks_finding():
     own = CreditFindings(ALDER, bytes(20), bytes(32), "USD", 5, (RuleResult(100, 3, 0, 5, 1),))
     twice = replace(own, results=own.results * 2)
     for logged in ([twice], [own, replace(own, bank=BIRCH), own]):
-        assert feed_builder._select_incoming(SimpleNamespace(incoming=logged), ALDER) == (twice,)
+        assert feed_builder._select_incoming_findings(SimpleNamespace(incoming=logged), ALDER) == (
+            twice,
+        )
 
 
 def test_cosigner_refuses_range_that_matches_no_feed_page(monkeypatch):
@@ -64,7 +66,7 @@ async def test_feed_requests_are_served_round_robin_per_bank():
     throttle, turns = CpuThrottle(), []
 
     async def take_turn(bank):
-        async with throttle.acquire_bank_turn(bank):
+        async with throttle.acquire_for_bank(bank):
             turns.append(bank)
 
     await asyncio.gather(*map(take_turn, [ALDER, ALDER, ALDER, BIRCH]))

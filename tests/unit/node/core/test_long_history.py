@@ -15,7 +15,7 @@ from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.quorum_certificates import CertVote
 from tallystick.network.proofs.receipt_batches import pack_proofs, unpack_receipts
 from tallystick.network.proofs.receipts import EpochStep, Receipt, Status
-from tallystick.network.proofs.trust import get_trust
+from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.network.proofs.verifier import Verifier, verify_receipt
 from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.errors import Refused
@@ -117,7 +117,7 @@ class History:
         path = folder / "genesis.json"
         path.write_bytes(genesis_to_json(self.network.genesis))
         genesis = load_genesis(path)
-        get_trust(genesis).extend(self.steps[:known_epoch])
+        get_shared_trust(genesis).extend(self.steps[:known_epoch])
         save_trust(genesis)
         return load_genesis(path)
 
@@ -218,7 +218,7 @@ def test_forged_or_contradictory_epoch_changes_are_refused_with_reason(
     for cause, forged_steps in forgeries.items():
         assert cause in verify_in_both(other, tmp_path, with_steps(history.newest, forged_steps))
     with pytest.raises(Refused, match="change 30 contradicts"):
-        get_trust(genesis).extend([history.network.forge_step(steps[29])])
+        get_shared_trust(genesis).extend([history.network.forge_step(steps[29])])
 
 
 def test_altered_or_foreign_trust_file_is_refused_with_cause(
@@ -245,9 +245,9 @@ def test_altered_or_foreign_trust_file_is_refused_with_cause(
 def test_saving_trust_file_keeps_concurrent_additions(history: History, tmp_path: Path) -> None:
     stale = history.load_genesis(tmp_path, 10)
     history.load_genesis(tmp_path, 66)
-    get_trust(stale).add_admission(history.receipts[1])
+    get_shared_trust(stale).add_admission(history.receipts[1])
     save_trust(stale)
-    trust = get_trust(load_genesis(tmp_path / "genesis.json"))
+    trust = get_shared_trust(load_genesis(tmp_path / "genesis.json"))
     assert (trust.epoch, trust.admissions) == (66, [history.receipts[1]])
 
 

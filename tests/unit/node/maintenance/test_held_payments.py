@@ -16,7 +16,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.sync.block_outlines import strip_block_bodies
+from tallystick.node.core.sync.block_outlines import strip_block_transactions
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.maintenance.backup_segments import BACKED_UP
 from tallystick.node.maintenance.prune.archive import Archive
@@ -168,7 +168,7 @@ def test_held_payment_does_not_delay_pruning_after_outage(tmp_path: Path, has_by
         synced_rows.clear()
         synced_rows.update(rows)
         if is_first_sync and not has_bytes:
-            outline = msgspec.msgpack.encode(strip_block_bodies(ledger.block(held.height)))
+            outline = msgspec.msgpack.encode(strip_block_transactions(ledger.block(held.height)))
             store.write([{schema.height_key(schema.BLOCK, held.height): outline}])
         prune(store, cluster.genesis, archive)
         assert verify_rows(cluster, store.snapshot(), Depth.MERKLE).findings == ()

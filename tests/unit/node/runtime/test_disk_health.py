@@ -11,7 +11,7 @@ import pytest
 from tallystick.node.runtime.crash_report import (
     RESERVE_BYTES,
     RESERVE_FILE,
-    reserve_space,
+    reserve_crash_report_space,
     write_diagnosis,
     write_with_timeout,
 )
@@ -111,8 +111,8 @@ def write_diagnosis_with_limit(folder: Path, bytes_max: int) -> str:
 
 
 def test_diagnosis_on_full_disk_is_shortened_but_valid(tmp_path: Path) -> None:
-    reserve_space(tmp_path)
-    reserve_space(tmp_path)
+    reserve_crash_report_space(tmp_path)
+    reserve_crash_report_space(tmp_path)
     assert (tmp_path / RESERVE_FILE).stat().st_blocks * 512 >= RESERVE_BYTES
     path = Path(write_diagnosis_with_limit(tmp_path, RESERVE_BYTES))
     bundle = json.loads(path.read_text())
@@ -129,7 +129,7 @@ def test_unwritable_diagnosis_leaves_no_empty_file(tmp_path: Path) -> None:
 
 
 def test_crash_report_keeps_reserved_space_when_disk_is_not_full(tmp_path: Path) -> None:
-    reserve_space(tmp_path)
+    reserve_crash_report_space(tmp_path)
     path = write_diagnosis(tmp_path, 7, "a step failed", None, {"height": 3}, ())
     assert sorted(tmp_path.iterdir()) == [path, tmp_path / RESERVE_FILE]
 

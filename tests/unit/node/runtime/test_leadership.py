@@ -46,9 +46,9 @@ async def test_quorum_read_completes_when_core_confirms() -> None:
     reader = asyncio.create_task(core.leadership.confirm_quorum_read())
     await asyncio.sleep(0)
     assert core.events == [ReadAtQuorum(1)]
-    core.leadership.on_readable(2)  # the token of another reader that has disconnected
+    core.leadership.on_read_confirmed(2)  # the token of another reader that has disconnected
     assert not reader.done()
-    core.leadership.on_readable(1)
+    core.leadership.on_read_confirmed(1)
     await reader
     assert core.events == [ReadAtQuorum(1)], "nobody is gone"
 
@@ -60,7 +60,7 @@ async def test_timed_out_read_is_refused_and_dropped() -> None:
         is RejectReason.NOT_CONFIRMED
     )
     assert core.events == [ReadAtQuorum(1), ClientGone(1)]
-    core.leadership.on_readable(1)
+    core.leadership.on_read_confirmed(1)
 
 
 async def test_cancelled_read_is_dropped() -> None:

@@ -22,7 +22,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 from structlog.testing import capture_logs
 
 from tallystick.common.background_tasks import start_background_task
-from tallystick.network.transport.tls import create_identity, spki_hash
+from tallystick.network.transport.tls import create_tls_identity, spki_hash
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.keys import verify_vote
@@ -118,7 +118,7 @@ def test_key_files_tolerate_editor_changes(tmp_path: Path, spoil: Callable[[byte
         path.write_bytes(spoil(path.read_bytes()))
         assert load(path).public_key == public_key
         path.unlink()
-    pinned = create_identity("bank-a", path, tmp_path / "crt")
+    pinned = create_tls_identity("bank-a", path, tmp_path / "crt")
     assert spki_hash(spoil((tmp_path / "crt").read_bytes())) == pinned
 
 

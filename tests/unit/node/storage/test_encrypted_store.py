@@ -287,7 +287,7 @@ class RecordingStore:
 
 
 _STEPS = st.lists(
-    st.one_of(
+    st.openapi_enum(
         st.integers(1, 9),  # number of rows in a batch
         st.sampled_from(["restart", "rekey", "roll back"]),
     ),

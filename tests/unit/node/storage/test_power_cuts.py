@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tallystick.cli.pay.payment_file.journal import Journal
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 from tallystick.node.maintenance.data_folder import DataFolder, write_file
 from tallystick.node.runtime.checkpoint_key import write_checkpoint_key
 from tallystick.node.runtime.crash_report import write_diagnosis
@@ -17,7 +17,7 @@ from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.key_sources import create_key_file
 from tallystick.node.storage.keyring import KEYRING_FILES, Keyring
-from tallystick.wallet.keys.keystore import write_private
+from tallystick.wallet.keys.keystore import write_private_file
 from tests.unit.node.storage.power import DirectoryModel
 
 KEY = InMemoryKey(bytes(range(32)), "test")
@@ -35,11 +35,11 @@ DURABLE_WRITERS: dict[str, Callable[[Path], object]] = {
     "storage.key": lambda folder: create_key_file(folder / "storage.key"),
     "vote.key": lambda folder: write_vote_key(folder / "vote.key"),
     "checkpoint.key": lambda folder: write_checkpoint_key(folder / "checkpoint.key"),
-    "tls.key": lambda folder: create_identity("node", folder / "tls.key", folder / "tls.crt"),
+    "tls.key": lambda folder: create_tls_identity("node", folder / "tls.key", folder / "tls.crt"),
     "halt-7.json": lambda folder: write_diagnosis(folder, 7, "halted", None, None, ()),
     "segment": lambda folder: write_file(folder / "segment", b"blocks that are pruned next"),
     "ready": write_ready_marker,
-    "keystore.json": lambda folder: write_private(folder / "keystore.json", b"{}"),
+    "keystore.json": lambda folder: write_private_file(folder / "keystore.json", b"{}"),
     "payments.journal": lambda folder: Journal(folder / "payments.journal").record_signed(()),
 }
 """Maps each file name to the function that writes it durably."""

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.access_control import load_principals
@@ -23,7 +23,7 @@ participant = 2
 
 @pytest.fixture
 def valid_entry(tmp_path: Path) -> str:
-    return ENTRY.format(hash=create_identity("t", tmp_path / "t.key", tmp_path / "t.crt").hex())
+    return ENTRY.format(hash=create_tls_identity("t", tmp_path / "t.key", tmp_path / "t.crt").hex())
 
 
 def load_from_text(folder: Path, text: str) -> object:

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from tallystick.network.transport.tls import VALID_DAYS, create_identity, spki_hash
+from tallystick.network.transport.tls import VALID_DAYS, create_tls_identity, spki_hash
 from tallystick.node.api.credential_expiry import parse_peer_certificate_expiry
 from tallystick.server.http.expiry_monitor import iter_client_certificate_expiries
 from tallystick.server.process.credential_expiry import (
@@ -85,7 +85,7 @@ def test_metric_uses_earliest_expiry_per_name() -> None:
 
 
 def test_certificate_expiry_is_read_from_file(tmp_path: Path) -> None:
-    create_identity("bank-a", tmp_path / "tls.key", tmp_path / "tls.crt")
+    create_tls_identity("bank-a", tmp_path / "tls.key", tmp_path / "tls.crt")
     (expiry,) = read_expiry(CredentialKind.CERTIFICATE, "bank-a", tmp_path / "tls.crt")
     created_s = (tmp_path / "tls.crt").stat().st_mtime
     # its validity starts one day earlier

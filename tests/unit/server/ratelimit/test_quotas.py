@@ -125,10 +125,10 @@ def test_partial_consumption_grants_remaining_quota() -> None:
         quotas.transactions_per_request_max(bank),
     ) == (100, 100)
     quotas.consume_transactions("a", bank, 90)
-    assert quotas.consume_up_to("a", bank, 100) == 10
-    assert quotas.consume_up_to("b", bank, 100) == 50
+    assert quotas.consume_transactions_up_to("a", bank, 100) == 10
+    assert quotas.consume_transactions_up_to("b", bank, 100) == 50
     with pytest.raises(Refused, match="QUOTA_SPENT"):
-        quotas.consume_up_to("c", bank, 100)
+        quotas.consume_transactions_up_to("c", bank, 100)
 
 
 def test_banks_and_routes_have_separate_limits() -> None:

@@ -21,7 +21,7 @@ from tallystick.server.ratelimit.redis_quotas import (
     RedisCounter,
     SharedCounter,
 )
-from tallystick.server.ratelimit.settings import build_limits, parse_route_limits
+from tallystick.server.ratelimit.settings import build_rate_limits, parse_route_limits
 
 
 class FakeClock:
@@ -188,9 +188,9 @@ class LimitSettings:
 
 def test_unknown_route_in_limits_is_refused(tmp_path: Path) -> None:
     routes = {"statement", "history"}
-    limits = build_limits(LimitSettings("statement=5"), tmp_path, 1, routes)
+    limits = build_rate_limits(LimitSettings("statement=5"), tmp_path, 1, routes)
     assert limits.rules.route_per_s == {"statement": 5}
     with pytest.raises(
         OperationalError, match="unknown route 'statment'; the routes are history, statement"
     ):
-        build_limits(LimitSettings("history=9, statment=5"), tmp_path, 1, routes)
+        build_rate_limits(LimitSettings("history=9, statment=5"), tmp_path, 1, routes)

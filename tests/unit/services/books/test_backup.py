@@ -60,7 +60,7 @@ class Installation:
                     self.genesis = books.genesis
                 books = Books(database, self.genesis, vault=vault)
                 await key_reconciliation.prepare_databases(books)
-                await key_reconciliation.check_at_startup(books)
+                await key_reconciliation.check_keys_at_startup(books)
                 yield books
         finally:
             await database.close()

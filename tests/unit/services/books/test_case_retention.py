@@ -10,7 +10,7 @@ from tallystick.cli.personal_data.report import format_subject_data, subject_dat
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.backup import key_reconciliation
 from tallystick.services.books.compliance.alerts.store import raise_alerts
-from tallystick.services.books.compliance.cases.access_log_queries import verify_log
+from tallystick.services.books.compliance.cases.access_log_queries import verify_access_log_chain
 from tallystick.services.books.compliance.cases.actions import (
     CaseAction,
     CaseChange,
@@ -22,7 +22,7 @@ from tallystick.services.books.compliance.cases.queries import load_case_file
 from tallystick.services.books.compliance.cases.views import CaseOutcome
 from tallystick.services.books.people.erasure import (
     erase_subject,
-    find_confidential_obstacles,
+    find_confidential_blockers,
     load_subject_data,
 )
 from tallystick.services.books.people.person_separation import separate_person
@@ -72,7 +72,7 @@ async def test_erasure_waits_for_decision_and_retention_period(books, vault):
     mule = await find_subject(books, STORY.mule.account.hex())
 
     async def list_obstacles(today):
-        return await books.database.read(find_confidential_obstacles, vault, KINDS, mule, 5, today)
+        return await books.database.read(find_confidential_blockers, vault, KINDS, mule, 5, today)
 
     assert "is open" in (await list_obstacles(date(2099, 1, 1)))[0]
     with pytest.raises(OperationalError, match="nothing was erased"):
@@ -89,7 +89,7 @@ async def test_erasure_waits_for_decision_and_retention_period(books, vault):
     assert "cases" not in certified
     with pytest.raises(Refused, match="no case 1"):
         await books.run_query(load_case_file, ANNA, 1)
-    assert (await books.database.read(verify_log, vault, ALDER)).error is None
+    assert (await books.database.read(verify_access_log_chain, vault, ALDER)).error is None
     assert await open_case(books, ANNA, STORY.other.account, "Numbers are not reused.", NOW) == 2
 
 
@@ -105,8 +105,8 @@ async def test_erasing_counterparty_or_officer_keeps_case(books, vault):
     case = await books.run_query(load_case_file, ANNA, 1)
     assert [alert.source for alert in case.alerts] == ["rule"]
     assert (case.history[-1].author, case.history[-1].text) == ("(erased)", CLOSE.text)
-    assert (await books.database.read(verify_log, vault, ALDER)).error is None
-    assert (await key_reconciliation.find_differences(books)).alert_messages() == {}
+    assert (await books.database.read(verify_access_log_chain, vault, ALDER)).error is None
+    assert (await key_reconciliation.find_key_store_differences(books)).alert_messages() == {}
 
 
 @pytest.mark.slow
@@ -129,12 +129,14 @@ async def test_restore_recovers_cases_and_audit_log_head_reveals_lost_entries(ur
     backup = site.back_up()
     async with site.running() as books:
         await change_case(books, ANNA, 1, CLOSE, NOW)
-        head = (await books.database.read(verify_log, books.keys, ALDER)).head
+        head = (await books.database.read(verify_access_log_chain, books.keys, ALDER)).head
     await site.restore(backup)
     async with site.running() as books:
         assert await books.run_query(load_case_file, ANNA, 1) == before
-        assert (await books.database.read(verify_log, books.keys, ALDER)).error is None
-        assert (await books.database.read(verify_log, books.keys, ALDER, head)).error is not None
+        assert (await books.database.read(verify_access_log_chain, books.keys, ALDER)).error is None
+        assert (
+            await books.database.read(verify_access_log_chain, books.keys, ALDER, head)
+        ).error is not None
         await books.database.write_durably(
             raise_alerts, [STORY.make_fan_in_alert(account=site.erika.account, position=None)]
         )

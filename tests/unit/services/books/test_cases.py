@@ -9,7 +9,7 @@ from sqlalchemy import text
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.compliance.alerts.store import AlertSource, raise_alerts
 from tallystick.services.books.compliance.cases import filing
-from tallystick.services.books.compliance.cases.access_log_queries import verify_log
+from tallystick.services.books.compliance.cases.access_log_queries import verify_access_log_chain
 from tallystick.services.books.compliance.cases.actions import (
     TEXT_MAX,
     CaseChange,
@@ -210,14 +210,14 @@ async def test_rebuild_keeps_cases(books):
 
 async def test_log_verification_detects_tampering(books, vault):
     await change_case(books, ANNA, 1, CLOSE, NOW)
-    intact = await books.database.read(verify_log, vault, ALDER)
+    intact = await books.database.read(verify_access_log_chain, vault, ALDER)
     assert (intact.entries, intact.error) == (3, None)
 
     def verify_after_tampering(connection, statements, head=""):
         with connection.begin_nested() as savepoint:
             for statement in statements.split(";"):
                 connection.execute(text(statement))
-            error = verify_log(connection, vault, ALDER, head).error
+            error = verify_access_log_chain(connection, vault, ALDER, head).error
             savepoint.rollback()
         return error
 
@@ -240,7 +240,7 @@ async def test_log_verification_detects_tampering(books, vault):
     assert "before the given head" in await books.database.write_durably(
         verify_after_tampering, rolled_back, intact.head
     )
-    rewritten = await books.database.read(verify_log, vault, ALDER, "2:" + "0" * 64)
+    rewritten = await books.database.read(verify_access_log_chain, vault, ALDER, "2:" + "0" * 64)
     assert "rewritten" in rewritten.error
 
 

@@ -87,7 +87,7 @@ async def test_erasure_removes_all_data_of_subject_and_keeps_other_subjects(
 
     [person] = vault.search_persons("Erika Mustermann")
     data = await load_subject_data(books, KINDS, person)
-    assert data.find_erasure_obstacles(5, LATER) == []
+    assert data.find_erasure_blockers(5, LATER) == []
     keys, erased_counts = await erase_subject(books, KINDS, data.subject, wait_s=0)
     assert (
         keys,
@@ -164,15 +164,13 @@ async def test_legal_hold_balance_and_retention_are_reported_as_blocking_erasure
     [person] = vault.search_persons("Max Muster")
     vault.set_legal_hold(person, "Amtsgericht, 7 C 1/26", 1)
     data = await load_subject_data(books, KINDS, person)
-    hold, balance, retention = data.find_erasure_obstacles(5, date(2026, 6, 1))
+    hold, balance, retention = data.find_erasure_blockers(5, date(2026, 6, 1))
     assert "Amtsgericht" in hold
     assert "USD" in balance
     assert "5 years" in retention
     assert "2031-01-05" in retention
     vault.set_legal_hold(person, "", 2)
-    assert (
-        len((await load_subject_data(books, KINDS, person)).find_erasure_obstacles(5, LATER)) == 1
-    )
+    assert len((await load_subject_data(books, KINDS, person)).find_erasure_blockers(5, LATER)) == 1
 
 
 @pytest.mark.control("GDPR 15", "a data subject can be shown all data stored about them")
@@ -238,7 +236,7 @@ async def test_only_own_legal_hold_blocks_erasure(bank, vault):
         vault.get_or_create_person("iban:DE1", "account:" + "ab" * 20), "another case", 1
     )
     data = await load_subject_data(books, KINDS, erika)
-    assert data.find_erasure_obstacles(5, LATER) == []
+    assert data.find_erasure_blockers(5, LATER) == []
     vault.set_legal_hold(erika, "her case", 2)
     with pytest.raises(OperationalError, match="her case"):
         await erase_subject(books, KINDS, data.subject, wait_s=0)

@@ -51,7 +51,7 @@ class Clerk:
 
     async def get_subject_data(self, typed):
         for candidate in self.vault.search_persons(typed):
-            await person_separation.apply_corrections(self.books, KINDS, candidate)
+            await person_separation.separate_corrected_people(self.books, KINDS, candidate)
         (person,) = self.vault.search_persons(typed)
         return await load_subject_data(self.books, KINDS, person)
 

@@ -73,7 +73,7 @@ async def test_blocks_sharing_one_certificate_have_valid_receipts(tmp_path: Path
             link,
             ledger.execute(link, fake_ledger.now_ms, ledger.members.ids[0], bodies).link,
         )
-    ledger.apply_up_to(fake_ledger._make_certificate(link, parent, 4))
+    ledger.finalize_up_to(fake_ledger._make_certificate(link, parent, 4))
     ledger.store.write([ledger.rows.drain()])  # type: ignore[attr-defined]
     assert {
         block.certificate.height for height in (2, 3, 4) if (block := ledger.block(height))

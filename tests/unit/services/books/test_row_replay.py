@@ -4,7 +4,7 @@ import pytest
 
 from tallystick.cli.rules.books_history import BooksHistory
 from tallystick.cli.rules.limit_simulation import replay_limits
-from tallystick.cli.rules.row_replay import replay_rows
+from tallystick.cli.rules.row_replay import replay_limit_rows
 from tallystick.contracts.aml.what_if import Verdict
 from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.core.change_file import read_entries
@@ -35,7 +35,9 @@ async def test_proposed_rules_are_replayed_on_top_of_active_rules(database, vaul
         entries = read_entries(f"[[{table}]]\n{of}\n{RULE}".encode())
         name = None if bank is None else str(bank)
         return await books.run_query(
-            lambda snapshot: replay_rows(snapshot, BooksHistory(snapshot), entries, name, first)
+            lambda snapshot: replay_limit_rows(
+                snapshot, BooksHistory(snapshot), entries, name, first
+            )
         )
 
     def rejected_amounts(found) -> list[str]:

@@ -199,7 +199,7 @@ async def test_replay_shows_payment_references(
         connection.execute(text_(f"ALTER TABLE changes_{number} DROP COLUMN only_tiers"))
 
     await database.write(downgrade_tables)
-    assert (await books.run_query_any_format(run_replay))[1] == lines
+    assert (await books.run_query_on_any_schema(run_replay))[1] == lines
 
 
 def test_ledger_history_replay_matches_in_memory_history() -> None:

@@ -18,7 +18,7 @@ from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT
 from tallystick.network.wire.errors import InvariantError
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
-from tallystick.services.books.api.serializers import json_text, serialize_payment
+from tallystick.services.books.api.serializers import encode_compact_json, serialize_payment
 from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books
@@ -155,7 +155,7 @@ async def test_lookup_shows_unknown_status(unknown_entry: Scenario) -> None:
     document = serialize_payment(
         await unknown_entry.books.run_query(get_payment, SUPERVISOR, unknown_entry.place)
     )
-    assert schemas.Payment.model_validate_json(json_text(document)).status == "unknown"
+    assert schemas.Payment.model_validate_json(encode_compact_json(document)).status == "unknown"
     assert "Do not send the payment again" in document.advice
 
 

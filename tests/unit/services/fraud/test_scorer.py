@@ -193,13 +193,19 @@ def test_drift_is_reported_only_when_distribution_shifts():
     scorer.process_payments(sample_payments()[: DRIFT_SAMPLE_MIN - 1])
     assert (scorer.anomaly_rate.per_mille, scorer.list_drifted_features()) == (0, ())
     scorer.process_payments(sample_payments()[DRIFT_SAMPLE_MIN - 1 :])
-    assert (scorer.anomaly_rate.is_drift, scorer.list_drifted_features()) == (False, ())
+    assert (scorer.anomaly_rate.exceeds_drift_threshold, scorer.list_drifted_features()) == (
+        False,
+        (),
+    )
     larger_payments = [
         replace(payment, amount_minor=PERSON_LIMIT_MINOR)
         for payment in sample_payments()[-DRIFT_SAMPLE_SIZE:]
     ]
     scorer.process_payments(reposition_payments(scorer, larger_payments))
-    assert scorer.anomaly_rate.is_drift
+    assert scorer.anomaly_rate.exceeds_drift_threshold
     assert "amount_of_limit" in [drift.feature for drift in scorer.list_drifted_features()]
     scorer.set_models(None, None)
-    assert (scorer.anomaly_rate.is_drift, scorer.list_drifted_features()) == (False, ())
+    assert (scorer.anomaly_rate.exceeds_drift_threshold, scorer.list_drifted_features()) == (
+        False,
+        (),
+    )

@@ -15,7 +15,7 @@ from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 from tallystick.services.iso.interbank.message_proofs import prove
 from tallystick.services.iso.notifications import Notifier
-from tallystick.services.iso.payment_lookup import find_id_use, find_settled_payments
+from tallystick.services.iso.payment_lookup import find_outcome_for_used_id, find_settled_payments
 from tallystick.services.iso.report_requests import KINDS
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, FakeLedger, load_books
 from tests.books.shards import make_sharded_network_file, shared_mixed_scenario
@@ -109,7 +109,7 @@ async def test_duplicate_checks_and_returns_find_same_payments(
 
     def find_payments(snapshot: ReadSnapshot) -> tuple[list[Any], list[Any]]:
         uses = [
-            find_id_use(snapshot, outcome.account, outcome.id)
+            find_outcome_for_used_id(snapshot, outcome.account, outcome.id)
             for outcome in _iter_outcomes()
             if outcome.account in own_accounts
         ]

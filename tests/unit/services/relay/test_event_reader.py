@@ -5,7 +5,7 @@ from functools import cache
 import msgspec
 import pytest
 
-from tallystick.services.books.api.serializers import serialize_line
+from tallystick.services.books.api.serializers import serialize_history_entry
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import AML_REJECTION_REASONS, Viewer
 from tallystick.services.books.queries import PaymentQuery as Question
@@ -46,7 +46,7 @@ def read_api_lines(run_query: RunQuery, viewer: Viewer) -> list[dict[str, object
     while query is not None:
         page = run_query(list_entries, viewer, query)
         for line in page.lines:
-            document = msgspec.to_builtins(serialize_line(line))
+            document = msgspec.to_builtins(serialize_history_entry(line))
             del document["advice"], document["reference"]
             documents.append(document)
         query = query.next(page)

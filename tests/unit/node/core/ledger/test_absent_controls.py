@@ -28,7 +28,7 @@ def test_controls_lookup_finds_stored_records_and_skips_absent_ones() -> None:
     running, restarted = (CertifiedState(rows, lambda: 0, 1_000) for _ in range(2))
     running.initialize(replace(initial_state, records={**initial_state.records, **stored}))
     rows.store.write([rows.drain()])
-    restarted.load_map()
+    restarted.load_state_tree()
     for state in (running, restarted):
         assert {key: state.record(key) for key in stored} == stored
         reads_before = rows.reads

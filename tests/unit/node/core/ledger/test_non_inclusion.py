@@ -24,7 +24,7 @@ from tallystick.network.wire.transactions.codec import encode
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.schema import consumed_row_key
+from tallystick.node.core.ledger.schema import window_row_key
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import STEADY, ReplicaNetwork
 
@@ -118,7 +118,7 @@ def test_copy_signed_with_wrong_key_is_recorded_in_expiry_window(lab: ReplicaNet
     )
     assert record.count > 0
     rows = [
-        ledger_copy.rows.get(consumed_row_key(window_start_ms(unordered), number)) or b""
+        ledger_copy.rows.get(window_row_key(window_start_ms(unordered), number)) or b""
         for number in range(2)
     ]
     assert any(verifier.Verifier(lab.genesis).digest(unordered) in row for row in rows)
@@ -291,7 +291,7 @@ def test_corrupt_consumed_transaction_row_raises_invariant_error(lab: ReplicaNet
     lab.submit(0, *[lab.pay(valid_until_ms=until_ms) for _ in range(2)])
     lab.run_until_idle()
     rows = lab.get_node(0).store.snapshot()
-    key = consumed_row_key(start_ms, 0)
+    key = window_row_key(start_ms, 0)
     blocks = OPEN_WINDOW.decode(rows[schema.RECORD + window_key(start_ms)]).blocks
     rows[key] = rows[key][:-1] + bytes([rows[key][-1] ^ 1])
     ledger = Ledger(lab.genesis, MemoryStore(rows))

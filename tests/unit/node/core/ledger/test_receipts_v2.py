@@ -28,7 +28,7 @@ from tallystick.node.core.ledger.block_record import BLOCK_RECORD, BlockRecord, 
 from tallystick.node.core.sync.block_outlines import (
     build_outline,
     check_outline,
-    strip_block_bodies,
+    strip_block_transactions,
 )
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tests.books.ledgers import (
@@ -145,5 +145,5 @@ def test_statement_with_level_2_payments_verifies() -> None:
 
 def test_snapshot_block_outline_verifies_without_findings() -> None:
     record = build_level_2_ledger().records[5]
-    assert type(strip_block_bodies(record)) is BlockRecord
+    assert type(strip_block_transactions(record)) is BlockRecord
     assert [outcome.reason for outcome in check_outline(build_outline(record))] == [0, 120]

@@ -31,7 +31,7 @@ class ValidatorHarness:
     """Every lookup in the mempool, which is empty."""
 
     def look_up_bodies(self, now_ms: int) -> None:
-        assert self.validator._collect_bodies(LINK, IDS, now_ms) is None
+        assert self.validator._collect_block_transactions(LINK, IDS, now_ms) is None
 
 
 @pytest.fixture
@@ -55,10 +55,10 @@ def test_mempool_is_rescanned_only_after_last_body_arrives(harness: ValidatorHar
     harness.look_up_bodies(1_000)
     assert harness.lookups == IDS
     for body_id in IDS[:-1]:
-        harness.validator.on_bodies_arrived([body_id])
+        harness.validator.on_transactions_arrived([body_id])
         harness.look_up_bodies(1_001)
     assert harness.lookups == IDS
-    harness.validator.on_bodies_arrived(IDS[-1:])
+    harness.validator.on_transactions_arrived(IDS[-1:])
     harness.look_up_bodies(1_002)
     assert harness.lookups == IDS + IDS
 
@@ -74,8 +74,8 @@ def test_missing_bodies_are_requested_only_when_due(harness: ValidatorHarness) -
     assert (
         validator.deadline_ms == due_ms + REQUEST_DELAY_MS
     )  # the deadline of the transaction in flight
-    validator.on_bodies_arrived(IDS[:1])
+    validator.on_transactions_arrived(IDS[:1])
     assert validator.next_request(due_ms + REQUEST_DELAY_MS, peers, lambda body_id: False) is None
     assert validator.deadline_ms == due_ms + REQUEST_RETRY_MS
-    validator.on_bodies_arrived(IDS)
+    validator.on_transactions_arrived(IDS)
     assert validator.deadline_ms is None

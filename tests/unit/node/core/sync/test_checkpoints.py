@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
     Statement,
-    document_from_bytes,
-    document_to_bytes,
+    checkpoint_from_bytes,
+    checkpoint_to_bytes,
     is_checkpoint_due,
     verify_checkpoint,
     verify_signed_note,
@@ -83,7 +83,7 @@ def test_every_validator_stores_verifiable_checkpoint() -> None:
             ledger.blocks.history.root(INTERVAL + 1),
         )
         assert statement.link == ledger.link
-        assert document_from_bytes(document_to_bytes(document)) == document
+        assert checkpoint_from_bytes(checkpoint_to_bytes(document)) == document
 
 
 def test_checkpoints_are_due_by_block_count_or_time() -> None:

@@ -47,7 +47,7 @@ def truncate_log(report: Report) -> Report:
 def test_block_finalized_only_on_lost_validators_is_preserved(network):
     height, link = finalize_on_lost_validators(network, network.pay(amount_minor=7))
     plan = network.recover()
-    assert (plan.tip_height, plan.tip_link) == (height, link)
+    assert (plan.tip_height, plan.tip_block_hash) == (height, link)
     assert f"resumes from block {height} ({link.hex()})" in describe_plan(plan)[0]
     for node in range(4):
         store = network.get_node(node).store
@@ -120,7 +120,7 @@ def test_plan_ignores_a_log_that_its_validator_did_not_sign(network):
         sign_report(announcement, Signer(announcement.signer, network.keys)),
         sign_report(truncate_log(first.report), Signer(NEW_NODE, network.keys)),
     )
-    assert (plan.tip_height, plan.tip_link) == (height, link)
+    assert (plan.tip_height, plan.tip_block_hash) == (height, link)
 
 
 def test_freeze_can_be_repeated_until_new_generation_starts(network):
@@ -250,7 +250,7 @@ def test_epoch_closing_block_requires_reports_from_next_validator_set(network):
         network.plan(*reports)
 
     plan = network.plan(*reports, network.freeze(SPARE, never_voted=True))
-    assert (plan.tip_height, plan.tip_link) == (height, link)
+    assert (plan.tip_height, plan.tip_block_hash) == (height, link)
     for node in (2, 3):
         network.replace_disk(node, network.back_up(0))
     for node in (0, 1, 2, 3, SPARE):

@@ -34,7 +34,7 @@ from tallystick.node.core.messages import (
 )
 from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.proposals.validation import ProposalValidator
-from tallystick.node.core.sync.block_outlines import build_outline, has_all_bodies
+from tallystick.node.core.sync.block_outlines import build_outline, has_all_transactions
 from tallystick.node.core.sync.block_server import CatchUpServer, serve_block_range
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.core.sync.snapshot_server import EARLY_MAX, IDLE_MS, STATES_MAX, SnapshotServer
@@ -94,7 +94,7 @@ def test_joined_node_serves_same_block_outlines(lab: ReplicaNetwork) -> None:
         assert executed_block is not None
         assert joined_block is not None
         assert build_outline(joined_block) == build_outline(executed_block)
-        assert has_all_bodies(executed_block)
+        assert has_all_transactions(executed_block)
 
 
 def test_joined_node_catches_up_to_same_state() -> None:
@@ -186,7 +186,7 @@ def test_state_download_resumes_where_it_stopped(
     with pytest.raises(KeyboardInterrupt):
         asyncio.run(build_fetcher(lab, crashing_store, sources).run())
     store = MemoryStore(crashing_store.snapshot())
-    download = SnapshotBuilder(lab.genesis, store, lab.keys.verify).state_progress
+    download = SnapshotBuilder(lab.genesis, store, lab.keys.verify).state_download_progress
     assert download is not None
     request_count = len(sources.requests)
     asyncio.run(build_fetcher(lab, store, sources).run())
@@ -265,7 +265,7 @@ def test_large_rows_cost_less_budget_than_small_rows(lab: ReplicaNetwork) -> Non
         store.write([dict(lab.get_replica(0).ledger.store.scan(b""))])
         rows = 400_000 // row_bytes
         store.write(
-            [{schema.consumed_row_key(2**40, index): bytes(row_bytes) for index in range(rows)}]
+            [{schema.window_row_key(2**40, index): bytes(row_bytes) for index in range(rows)}]
         )
         ledger, snapshots, at_ms = Ledger(lab.genesis, store), SnapshotServer(), lab.now_ms
         for number in range(4):

@@ -26,7 +26,7 @@ from tallystick.node.maintenance.replay.history import History
 from tallystick.node.maintenance.replay.problems import ProblemKind
 from tallystick.node.maintenance.replay.procedure import ParallelReplay, ReplayReport, Status
 from tallystick.node.maintenance.replay.segment_feed import Segment, SnapshotOutput
-from tallystick.node.maintenance.replay.snapshot_keeper import thin_snapshots
+from tallystick.node.maintenance.replay.snapshot_keeper import prune_snapshots_to_fit
 from tallystick.node.maintenance.replay.state_snapshots import (
     Snapshot,
     SnapshotWriter,
@@ -445,7 +445,7 @@ def test_thinning_keeps_newest_snapshot_and_spaces_out_the_rest(tmp_path: Path) 
     for height in range(1, 33):
         (tmp_path / f"state-{height:016}").mkdir()
         (tmp_path / f"state-{height:016}" / "head.seg").write_bytes(bytes(10))
-        thin_snapshots(tmp_path, 40)
+        prune_snapshots_to_fit(tmp_path, 40)
     heights = [0, *(snapshot.height for snapshot in list_snapshots(tmp_path))]
     assert (len(heights), heights[-1]) == (5, 32)
     assert max(map(int.__sub__, heights[1:], heights)) <= 16

@@ -12,7 +12,7 @@ from tallystick.network.proofs.expiry_windows import (
     window_start,
 )
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.schema import consumed_row_key
+from tallystick.node.core.ledger.schema import window_row_key
 from tallystick.node.maintenance.verify.findings import Depth
 from tests.unit.node.core.lab import STEADY, ReplicaNetwork
 from tests.unit.node.maintenance.stage import flip_byte, read_stored_rows, verify_rows
@@ -64,7 +64,7 @@ def test_damaged_window_row_is_reported_by_window(
     cluster: ReplicaNetwork, rows: dict[bytes, bytes], which: int, harm: str
 ) -> None:
     start_ms = list_window_starts(rows)[which]
-    key = consumed_row_key(start_ms, 0)
+    key = window_row_key(start_ms, 0)
     value = rows.pop(key)
     if harm == "a changed byte":
         rows[key] = flip_byte(value, len(value) // 2)
@@ -81,6 +81,6 @@ def test_damaged_window_row_is_reported_by_window(
 def test_row_outside_any_window_is_reported(
     cluster: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
-    rows[consumed_row_key(list_window_starts(rows)[0], 9)] = bytes(ENTRY_BYTES)
+    rows[window_row_key(list_window_starts(rows)[0], 9)] = bytes(ENTRY_BYTES)
     (finding,) = verify_rows(cluster, rows, Depth.MERKLE).findings
     assert "1 rows that belong to no expiry window" in finding.describe()

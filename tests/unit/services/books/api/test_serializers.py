@@ -3,7 +3,11 @@
 from pathlib import Path
 
 from tallystick.services.books.api.schemas import Line, Payment
-from tallystick.services.books.api.serializers import json_text, serialize_line, serialize_payment
+from tallystick.services.books.api.serializers import (
+    encode_compact_json,
+    serialize_history_entry,
+    serialize_payment,
+)
 from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import PaymentQuery, list_entries, list_payments
@@ -22,9 +26,9 @@ async def test_fast_serializers_match_model_output(
     payment_lines = (await books.run_query(list_payments, viewer, PaymentQuery(limit=200))).lines
     await database.close()
     assert any(line.findings for line in lines)
-    for text in [json_text(serialize_line(line)) for line in lines]:
+    for text in [encode_compact_json(serialize_history_entry(line)) for line in lines]:
         assert Line.model_validate_json(text).model_dump_json() == text
-    for text in [json_text(serialize_payment(line)) for line in payment_lines]:
+    for text in [encode_compact_json(serialize_payment(line)) for line in payment_lines]:
         assert Payment.model_validate_json(text).model_dump_json() == text
 
 

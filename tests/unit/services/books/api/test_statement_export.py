@@ -142,7 +142,7 @@ def test_concurrent_exports_are_limited_per_principal(
     stage: BooksHarness, day: EverydayScenario, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bounds, "EXPORTS_PER_PRINCIPAL_MAX", 1)
-    limiter = table_export.new_export_limiter()
+    limiter = table_export.create_export_limiter()
     with (
         limiter.reserve("token:tester", 1),
         pytest.raises(Exception, match="Try again when one has finished"),

@@ -186,7 +186,9 @@ def test_undelivered_events_are_paginated(stage, day, webhook_receiver):
         for index in range(1, 203)
     ]
     stage.run(
-        stage.database.write(subscriptions.record_results, webhook_number, None, [], failed, 1)
+        stage.database.write(
+            subscriptions.record_delivery_results, webhook_number, None, [], failed, 1
+        )
     )
     path = f"/v1/webhooks/{webhook_number}/undelivered"
     first_page = stage.get(path, token).document
@@ -211,7 +213,9 @@ def test_abandoned_event_is_counted_and_can_be_redelivered(stage, day, webhook_r
         position, 0, len(subscriptions.RETRY_DELAYS_S), None, "it was down for days"
     )
     stage.run(
-        stage.database.write(subscriptions.record_results, webhook_number, None, [], [failed], 1)
+        stage.database.write(
+            subscriptions.record_delivery_results, webhook_number, None, [], [failed], 1
+        )
     )
 
     def read_given_up_metric():

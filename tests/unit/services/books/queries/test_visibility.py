@@ -144,7 +144,7 @@ def test_each_viewer_sees_payment_details_per_visibility_table(ask: RunQuery, ki
             place = LedgerPosition(outcome.height, outcome.index)
             full_view = ask(get_payment, build_viewers()["supervisor"], place)
             payee = full_view.payee
-            side = viewer.get_side(
+            side = viewer.get_payment_relationship(
                 full_view.payer.account,
                 full_view.payer.participant,
                 payee and payee.account,

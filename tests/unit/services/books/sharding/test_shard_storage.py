@@ -16,7 +16,7 @@ from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.services.books.database.connections import Database, open_database
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard import adopt_shard
+from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index import rebuild
@@ -59,7 +59,7 @@ async def _fill_books(database: Database, *banks: str) -> Books:
     town = shared_mixed_scenario().town
     await database.write(migrate)
     await database.write(initialize_books, town.genesis)
-    await database.write(adopt_shard, town.genesis, banks)
+    await database.write(record_or_check_shard, town.genesis, banks)
     verifier = BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
     runs = [verifier.verify_next_range(data) for data in iter_encoded_ranges(town)]
     written = await database.write(
@@ -111,11 +111,11 @@ async def test_changed_bank_setting_is_refused_and_suggests_rebuild(
     other_database: Database,
 ) -> None:
     genesis = (await _fill_books(other_database, "alder bank")).genesis
-    await other_database.write(adopt_shard, genesis, [str(ALDER)])
+    await other_database.write(record_or_check_shard, genesis, [str(ALDER)])
     with pytest.raises(OperationalError, match=r"holds Alder Bank, .* all banks.*books rebuild"):
-        await other_database.write(adopt_shard, genesis, [])
+        await other_database.write(record_or_check_shard, genesis, [])
     with pytest.raises(OperationalError, match="no bank 'Elm'"):
-        await other_database.write(adopt_shard, genesis, ["Elm"])
+        await other_database.write(record_or_check_shard, genesis, ["Elm"])
     with pytest.raises(OperationalError, match="no whole blocks"):
         await other_database.read(load_full_range, 1)
 
@@ -164,7 +164,7 @@ async def test_rebuild_matches_fresh_database(
     assert await Books(database, running_books.genesis).run_query(
         _read_contents
     ) == await fresh_books.run_query(_read_contents)
-    await database.write(adopt_shard, running_books.genesis, [*map(str, after)])
+    await database.write(record_or_check_shard, running_books.genesis, [*map(str, after)])
     if before != after:
         with pytest.raises(Refused, match="Restart this service"):
             await running_books.run_query(lambda _: None)

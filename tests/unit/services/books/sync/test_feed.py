@@ -25,7 +25,7 @@ from tallystick.services.books.database.tables import (
 )
 from tallystick.services.books.index.block_store.block_ranges import load_stored_range
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.index.incoming_findings import find_complete_height
+from tallystick.services.books.index.incoming_findings import find_findings_complete_height
 from tallystick.services.books.index.rebuild import rebuild_tables
 from tallystick.services.books.statements.historical_proofs.jobs import add_proof_job
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
@@ -215,7 +215,7 @@ async def assert_findings_complete(database, ledger):
     query = select(INCOMING.findings.c.bank, INCOMING.findings.c.position).distinct()
     banks = await database.read(lambda connection: connection.scalars(query).all())
     assert banks == [BIRCH] * AT_BIRCH
-    assert await database.read(find_complete_height, frozenset({BIRCH})) == ledger.height
+    assert await database.read(find_findings_complete_height, frozenset({BIRCH})) == ledger.height
 
 
 async def test_validator_that_serves_valid_pages_slowly_is_replaced(database, monkeypatch):

@@ -14,7 +14,7 @@ from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.index.block_store.block_ranges import (
     load_blocks_from,
-    load_epoch_steps,
+    load_validator_set_changes,
     store_ranges,
 )
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
@@ -103,6 +103,9 @@ async def test_receipts_of_every_epoch_verify_from_genesis(database: Database) -
 
     assert await database.read(verify_all_receipts) == {0, 1, 2}
     resumed = BlockRangeVerifier(
-        ledger.genesis, ledger.height, ledger.link, await database.read(load_epoch_steps, 9)
+        ledger.genesis,
+        ledger.height,
+        ledger.link,
+        await database.read(load_validator_set_changes, 9),
     )
     assert resumed.epoch == 2

@@ -245,9 +245,9 @@ async def test_account_history_skips_markers_and_shows_uetrs(harness, ledger, ca
         places = [entry.place for entry in entries]
         return entries[0 if before is None else places.index(before) + 1 :][:limit]
 
-    newest = await history_command._read_without_markers(read_page, 3, keeps_rejections=False)
+    newest = await history_command._read_payment_entries(read_page, 3, keeps_rejections=False)
     assert [entry.id for entry in newest] == [QUEUED.id, SECOND_ATTEMPT.id, RECEIVED.id]
-    by_id = await history_command._read_without_markers(read_page, 20, keeps_rejections=True)
+    by_id = await history_command._read_payment_entries(read_page, 20, keeps_rejections=True)
     history_command._print_history(by_id)
     table = capsys.readouterr().out
     assert f"UETR {BANK_TRANSFER.uetr[:8]}…" in table

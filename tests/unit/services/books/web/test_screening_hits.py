@@ -20,7 +20,10 @@ from tallystick.network.wire.transactions.controls import (
     RestrictionFlag,
 )
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.services.books.backup.screening_state import merge_screening_state, read_screening
+from tallystick.services.books.backup.screening_state import (
+    merge_screening_state,
+    read_lists_and_hits,
+)
 from tallystick.services.books.compliance.cases.blocked_amount_queries import list_blocked_amounts
 from tallystick.services.books.compliance.cases.seizures import _decode_plan
 from tallystick.services.books.compliance.screening.hits import (
@@ -28,14 +31,14 @@ from tallystick.services.books.compliance.screening.hits import (
     ListMatch,
     ScreenedParty,
     load_hits,
-    requires_dual_clearing,
-    set_dual_clearing,
+    requires_dual_approval_to_clear,
+    set_dual_approval_to_clear,
 )
 from tallystick.services.books.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
     load_requests,
-    outgoing_key,
+    outgoing_request_key,
 )
 from tallystick.services.books.compliance.screening.tables import HITS
 from tallystick.services.books.database.visibility import Viewer
@@ -179,7 +182,7 @@ def test_queued_gateway_payment_is_screened_again_and_cancelled(bank):
     queued, stage = bank.queue(bank.town.get_root_holder(BIRCH), 3_00), bank.stage
     payment = decode_canonical(queued)
     key, party = (
-        outgoing_key(payment.account, payment.id),
+        outgoing_request_key(payment.account, payment.id),
         ScreenedParty("Zoran Mekvist", "creditor"),
     )
     people = (stage.vault.get_or_create_person(*party.marks),)
@@ -211,7 +214,7 @@ def test_application_token_cannot_clear_hit(bank):
 def test_clearing_hit_with_dual_approval_requires_two_officers(bank):
     name, write = "Ulmira Fenzakov", bank.stage.database.write_durably
     list_customer(bank, name)
-    bank.stage.run(write(set_dual_clearing, ALDER, True, 1))
+    bank.stage.run(write(set_dual_approval_to_clear, ALDER, True, 1))
     try:
         bank.decide(name, "clear_hit")
         assert "A second officer must clear it" in bank.decide(name, "clear_hit").text
@@ -223,7 +226,7 @@ def test_clearing_hit_with_dual_approval_requires_two_officers(bank):
         bank.decide(name, "clear_hit")
         assert bank.find_hit(name)[1]["state"] == "cleared"
     finally:
-        bank.stage.run(write(set_dual_clearing, ALDER, False, 2))
+        bank.stage.run(write(set_dual_approval_to_clear, ALDER, False, 2))
 
 
 def decline_gateway_payment(bank, name, amount_minor):
@@ -325,13 +328,13 @@ def test_restore_keeps_freezes_and_dual_approval_setting(bank):
 
     def restore_older_state(connection):
         with connection.begin_nested() as savepoint:
-            set_dual_clearing(connection, ALDER, True, 1)
-            replaced = read_screening(connection)
-            set_dual_clearing(connection, ALDER, False, 2)
+            set_dual_approval_to_clear(connection, ALDER, True, 1)
+            replaced = read_lists_and_hits(connection)
+            set_dual_approval_to_clear(connection, ALDER, False, 2)
             connection.execute(update(HITS).values(state="open", freeze_state=None))
             merge_screening_state(connection, vault, replaced)
             (hit,) = load_hits(connection, vault, ALDER, [hit_id])
-            result = hit.state, hit.freeze_state, requires_dual_clearing(connection, ALDER)
+            result = hit.state, hit.freeze_state, requires_dual_approval_to_clear(connection, ALDER)
             savepoint.rollback()
         return result
 

@@ -177,7 +177,12 @@ async def test_receiver_catches_up_within_half_an_hour_after_day_long_outage(
         for height in range(1, queue_max + 1)
     ]
     await database.write(
-        subscriptions.record_results, webhook.number, failed[-1].position, [], failed, recovered_ms
+        subscriptions.record_delivery_results,
+        webhook.number,
+        failed[-1].position,
+        [],
+        failed,
+        recovered_ms,
     )
     assert not await database.read(subscriptions.has_queue_capacity, webhook.number)
     worker = make_worker(
@@ -194,7 +199,7 @@ async def test_abandoned_delivery_can_be_resent(database, vault, receiver):
         LedgerPosition(9, 0).position, 1, len(subscriptions.RETRY_DELAYS_S), None, "it was down"
     )
     await database.write(
-        subscriptions.record_results,
+        subscriptions.record_delivery_results,
         webhook.number,
         LedgerPosition(9, 0).position,
         [],

@@ -12,7 +12,7 @@ from tallystick.services.fraud.screening.evaluation import (
     Pair,
     assign_folds,
     evaluate_matcher,
-    read_pairs,
+    read_labelled_name_pairs,
     score_pair,
 )
 from tallystick.services.fraud.screening.name_index import NameIndex
@@ -91,7 +91,9 @@ def test_letter_prefilter_never_drops_similar_string():
             expected = [
                 i for i, text in enumerate(strings) if OSA.distance(query, text) <= edits_max
             ]
-            assert sorted(search.find_within(query, edits_max)[0].tolist()) == expected
+            assert (
+                sorted(search.find_within_edit_distance(query, edits_max)[0].tolist()) == expected
+            )
 
 
 @pytest.mark.parametrize(
@@ -247,7 +249,7 @@ def test_pairs_that_share_a_name_are_in_same_evaluation_fold():
 
 def test_matcher_meets_accuracy_targets(shared_vectors):
     assert FraudConfig().screening_threshold == DEFAULT_THRESHOLD
-    pairs = read_pairs(shared_vectors / "sanctions" / "names" / "pairs.csv")
+    pairs = read_labelled_name_pairs(shared_vectors / "sanctions" / "names" / "pairs.csv")
     evaluation = evaluate_matcher(pairs, DEFAULT_THRESHOLD)
     assert len(pairs) == 489
     assert min(evaluation.cross_validated.f1, evaluation.at_threshold.f1) >= 0.80

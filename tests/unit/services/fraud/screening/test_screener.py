@@ -12,8 +12,11 @@ from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.network.iso20022.messages import iter_messages
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.compliance.screening import hits as screening_hits
-from tallystick.services.books.compliance.screening.lists import require_imports
-from tallystick.services.books.compliance.screening.requests import incoming_key, outgoing_key
+from tallystick.services.books.compliance.screening.lists import mark_lists_for_reimport
+from tallystick.services.books.compliance.screening.requests import (
+    incoming_request_key,
+    outgoing_request_key,
+)
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, LISTS, REQUESTS
 from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.store.case_tables import ACCESS_LOG
@@ -64,7 +67,11 @@ async def request_screening(bank, parties, text: str, position: int | None = Non
     """Request the screening of a message as the gateway does."""
     message, account = parse_single_message(text), parties.gateway.account
     (subjects,) = resolve_data_subjects(bank.vault, [(message.content, message.canonical)], {})
-    key = outgoing_key(account, bytes(32)) if position is None else incoming_key(position)
+    key = (
+        outgoing_request_key(account, bytes(32))
+        if position is None
+        else incoming_request_key(position)
+    )
     until_ms = parties.town.now_ms if position is None else 0
     request = MessageToScreen(message.canonical, subjects, key, account, position, until_ms)
     await MessageScreening(bank.database, bank.vault, ALDER, lambda: 0).request([request])
@@ -234,7 +241,7 @@ async def test_outdated_list_reports_hits_but_never_clears_payment(bank, parties
     await bank.publish_list(VARNIK)
     assert await bank.is_hit(parties.own, parties.twin) is False
     if cause == "restored":
-        await bank.database.write_durably(require_imports)
+        await bank.database.write_durably(mark_lists_for_reimport)
         bank.restart()
         await bank.screener.reload_lists()
         assert "import test again" in bank.screener.status.errors["loading lists"]

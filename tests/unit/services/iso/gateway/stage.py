@@ -67,7 +67,7 @@ class UnusedIds:
     async def record_missed_dates(self, dates: Mapping[bytes, date]) -> dict[bytes, date]:
         return dict(dates)
 
-    async def refuse_unused(
+    async def reject_unused_ids(
         self, refusals: Mapping[bytes, Verdict]
     ) -> dict[bytes, EarlierTransaction]:
         return {id_: EarlierTransaction(verdict) for id_, verdict in refusals.items()}

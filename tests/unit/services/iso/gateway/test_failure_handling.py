@@ -132,10 +132,14 @@ async def test_late_processing_does_not_reopen_finished_payment(gateway_per_data
     await gateway.take(payment_xml(*make_uetrs(1)))
     (row,) = await read_due_rows(gateway)
     await gateway.database.write_durably(store.store_signed, {row.number: b"newer"})
-    await gateway.database.write_durably(store.discard_signed, row.number, b"older", gateway.now_ms)
+    await gateway.database.write_durably(
+        store.discard_signed_transaction, row.number, b"older", gateway.now_ms
+    )
     assert [due_row.signed for due_row in await read_due_rows(gateway)] == [b"newer"]
     await gateway.process_due()
-    await gateway.database.write_durably(store.discard_signed, row.number, b"newer", gateway.now_ms)
+    await gateway.database.write_durably(
+        store.discard_signed_transaction, row.number, b"newer", gateway.now_ms
+    )
     await gateway.database.write_durably(store.reschedule, [row.number], gateway.now_ms)
     assert await gateway.database.read(store.read_backlog) == (0, None)
 

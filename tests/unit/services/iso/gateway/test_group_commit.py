@@ -53,7 +53,7 @@ async def test_small_files_share_one_transaction(gateway):
 
 async def test_concurrent_requests_get_their_own_responses(gateway):
     results = await post_together(gateway, *map(payment_xml, make_uetrs(3)))
-    waits = [gateway.answers.wait_for_final(result.numbers, 60) for result in results]
+    waits = [gateway.answers.wait_for_final_responses(result.numbers, 60) for result in results]
     *responses, _ = await asyncio.gather(*waits, gateway.process_due())
     assert gateway.commits == [3]
     for uetr, (response,) in zip(make_uetrs(3), responses, strict=True):

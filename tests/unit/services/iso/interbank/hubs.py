@@ -20,7 +20,7 @@ from msgspec import structs
 
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.transport.tls import create_identity
+from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import genesis_hash
@@ -85,7 +85,7 @@ class GatewayHarness:
         """Whether its books database has only this bank."""
         self._indexed_height = 0
         folder.mkdir(parents=True)
-        self.tls = create_identity("hub", folder / "tls.key", folder / "tls.crt")
+        self.tls = create_tls_identity("hub", folder / "tls.key", folder / "tls.crt")
 
     async def open(self) -> None:
         """Start listening and create a gateway descriptor for that address."""

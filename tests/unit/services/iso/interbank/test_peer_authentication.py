@@ -11,7 +11,7 @@ from msgspec import structs
 
 from tallystick.network.wire.errors import Refused
 from tallystick.services.iso.interbank import envelope as envelopes
-from tallystick.services.iso.interbank.envelope import ENVELOPE, Batch, seal_envelope
+from tallystick.services.iso.interbank.envelope import ENVELOPE, Batch, encrypt_and_sign_envelope
 from tallystick.services.iso.interbank.peer_client import PATH
 from tallystick.services.iso.interbank.sender import DeliveryFailure, _to_announced_payment
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
@@ -27,7 +27,7 @@ def make_payment(town, number=1):
 def make_envelope(hub, recipient, payment, own=None):
     """Return an encrypted envelope from this gateway."""
     own = own or hub.card
-    return seal_envelope(
+    return encrypt_and_sign_envelope(
         Batch(1, (_to_announced_payment(payment),), ()), own, get_signing_key(hub, own), recipient
     )
 
