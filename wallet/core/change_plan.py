@@ -433,7 +433,7 @@ def find_required_signer(
     """Return the account that must sign a change. Raises `Refused` if no single account holds all
     the required roles.
 
-    `get_root_account` is the caller's account. A successor who takes over as governor signs with
+    `own_account` is the caller's account. A successor who takes over as governor signs with
     their own account.
     """
     successor = state.roles.get(SUCCESSOR)
