@@ -108,7 +108,7 @@ async def test_id_pruned_by_nodes_is_never_reported_as_unused_on_retry(
     ]
     token = getattr(harnesses[0], kind)(BOB)
     with (
-        patch.multiple(_ValidatorLookup, ask=ask_nodes, is_denied=kind == "customer"),
+        patch.multiple(_ValidatorLookup, run=ask_nodes, is_denied=kind == "customer"),
         patch.object(UsedIds, "_fetch_recent_height", AsyncMock(return_value=TOWN.ledger.height)),
     ):
         async with Wallet(_write_network_file(tmp_path, book_shards=shards), token=token) as wallet:
