@@ -78,6 +78,14 @@ def campaign_rank(item: pytest.Item) -> int:
     )
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import a slow file if the run would deselect all of its tests."""
+    is_quick_run = config.option.markexpr == "not campaign and not slow"
+    if is_quick_run and os.path.relpath(collection_path, ROOT) in SLOW_TESTS:
+        return True
+    return None  # let `--ignore` decide
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark the tests that `tests/slow.txt` lists, by file or by function."""
     function = item.nodeid.partition("[")[0]
