@@ -55,7 +55,7 @@ INTENTS = st.builds(
     Intent,
     debtor=st.integers(0, 3),
     creditor=st.integers(0, 3),
-    amount=st.openapi_enum(st.integers(1, 700), st.sampled_from([500, 501, 1000, 5000, 5001])),
+    amount=st.one_of(st.integers(1, 700), st.sampled_from([500, 501, 1000, 5000, 5001])),
     asset=st.sampled_from(("USD", "USD", "EUR", "GBP")),
     signer=st.sampled_from((None, None, None, None, *SIGNERS)),
     repeats_id=st.sampled_from((False, False, False, True)),
@@ -273,9 +273,7 @@ def test_issuance_conserves_supply_up_to_any_cap(amounts: list[tuple[int, bool, 
 
 @given(
     st.lists(
-        st.tuples(
-            st.integers(0, 30), st.openapi_enum(st.integers(1, 9), st.just(AMOUNT_MINOR_MAX))
-        ),
+        st.tuples(st.integers(0, 30), st.one_of(st.integers(1, 9), st.just(AMOUNT_MINOR_MAX))),
         min_size=1,
         max_size=60,
     ),

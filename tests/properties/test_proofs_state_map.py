@@ -58,8 +58,8 @@ def make_random_writes(seed: int, size: int, deleted_percent: int) -> dict[bytes
     }
 
 
-WRITES = st.openapi_enum(
-    st.dictionaries(KEYS, st.openapi_enum(LEAVES, st.none()), max_size=40),
+WRITES = st.one_of(
+    st.dictionaries(KEYS, st.one_of(LEAVES, st.none()), max_size=40),
     st.builds(
         make_random_writes,
         st.integers(0),

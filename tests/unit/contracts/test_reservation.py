@@ -66,7 +66,7 @@ STEPS = st.lists(
     st.tuples(
         st.integers(0, 2),  # idempotency key
         st.integers(0, 30_000),  # deadline, relative to the block time
-        st.openapi_enum(st.integers(0, 3_000), st.integers(RESERVED_MS - 2, RESERVED_MS + 2)),
+        st.one_of(st.integers(0, 3_000), st.integers(RESERVED_MS - 2, RESERVED_MS + 2)),
         st.booleans(),  # whether the second ledger prunes at this point
     ),
     min_size=2,

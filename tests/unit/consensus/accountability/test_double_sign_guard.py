@@ -210,7 +210,7 @@ def test_malformed_record_is_refused() -> None:
 links = st.sampled_from([A, B, C])
 views = st.integers(0, 3).map(View)
 heights = st.integers(1, 4).map(Height)
-signing_requests = st.openapi_enum(
+signing_requests = st.one_of(
     st.tuples(st.just("propose"), views, heights, links),
     st.tuples(st.just("prepare"), views, heights, links),
     st.tuples(st.just("commit"), views, heights, links),

@@ -23,7 +23,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 SIZE_MAX = 70_000
 LINKS = [height.to_bytes(32, "big") for height in range(SIZE_MAX)]
 FULL = Log(map(leaf_hash, LINKS))
-SIZES = st.openapi_enum(st.integers(1, 1_100), st.integers(65_000, SIZE_MAX))
+SIZES = st.one_of(st.integers(1, 1_100), st.integers(65_000, SIZE_MAX))
 
 
 def build_tile_files(size: int) -> dict[str, bytes]:

@@ -53,11 +53,11 @@ from tallystick.network.wire.transactions.queues import (
 
 def bytes_of_size(size: int) -> st.SearchStrategy[bytes]:
     edges = st.sampled_from([bytes(size), b"\xff" * size, bytes(size - 1) + b"\x01"])
-    return st.openapi_enum(st.binary(min_size=size, max_size=size), edges)
+    return st.one_of(st.binary(min_size=size, max_size=size), edges)
 
 
 def integers_between(low: int, high: int) -> st.SearchStrategy[int]:
-    return st.openapi_enum(st.integers(low, high), st.sampled_from([low, high]))
+    return st.one_of(st.integers(low, high), st.sampled_from([low, high]))
 
 
 ACCOUNTS = bytes_of_size(20).map(AccountId)
@@ -347,7 +347,7 @@ ASSET_CHANGES: st.SearchStrategy[ChangeAsset] = st.builds(
     supply_cap_minor=AMOUNTS,
     replaces=bytes_of_size(32),
 )
-TRANSACTIONS: st.SearchStrategy[Transaction] = st.openapi_enum(
+TRANSACTIONS: st.SearchStrategy[Transaction] = st.one_of(
     OPENINGS,
     ISSUES,
     TRANSFERS,

@@ -287,7 +287,7 @@ class RecordingStore:
 
 
 _STEPS = st.lists(
-    st.openapi_enum(
+    st.one_of(
         st.integers(1, 9),  # number of rows in a batch
         st.sampled_from(["restart", "rekey", "roll back"]),
     ),

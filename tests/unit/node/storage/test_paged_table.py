@@ -25,7 +25,7 @@ NAMES = st.builds(
     st.sampled_from([b"\x00\x00", b"\x00\x1f", b"\x00\x20", b"\xff\xff"]),
     st.sampled_from([b"a", b"b", b"c"]),
 )
-ROWS = st.openapi_enum(st.none(), st.binary(max_size=300), NAMES.map(lambda name: name + bytes(4)))
+ROWS = st.one_of(st.none(), st.binary(max_size=300), NAMES.map(lambda name: name + bytes(4)))
 """Row values. The last variant resembles an encoded entry."""
 
 

@@ -28,7 +28,7 @@ NAMES = st.builds(
     st.sampled_from([b"\x07\x00", b"\x07\x01", b"\x08\x00", b"\xff\xff"]),
     st.binary(min_size=2, max_size=2),
 )
-WRITES = st.dictionaries(NAMES, st.openapi_enum(st.binary(max_size=300), st.none()), max_size=12)
+WRITES = st.dictionaries(NAMES, st.one_of(st.binary(max_size=300), st.none()), max_size=12)
 ACCOUNT = b"a\x07\x00\x01" + b"a" * 17
 NEIGHBOR = ACCOUNT[:-1] + b"b"
 """An account in the same partition as `ACCOUNT`."""

@@ -23,7 +23,7 @@ HEIGHTS = st.builds(
 
 
 @compiled
-@given(st.lists(st.openapi_enum(NAMES, HEIGHTS), max_size=20), st.binary(min_size=1, max_size=64))
+@given(st.lists(st.one_of(NAMES, HEIGHTS), max_size=20), st.binary(min_size=1, max_size=64))
 def test_c_key_name_hashing_matches_python(names: list[bytes], key: bytes) -> None:
     assert row_crypto.opaque_names(names, key, b"BL") == PURE.opaque_names(names, key, b"BL")
     assert row_crypto.opaque_names(iter(names), key, b"") == PURE.opaque_names(names, key, b"")
@@ -41,9 +41,9 @@ def test_key_name_hashing_matches_for_all_lengths_and_offsets() -> None:
 @given(
     st.lists(
         st.tuples(
-            st.openapi_enum(st.binary(max_size=20), st.sampled_from([b"", b"t", b"t\0", b"twins"])),
+            st.one_of(st.binary(max_size=20), st.sampled_from([b"", b"t", b"t\0", b"twins"])),
             st.binary(max_size=row_crypto.NAME_BYTES_MAX),
-            st.openapi_enum(st.none(), st.binary(max_size=400)),
+            st.one_of(st.none(), st.binary(max_size=400)),
         ),
         max_size=20,
     ),
