@@ -367,7 +367,7 @@ class Controls:
     ) -> bool:
         """Return whether a payee's rules allow a credit.
 
-        A rejection is recorded at once. Other findings are appended to `reports`.
+        A rejection is recorded immediately. Other findings are appended to `reports`.
         """
         attempt = Attempt(credit.amount_minor, 1, credit.debtor, digest)
         result = profile.evaluate_rules(rules, attempt)
