@@ -20,6 +20,7 @@ from itertools import permutations
 from pathlib import Path
 from typing import Any
 
+import uvloop
 from rich.console import Console
 from rich.table import Table
 
@@ -78,6 +79,8 @@ async def measure_channels(
     results: dict[str, Any] = {}
     for channel in CHANNELS:
         Console(stderr=True).print(f"[dim]{options.payments:,} payments by {channel}[/]")
+        if channel == "http":
+            await hubs.open_connections()
         await measure_rate(hubs, channel, options.creditors, options.in_flight)  # warm-up
         await wait_until_idle()
         cpu_before_s = screened_network.read_cpu_s(network)
@@ -102,6 +105,7 @@ async def measure_memory(
     """Return each gateway's private memory in MB after every round. The channels take turns."""
     network = banks[0].gateway.network
     memory_mb: dict[str, list[int]] = {f"{bank.gateway.bank} gateway": [] for bank in banks}
+    await hubs.open_connections()
     for step in range(1, MEMORY_STEPS + 1):
         for channel in CHANNELS:
             await measure_rate(hubs, channel, options.payments // 2, options.in_flight)
@@ -174,7 +178,7 @@ def measure_banks(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
         creditors = screened_network.write_sanctions_list(network, options.names, options.creditors)
         banks = start_banks(network)
         opening = read_payee_balance(network)
-        result, sent = asyncio.run(drive_hubs(banks, creditors, options))
+        result, sent = uvloop.run(drive_hubs(banks, creditors, options))
         if (credited := read_payee_balance(network) - opening) != sent * AMOUNT:
             raise ScriptError(f"{sent} payments of {AMOUNT} EUR credited {credited} EUR")
         return result

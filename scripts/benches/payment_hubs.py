@@ -46,6 +46,7 @@ class PaymentHubs:
         creditors: Sequence[str],
     ) -> None:
         self._payer, self._session = payer, session
+        self._url = f"https://127.0.0.1:{payer.port}"
         self._creditors = cycle(enumerate(creditors))
         self._folders = {
             STATUS: payer.place("out"),
@@ -58,6 +59,16 @@ class PaymentHubs:
         self._request_slots = asyncio.Semaphore(REQUESTS_PER_PRINCIPAL_MAX)
         self.sent = 0
         self.connection_errors = 0
+
+    async def open_connections(self) -> None:
+        """Fill the connection pool while the gateway is idle, as the plain rate's client does."""
+
+        async def open_connection() -> None:
+            async with self._session.get(f"{self._url}/healthz") as response:
+                response.raise_for_status()
+                await response.read()
+
+        await asyncio.gather(*(open_connection() for _ in range(REQUESTS_PER_PRINCIPAL_MAX)))
 
     async def pay(self, channel: str) -> float:
         """Send one payment, and return the milliseconds until it is complete."""
@@ -113,7 +124,7 @@ class PaymentHubs:
         return len(self._expected) < expected_count
 
     async def _post_until_settled(self, message: bytes) -> None:
-        url = f"https://127.0.0.1:{self._payer.port}/v1/iso20022"
+        url = f"{self._url}/v1/iso20022"
         while True:
             try:
                 async with self._session.post(url, data=message) as response:
