@@ -18,7 +18,12 @@ from tallystick.services.db.postgres_options import parse_url_options
 
 
 def create_sqlite_engine(
-    path: Path, begin: str, pragmas: Sequence[str], busy_s: float, **options: Any
+    path: Path,
+    begin: str,
+    pragmas: Sequence[str],
+    busy_s: float,
+    cached_statements: int = 128,
+    **options: Any,
 ) -> Engine:
     """Create an engine for a SQLite file, which is opened on first use.
 
@@ -27,11 +32,17 @@ def create_sqlite_engine(
         begin: The statement that starts each transaction, in place of the driver's implicit BEGIN.
         pragmas: Settings for each new connection, such as "query_only=ON".
         busy_s: How long to wait for another connection's lock.
+        cached_statements: How many prepared statements each connection keeps. Every length of an
+            `IN` list is another statement, and a long one takes about 100 kB.
         options: Further arguments for `create_engine`.
     """
     engine = create_engine(
         URL.create("sqlite", database=os.fspath(path)),
-        connect_args={"timeout": busy_s, "check_same_thread": False},
+        connect_args={
+            "timeout": busy_s,
+            "check_same_thread": False,
+            "cached_statements": cached_statements,
+        },
         **options,
     )
 

@@ -93,9 +93,13 @@ LOCK_FILE: Final = ".hub.lock"
 
 REQUESTS_PER_S: Final = 500
 """The request rate limit per principal."""
-CACHE_KB: Final = 8 * 1024
+CACHE_KB: Final = 2 * 1024
 """Size of SQLite's page cache. Messages are written once and in order, so a larger cache would only
-keep a large file in memory.
+keep finished messages in memory.
+"""
+GC_THRESHOLDS: Final = (10_000, 2, 2)
+"""Garbage collector thresholds. Requests and queries leave reference cycles behind, which a node's
+thresholds would let accumulate for hours.
 """
 _M_ARENA_MAX: Final = -8
 """The glibc `mallopt` option that limits the number of heaps (arenas)."""
@@ -149,7 +153,7 @@ async def _serve(config: IsoConfig, source: Path, on_ready: Callable[[str], None
             listen = HostPort.parse(config.listen)
             port = await gateway.server.start(listen.host, listen.port)
             address = str(HostPort(listen.host, port))
-        tune_garbage_collector()
+        tune_garbage_collector(GC_THRESHOLDS)
         on_ready(address)
         components = (
             gateway.worker,

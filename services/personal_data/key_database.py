@@ -37,6 +37,8 @@ T = TypeVar("T")
 
 BUSY_TIMEOUT_S: Final = 10.0
 """How long to wait for another writer."""
+CACHED_STATEMENTS: Final = 8
+"""Prepared statements per SQLite connection. Most queries have a list of keys and rarely repeat."""
 CONNECTIONS: Final = 4
 NO_TABLE: Final = "42P01"
 """PostgreSQL's SQLSTATE for an undefined table."""
@@ -154,6 +156,7 @@ class SqliteKeyDatabase:
             begin_statement,
             pragmas,
             BUSY_TIMEOUT_S,
+            CACHED_STATEMENTS,
             pool_size=CONNECTIONS,
             max_overflow=-1,
         )

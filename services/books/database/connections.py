@@ -52,6 +52,10 @@ CACHE_KB: Final = 64 * 1024
 """Page cache size of the SQLite writer. It is large because ids and accounts arrive in random
 order.
 """
+READER_CACHE_KB_MAX: Final = 2_000
+"""A reader's page cache is an eighth of the writer's, up to this size. Every commit empties it."""
+STATEMENT_KB: Final = 512
+"""Each connection keeps one prepared statement per this much of the writer's page cache."""
 LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """Size of the SQLite write-ahead log above which the writer waits for readers and truncates it."""
 LOG_WAIT_MS: Final = 1_000
@@ -135,7 +139,7 @@ class Database(Protocol):
 def open_database(url: str, replica: str = "", cache_kb: int = CACHE_KB) -> Database:
     """Open the database at `sqlite:///FILE` or `postgresql://USER@HOST/NAME` (with psql's options).
 
-    `replica` is a PostgreSQL read replica. `cache_kb` applies only to SQLite. Raises
+    `replica` is a PostgreSQL read replica. `cache_kb` sizes SQLite's caches. Raises
     `OperationalError` for an invalid URL; the message never includes the password.
     """
     if url.startswith("sqlite:///") and not replica:
@@ -221,12 +225,18 @@ class SqliteDatabase:
         """Whether the database file exists and is not empty."""
         self._log_bytes_max = log_bytes_max
         self._truncate_above_bytes = log_bytes_max
-        self._read_engine = create_sqlite_engine(path, "BEGIN", ("query_only=ON",), BUSY_MS / 1000)
+        reader_cache_kb = min(cache_kb // 8, READER_CACHE_KB_MAX)
+        read_pragmas = "query_only=ON", f"cache_size=-{reader_cache_kb}"
+        statement_count = cache_kb // STATEMENT_KB
+        self._read_engine = create_sqlite_engine(
+            path, "BEGIN", read_pragmas, BUSY_MS / 1000, statement_count
+        )
         self._write_engine = create_sqlite_engine(
             path,
             "BEGIN IMMEDIATE",
             ("journal_mode=WAL", f"cache_size=-{cache_kb}", f"journal_size_limit={log_bytes_max}"),
             BUSY_MS / 1000,
+            statement_count,
         )
         self._readers = ThreadPoolExecutor(READERS, "books-read")
         self._writer = ThreadPoolExecutor(1, "books-write")

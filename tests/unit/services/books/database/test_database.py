@@ -278,3 +278,18 @@ async def test_non_database_file_gives_clear_error(tmp_path: Path) -> None:
 def test_replica_requires_postgresql() -> None:
     with pytest.raises(OperationalError, match="`replica` requires PostgreSQL"):
         open_database("sqlite:///books.sqlite", "postgresql://tallystick@127.0.0.1/books")
+
+
+async def test_small_cache_limits_prepared_statements(tmp_path: Path) -> None:
+    def count_statements_after_lookups(connection: Connection) -> object:
+        if ("ENABLE_STMTVTAB",) not in run_sql(connection, "pragma compile_options"):
+            pytest.skip("this SQLite build cannot list its prepared statements")
+        for length in range(1, 200):
+            run_sql(connection, f"select 1 where 1 in ({','.join('1' * length)})")
+        return run_sql(connection, "select count(*) from sqlite_stmt")[0][0]
+
+    for cache_kb, expected_count in ((2_048, 4), (65_536, 128)):
+        database = SqliteDatabase(tmp_path / f"{cache_kb}.sqlite", cache_kb=cache_kb)
+        assert await database.write(count_statements_after_lookups) == expected_count
+        assert await database.read(count_statements_after_lookups) == expected_count
+        await database.close()
