@@ -33,7 +33,7 @@ def create_sqlite_engine(
         pragmas: Settings for each new connection, such as "query_only=ON".
         busy_s: How long to wait for another connection's lock.
         cached_statements: How many prepared statements each connection keeps. Every length of an
-            `IN` list is another statement, and a long one takes about 100 kB.
+            `IN` list is another statement.
         options: Further arguments for `create_engine`.
     """
     engine = create_engine(

@@ -98,8 +98,8 @@ CACHE_KB: Final = 2 * 1024
 keep finished messages in memory.
 """
 GC_THRESHOLDS: Final = (10_000, 2, 2)
-"""Garbage collector thresholds. Requests and queries leave reference cycles behind, which a node's
-thresholds would let accumulate for hours.
+"""Garbage collector thresholds. Requests and queries leave reference cycles behind, which would
+accumulate under a node's higher thresholds.
 """
 _M_ARENA_MAX: Final = -8
 """The glibc `mallopt` option that limits the number of heaps (arenas)."""

@@ -54,8 +54,8 @@ order.
 """
 READER_CACHE_KB_MAX: Final = 2_000
 """A reader's page cache is an eighth of the writer's, up to this size. Every commit empties it."""
-STATEMENT_KB: Final = 512
-"""Each connection keeps one prepared statement per this much of the writer's page cache."""
+CACHE_KB_PER_STATEMENT: Final = 512
+"""Scales each connection's statement cache with the page cache. `CACHE_KB` gives 128 statements."""
 LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """Size of the SQLite write-ahead log above which the writer waits for readers and truncates it."""
 LOG_WAIT_MS: Final = 1_000
@@ -227,7 +227,7 @@ class SqliteDatabase:
         self._truncate_above_bytes = log_bytes_max
         reader_cache_kb = min(cache_kb // 8, READER_CACHE_KB_MAX)
         read_pragmas = "query_only=ON", f"cache_size=-{reader_cache_kb}"
-        statement_count = cache_kb // STATEMENT_KB
+        statement_count = cache_kb // CACHE_KB_PER_STATEMENT
         self._read_engine = create_sqlite_engine(
             path, "BEGIN", read_pragmas, BUSY_MS / 1000, statement_count
         )
