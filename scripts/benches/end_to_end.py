@@ -3,7 +3,8 @@
 Four validators and two banks run on this machine. Each bank has its own books service, gateway and
 fraud service. A payment is complete when the payer has its ACSC and the payee's gateway has
 delivered its message. The plain rate is that of signed payments, one per request, on a second
-network of the same kind without the banks' services.
+network of the same kind without the banks' services. It is the mean of one measurement before the
+banks run and one after, because a shared machine's speed drifts.
 
 The run fails if a payment is lost, declined, reported twice or paid twice.
 """
@@ -18,6 +19,7 @@ from decimal import Decimal
 from functools import partial
 from itertools import permutations
 from pathlib import Path
+from statistics import fmean
 from typing import Any
 
 import uvloop
@@ -186,13 +188,16 @@ def measure_banks(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     result = {"machine": describe_machine(), "confidential": options.confidential}
-    measured = measure_banks(folder / "banks", options)
     if options.memory:
-        return result | {"payments_per_round": options.payments, "memory_mb": measured}
-    plain_per_s = measure_plain_rate(folder / "plain", options)
+        memory_mb = measure_banks(folder / "banks", options)
+        return result | {"payments_per_round": options.payments, "memory_mb": memory_mb}
+    plain_rates = [measure_plain_rate(folder / "before", options)]
+    measured = measure_banks(folder / "banks", options)
+    plain_rates.append(measure_plain_rate(folder / "after", options))
+    plain_per_s = fmean(plain_rates)
     for run in measured.values():
         run["ratio"] = round(run["per_s"] / plain_per_s, 3)
-    return result | {"plain_per_s": plain_per_s, "channels": measured}
+    return result | {"plain_per_s": plain_per_s, "plain_rates": plain_rates, "channels": measured}
 
 
 def build_memory_table(result: dict[str, Any]) -> Table:
