@@ -71,6 +71,8 @@ class GatewayResponses:
         """The requests that wait for a message's final responses, by its number."""
         self._has_unpublished = False
         """True if an error may have left stored responses unpublished."""
+        self._publishing = asyncio.Lock()
+        """Keeps an interim response that has been read from appearing after the final one."""
         # Under overload, hundreds of requests stop waiting and read the store together.
         self._look_up_open = make_batched_lookup(self._read_open_rows, store.KEYS_PER_QUERY_MAX)
         self._look_up_responses = make_batched_lookup(self.load_responses, store.KEYS_PER_QUERY_MAX)
@@ -212,15 +214,16 @@ class GatewayResponses:
         If `only_ids` is given, only the responses with those ids are published.
         """
         for start in range(0, len(numbers), store.KEYS_PER_QUERY_MAX):
-            responses = await self.load_responses(numbers[start : start + store.KEYS_PER_QUERY_MAX])
-            files = {
-                response_file_name(id_): content
-                for answers in responses.values()
-                for id_, content in answers
-                if only_ids is None or id_ in only_ids
-            }
-            if self._folder is not None and files:
-                await asyncio.to_thread(self._folder.write_and_publish, files)
+            chunk = numbers[start : start + store.KEYS_PER_QUERY_MAX]
+            async with self._publishing:
+                files = {
+                    response_file_name(id_): content
+                    for answers in (await self.load_responses(chunk)).values()
+                    for id_, content in answers
+                    if only_ids is None or id_ in only_ids
+                }
+                if self._folder is not None and files:
+                    await asyncio.to_thread(self._folder.write_and_publish, files)
 
     async def load_responses(self, numbers: Sequence[int]) -> Mapping[int, list[tuple[str, bytes]]]:
         """Return the (id, content) of the current responses, by message number.
@@ -378,7 +381,8 @@ class GatewayResponses:
         if not ids:
             return
         if self._folder is not None:
-            await asyncio.to_thread(self._folder.publish, [response_file_name(id_) for id_ in ids])
+            async with self._publishing:
+                await asyncio.to_thread(self._folder.publish, list(map(response_file_name, ids)))
         await self._database.write(store.mark_published, ids)
 
     def _now(self) -> datetime:

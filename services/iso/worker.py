@@ -13,6 +13,7 @@ from typing import Final, Protocol
 
 import structlog
 
+from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
@@ -25,7 +26,7 @@ from tallystick.services.iso.payment_routes import PaymentWithRow, StatusesByMes
 from tallystick.services.iso.payment_status import PENDING, Verdict
 from tallystick.services.iso.responses import GatewayResponses
 from tallystick.services.iso.stored_messages import decrypt_messages
-from tallystick.services.personal_data.vault import Vault
+from tallystick.services.personal_data.vault import CorruptRecord, Vault
 
 BATCH_SIZE: Final = 500
 """Maximum number of messages per batch."""
@@ -183,13 +184,15 @@ class GatewayWorker:
 
     async def _dispatch_messages(self, rows: Sequence[store.MessageRow]) -> None:
         parts = self._parts
-        pairs = [(row.people, row.sealed) for row in rows]
-        messages = await asyncio.to_thread(decrypt_messages, parts.vault, pairs)
+        decrypted = await asyncio.to_thread(_decrypt_intact_rows, parts.vault, rows)
+        if corrupt := sorted({row.number for row in rows} - {row.number for row, _ in decrypted}):
+            log.error("stored messages are corrupt; restore a backup", numbers=corrupt)
+            await parts.database.write(store.reschedule, corrupt, parts.now_ms() + ERROR_RETRY_MS)
         no_response: list[int] = []
         payments: dict[int, PaymentWithRow] = {}
         inquiries: list[PaymentWithRow] = []
         conflicting: list[PaymentWithRow] = []
-        for row, message in zip(rows, messages, strict=True):
+        for row, message in decrypted:
             # A data subject was erased, or this is a whole pain.001, whose orders are answered.
             if message is None or message.content is None:
                 no_response.append(row.number)
@@ -199,7 +202,7 @@ class GatewayWorker:
                 conflicting.append((row, message))
             else:
                 payments[row.number] = row, message
-        if unreadable_count := messages.count(None):
+        if unreadable_count := sum(message is None for _, message in decrypted):
             log.error(
                 "messages cannot be decrypted and will get no response; resend them",
                 count=unreadable_count,
@@ -289,9 +292,7 @@ class GatewayWorker:
         self, groups: Sequence[Sequence[store.MessageRow]]
     ) -> AsyncGenerator[None, None]:
         rows = list({row.number: row for group in groups for row in group}.values())
-        pairs = [(row.people, row.sealed) for row in rows]
-        messages = await asyncio.to_thread(decrypt_messages, self._parts.vault, pairs)
-        decrypted = zip(rows, messages, strict=True)
+        decrypted = await asyncio.to_thread(_decrypt_intact_rows, self._parts.vault, rows)
         await self._parts.answers.send_pending_statuses(
             [
                 (row, message, OUTCOME_UNKNOWN_TEXT)
@@ -301,6 +302,19 @@ class GatewayWorker:
         )
         for _ in groups:
             yield None
+
+
+def _decrypt_intact_rows(
+    vault: Vault, rows: Sequence[store.MessageRow]
+) -> list[tuple[store.MessageRow, Message | None]]:
+    """Pair each row with its message, or None if it is erased. Corrupt rows are left out."""
+    try:
+        messages = decrypt_messages(vault, [(row.people, row.sealed) for row in rows])
+    except CorruptRecord:
+        if len(rows) == 1:
+            return []
+        return [pair for row in rows for pair in _decrypt_intact_rows(vault, [row])]
+    return list(zip(rows, messages, strict=True))
 
 
 OUTCOME_UNKNOWN_TEXT: Final = "The outcome of the payment is not known yet."

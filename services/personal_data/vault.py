@@ -68,6 +68,10 @@ _HEADER_BYTES: Final = len(_FORMAT_BYTE) + _NONCE_BYTES
 _HKDF_INFO: Final = b"tallystick/people/1"
 
 
+class CorruptRecord(OperationalError):
+    """A record fails authentication although its keys exist. Other records are not affected."""
+
+
 class SubjectErased(OperationalError):
     """A data subject of the record has just been erased. Look up its subjects again and retry."""
 
@@ -522,6 +526,6 @@ def _decrypt_record(cipher: AESGCMSIV, sealed: bytes, purpose: str) -> bytes:
             raise InvalidTag
         return cipher.decrypt(sealed[1:_HEADER_BYTES], sealed[_HEADER_BYTES:], purpose.encode())
     except (InvalidTag, ValueError, IndexError):
-        raise OperationalError(
+        raise CorruptRecord(
             f"cannot decrypt a record ({purpose}): it is corrupt or was copied from another row"
         ) from None

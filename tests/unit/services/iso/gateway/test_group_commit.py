@@ -10,7 +10,8 @@ from tallystick.services.books.database.connections import open_database
 from tallystick.services.iso import inbox, store
 from tallystick.services.iso.inbox import Inbox
 from tallystick.services.iso.open_files import WriterState
-from tallystick.services.iso.tables import ANSWERS
+from tallystick.services.iso.tables import ANSWERS, MESSAGES
+from tallystick.services.iso.worker import ERROR_RETRY_MS
 from tests.unit.network.iso20022.samples import UETR, sample_document
 from tests.unit.services.iso.gateway.stage import make_uetrs, payment_xml, running_gateway
 
@@ -91,6 +92,40 @@ async def test_corrupt_response_fails_only_its_own_request(gateway):
     (response,), error = await asyncio.gather(*reads, return_exceptions=True)
     assert b"ACSC" in response
     assert isinstance(error, OperationalError)
+
+
+async def test_corrupt_message_does_not_block_its_batch(gateway):
+    first, _, third = uetrs = make_uetrs(3)
+    _, corrupt, _ = await post_together(gateway, *map(payment_xml, uetrs))
+    overwrite = MESSAGES.update().filter_by(number=corrupt.numbers[0]).values(sealed=b"\1" * 64)
+    await gateway.database.write(lambda connection: connection.execute(overwrite))
+    gateway.now_ms += 60_000
+    await gateway.worker.report_overdue()
+    assert gateway.read_statuses() == {first: "PDNG", third: "PDNG"}
+    for file in gateway.out.glob("*.xml"):
+        file.unlink()
+    await gateway.process_due()
+    assert gateway.read_statuses() == {first: "ACSC", third: "ACSC"}
+    due = await gateway.database.read(store.read_due_messages, gateway.now_ms + ERROR_RETRY_MS, 9)
+    assert [row.number for row in due] == corrupt.numbers
+
+
+async def test_pending_status_never_appears_after_final_status(gateway, monkeypatch):
+    await post_together(gateway, payment_xml(UETR))
+    load_responses, batches = gateway.answers.load_responses, []
+
+    async def settle_after_loading(numbers):
+        responses = await load_responses(numbers)
+        batches.append(asyncio.create_task(gateway.process_due()))
+        await asyncio.wait(batches, timeout=0.5)
+        assert gateway.read_statuses() == {}
+        return responses
+
+    monkeypatch.setattr(gateway.answers, "load_responses", settle_after_loading)
+    gateway.now_ms += 60_000
+    await gateway.worker.report_overdue()
+    await asyncio.gather(*batches)
+    assert (len(batches), len(list(gateway.out.glob("*.xml")))) == (1, 2)
 
 
 async def test_invalid_request_does_not_affect_its_group(gateway):
