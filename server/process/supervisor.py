@@ -312,6 +312,7 @@ def tune_garbage_collector(thresholds: tuple[int, int, int] = GC_THRESHOLDS) -> 
     """Tune Python's garbage collector to run rarely and to skip all objects that already exist."""
     gc.collect()
     gc.freeze()
+    gc.collect()  # otherwise the frozen objects count towards the next full collection's threshold
     gc.set_threshold(*thresholds)
 
 

@@ -39,6 +39,8 @@ BUSY_TIMEOUT_S: Final = 10.0
 """How long to wait for another writer."""
 CACHED_STATEMENTS: Final = 8
 """Prepared statements per SQLite connection. Most queries have a list of keys and rarely repeat."""
+READER_CACHE_KB: Final = 256
+"""Page cache of a SQLite reader. Every write empties it, and the vault caches the keys."""
 CONNECTIONS: Final = 4
 NO_TABLE: Final = "42P01"
 """PostgreSQL's SQLSTATE for an undefined table."""
@@ -141,15 +143,16 @@ class SqliteKeyDatabase:
             )
         self.path = path
         self.where = str(path)
-        self._read_engine = self._create_engine("BEGIN")
+        self._read_engine = self._create_engine("BEGIN", f"cache_size=-{READER_CACHE_KB}")
         self._write_engine = self._create_engine("BEGIN IMMEDIATE")
 
-    def _create_engine(self, begin_statement: str) -> Engine:
+    def _create_engine(self, begin_statement: str, *extra_pragmas: str) -> Engine:
         pragmas = (
             "journal_mode=PERSIST",
             "secure_delete=ON",
             "synchronous=EXTRA",
             "temp_store=MEMORY",
+            *extra_pragmas,
         )
         return create_sqlite_engine(
             self.path,
@@ -159,6 +162,7 @@ class SqliteKeyDatabase:
             CACHED_STATEMENTS,
             pool_size=CONNECTIONS,
             max_overflow=-1,
+            pool_use_lifo=True,  # fills one page cache instead of each connection's in turn
         )
 
     def exists(self) -> bool:
