@@ -72,7 +72,7 @@ def run(console: DemoConsole, options: argparse.Namespace) -> int:
 def run_chapters(console: DemoConsole, network: LocalNetwork) -> tuple[bool, Summary]:
     """Run the chapters after the first. Return whether all checks passed, and the summary."""
     assert isinstance(network, MixedNetwork)  # created in `run`
-    with BackgroundLoad(network) as load:
+    with BackgroundLoad(network, probe_pause_s=0.01) as load:  # the gaps are shown in milliseconds
         demo = UpgradeDemo(console, network, load)
         passed = demo.upgrade_nodes() and demo.raise_level() and demo.change_limit()
         gap_s = load.longest_gap_s(demo.started_s)

@@ -19,17 +19,21 @@ from localnet.payers import PaymentClients
 
 T = TypeVar("T")
 
-PAUSE_S = 0.2
+PAUSE_S = 0.5
 """The pause between one bank's batches of ten payments. The load is kept light; throughput is
 measured by the benchmarks.
+"""
+PROBE_PAUSE_S = 0.2
+"""The pause between the single payments that detect outages. Each gets its own block, so a much
+shorter pause keeps two cores busy and starves restarted services while they catch up.
 """
 
 
 class BackgroundLoad:
     """Context manager that sends payments from every bank until the `with` block exits."""
 
-    def __init__(self, network: LocalNetwork, pause_s: float = PAUSE_S) -> None:
-        self.town = PaymentClients(network, pause_s=pause_s)
+    def __init__(self, network: LocalNetwork, probe_pause_s: float = PROBE_PAUSE_S) -> None:
+        self.town = PaymentClients(network, pause_s=PAUSE_S, probe_pause_s=probe_pause_s)
         self.settled = 0
         """The number of accepted payments that were confirmed as settled."""
         self._loop = asyncio.new_event_loop()

@@ -39,6 +39,8 @@ class PaymentClients:
     submitted: int = 0
     pause_s: float = 0.02
     """The pause between one bank's batches."""
+    probe_pause_s: float = 0.01
+    """The pause between one bank's single payments, which is the resolution of `settled_at`."""
 
     def __post_init__(self) -> None:
         self.factory = TransactionFactory.of(self.network)
@@ -109,7 +111,7 @@ class PaymentClients:
                     and reply.rows[0].height > highest_height
                 ):
                     self.settled_at.append((time.monotonic(), reply.rows[0].height))
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(self.probe_pause_s)
 
     async def fetch_final_reasons(self) -> dict[bytes, int]:
         """Resubmit every accepted payment to a different node, and return the reason codes by body

@@ -220,6 +220,11 @@ SCENARIOS = (
     queues_scenario,
     administration_scenario,
 )
+OPTIONAL_LOOKUP_TIMEOUTS = (
+    "payment_requests.request_payer.LOOKUP_TIMEOUT_S",
+    "submission.idempotency.ID_LOOKUP_TIMEOUT_S",
+    "_api.approvals.LOOKUP_TIMEOUT_S",
+)
 
 
 @pytest.fixture
@@ -262,8 +267,11 @@ async def check_repetition(actors: Actors, call: Call, is_late: bool) -> None:
 
 
 async def test_repeated_call_signs_nothing_and_returns_the_current_outcome(
-    net: RunningNetwork,
+    net: RunningNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # If an optional lookup times out, the wallet signs and leaves deduplication to the ledger.
+    for timeout in OPTIONAL_LOOKUP_TIMEOUTS:
+        monkeypatch.setattr(f"tallystick.wallet.{timeout}", 60.0)
     rng = random.Random(SEED)
     async with AsyncExitStack() as stack:
         actors = await open_actors(net, stack)

@@ -78,6 +78,8 @@ async def test_bank_replaces_customer_key(network: LocalNetwork) -> None:
         assert isinstance(await issuer.issue(account, "5.00", "USD"), Settled)
         assert isinstance(await bank.replace_keys([new_key.key], holder=account), Settled)
         payee, token = bank.account, network.token("bank-a")
+    # A lagging node would accept the old key, and the wallet would then wait for the deadline.
+    await asyncio.to_thread(network.wait_for_same_state, network.members)
     async with Wallet(network.folder, old_key, account, token=token) as thief:
         with pytest.raises(NotTaken) as exc_info:
             await thief.pay(payee, "5.00", "USD")
