@@ -69,6 +69,16 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def freeze_surviving_objects() -> Iterator[None]:
+    """Keep the garbage collector from scanning what a module leaves in caches. Otherwise each full
+    collection takes seconds by the end of a run.
+    """
+    yield
+    gc.collect()
+    gc.freeze()
+
+
 def campaign_rank(item: pytest.Item) -> int:
     """Return 0 for an ordinary test, 1 for a campaign, and 2 for a test marked
     `campaign(long=True)`.

@@ -3,6 +3,7 @@ length, and lazy imports in the public API.
 """
 
 import ast
+import gc
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -72,6 +73,15 @@ def iter_sources(*folders: str) -> Iterator[tuple[Path, ast.Module]]:
 def parse_file(path: Path) -> ast.Module:
     """Parse a file and cache the result, because parsing dominates these tests' run time."""
     return ast.parse(path.read_text("utf-8"))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def pause_garbage_collection() -> Iterator[None]:
+    """The syntax trees have no cycles, and scanning them takes longer than parsing."""
+    gc.disable()
+    yield
+    parse_file.cache_clear()
+    gc.enable()
 
 
 def iter_calls(tree: ast.Module) -> Iterator[tuple[str, int]]:
