@@ -25,6 +25,8 @@ ROOT = Path(__file__).resolve().parent.parent
 BIN = Path(sys.executable).parent
 WORKERS = "2"
 """The number of pytest workers. The time budgets assume a machine with two cores."""
+E2E_WORKERS = "3"
+"""End-to-end tests spend part of their time waiting, so two workers would leave the cores idle."""
 CAMPAIGNS_UNTIL = "TALLYSTICK_CAMPAIGNS_UNTIL"
 """The environment variable that gives `tests/conftest.py` the Unix time after which no campaign may
 start.
@@ -54,7 +56,7 @@ run.
 CPU_BOUND_TIMEOUT_S = 1_800
 """The timeout for one CPU-bound test, which may get only a tenth of a core."""
 E2E_TESTS = "tests/e2e"
-"""Tests with networks of real nodes. They mostly wait, so two modules run in parallel."""
+"""Tests with networks of real nodes. Several modules run in parallel."""
 HEAVY_E2E_TESTS = tuple(
     f"{E2E_TESTS}/test_{name}.py"
     for name in (
@@ -98,7 +100,7 @@ def _ignore_args(*paths: str) -> list[str]:
 
 
 _IN_ORDER = ("-n", WORKERS, "--dist", "load", "--maxschedchunk", "1")
-_BY_MODULE = ("-n", WORKERS, "--dist", "loadfile", "--no-loadscope-reorder")
+_BY_MODULE = ("-n", E2E_WORKERS, "--dist", "loadfile", "--no-loadscope-reorder")
 BACKGROUND = Stage("computing", (*CPU_BOUND_TESTS, *_IN_ORDER, f"--timeout={CPU_BOUND_TIMEOUT_S}"))
 PARALLEL = Stage(
     "parallel",

@@ -6,7 +6,7 @@ import pytest
 
 from benches import screened
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.campaign
 
 
 def test_concurrent_clean_payments_all_settle(tmp_path):

@@ -28,8 +28,8 @@ VIOLATION_ERRORS = (AssertionError, InvariantError)
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 
-QUICK_CHUNKS = 2
-"""The number of chunks per engine in a run without `--long`."""
+QUICK_CHUNKS = 1
+"""The number of chunks per engine that are not campaigns."""
 CHUNKS = [
     pytest.param(
         engine, first, marks=[pytest.mark.campaign] if first >= QUICK_CHUNKS * CHUNK_SIZE else []

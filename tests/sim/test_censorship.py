@@ -70,7 +70,7 @@ def censored_plan(seed: int) -> Plan:
     )
 
 
-@pytest.mark.parametrize("seed", split_quick_and_campaign((9_001, 9_002, 9_004, 9_006), 2))
+@pytest.mark.parametrize("seed", split_quick_and_campaign((9_001, 9_002, 9_004, 9_006), 1))
 def test_censored_bank_is_served_by_next_leader(seed: int) -> None:
     plan = censored_plan(seed)
     result = run_seed(seed, make_replica=make_censoring_replica, plan=plan, record_trace=True)

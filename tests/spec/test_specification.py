@@ -40,7 +40,7 @@ def test_pbft_is_safe_with_six_views_and_one_height() -> None:
         (pbft_spec.TipByHeightFirst, 3),
         (pbft_spec.FirstPrepareForAncestor, 2),
         (pbft_spec.FirstPrepareForFreshBlock, 2),
-        (pbft_spec.PreparesOfTwoViewsAdd, 2),
+        pytest.param(pbft_spec.PreparesOfTwoViewsAdd, 2, marks=pytest.mark.campaign),
         (pbft_spec.VotesInAbandonedView, 2),
         (pbft_spec.PrepareWithoutParent, 2),
         (pbft_spec.OmitsCommittedCertificate, 2),
@@ -78,6 +78,7 @@ on their own disk only.
 """
 
 
+@pytest.mark.campaign
 def test_raft_is_safe_with_two_terms_and_two_entries() -> None:
     result = search(raft_spec.RaftModel(), 40_000)
     assert result.violation == ""
@@ -107,6 +108,7 @@ def test_weakened_raft_is_unsafe(rules: type[raft_spec.Rules], story: str) -> No
     assert story in result.violation
 
 
+@pytest.mark.campaign
 def test_raft_counting_old_term_entries_fails_figure_8() -> None:
     rules = raft_spec.CountsEntriesOfOlderTerms()
     model = raft_spec.RaftModel(rules, terms=4, entries=1, after=FIGURE_8)
