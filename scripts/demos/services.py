@@ -276,7 +276,7 @@ class ServicesDemo:
             ("payments settled (none lost)", f"{summary['payments']:,}"),
             ("time from node crash to alert", f"{summary['alarm_s']:.0f} s"),
             *(
-                (f"{name} killed: next payment after", f"{after_ms:,} ms")
+                (f"{name} killed: payment confirmed within", f"{after_ms:,} ms")
                 for name, after_ms in summary["settled_after_ms"].items()
             ),
         ]

@@ -65,6 +65,5 @@ def test_setup_guide_creates_voting_service() -> None:
     assert "new bank: backup" in json.loads(run_isolated("tests/e2e/first_member.py"))
 
 
-@pytest.mark.campaign
 def test_services_run_under_unit_restrictions() -> None:
     assert run_isolated("tests/services/closed_services.py") == "all answer"

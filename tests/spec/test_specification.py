@@ -78,7 +78,6 @@ on their own disk only.
 """
 
 
-@pytest.mark.campaign
 def test_raft_is_safe_with_two_terms_and_two_entries() -> None:
     result = search(raft_spec.RaftModel(), 40_000)
     assert result.violation == ""
