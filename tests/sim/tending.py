@@ -152,7 +152,7 @@ class MaintenanceDriver:
         seed, same_rows = self.rng.getrandbits(32), self.rng.random() < 0.5
         for host in victims:
             self._corrupt_disk(host, Random(seed) if same_rows else self.rng)
-        self._count_event(f"{len(victims)} disks at once")
+        self._count_event(f"{len(victims)} disks corrupted together")
 
     def _can_repair(self, victims: Sequence[Host], excluded: Host | None = None) -> bool:
         """Return whether another node could supply every block to these hosts and to the already

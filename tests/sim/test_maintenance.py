@@ -163,7 +163,7 @@ def test_several_corrupt_disks_are_repaired_at_once(engine: Engine) -> None:
         )
     )
     fault_counts = simulation.nemesis.fault_counts
-    assert any(f"upkeep: {count} disks at once" in fault_counts for count in (2, 3, 4))
+    assert any(f"upkeep: {count} disks corrupted together" in fault_counts for count in (2, 3, 4))
     assert fault_counts["upkeep: repaired"] >= 3
 
 
