@@ -77,7 +77,7 @@ def parse_file(path: Path) -> ast.Module:
 
 @pytest.fixture(scope="module", autouse=True)
 def pause_garbage_collection() -> Iterator[None]:
-    """The syntax trees have no cycles, and scanning them takes longer than parsing."""
+    """The syntax trees are large and have no cycles, so scanning them is wasted time."""
     gc.disable()
     yield
     parse_file.cache_clear()
