@@ -261,7 +261,7 @@ def test_shard_api_responses_match_unsharded_service(pairs: Pairs, bank: int, st
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bank", [ALDER, pytest.param(BIRCH, marks=pytest.mark.campaign)])
+@pytest.mark.parametrize("bank", [ALDER, BIRCH])
 def test_shard_pages_match_unsharded_service(pairs: Pairs, bank: int) -> None:
     harness_pair = pairs[bank]
     visitors = [
