@@ -11,9 +11,9 @@ FROM system AS build
 RUN apt-get update \
     && apt-get install -y --no-install-recommends gcc libc6-dev python3-dev python3-venv \
     && python3 -m venv /opt/tallystick
-COPY requirements-image.lock /src/requirements-image.lock
+COPY requirements/image.lock /src/requirements/image.lock
 RUN /opt/tallystick/bin/pip install --no-cache-dir --require-hashes --only-binary :all: \
-    -r /src/requirements-image.lock
+    -r /src/requirements/image.lock
 COPY . /src
 # The C modules are optional for pip, so check that they were compiled.
 RUN /opt/tallystick/bin/pip install --no-cache-dir --no-index --no-build-isolation \

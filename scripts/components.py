@@ -2,8 +2,8 @@
 against the CycloneDX schema.
 
 The CycloneDX tool reads the Python packages, versions and licences from `.venv`, which
-`requirements-dev.lock` pins. This module adds Ray (`requirements-ray.lock`), the vendored
-third-party files (`iter_vendored_components.toml`) and the npm packages bundled in the verifier
+`requirements/dev.lock` pins. This module adds Ray (`requirements/ray.lock`), the vendored
+third-party files (`vendored.toml`) and the npm packages bundled in the verifier
 (`js/package-lock.json`).
 """
 
@@ -36,7 +36,7 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 STATIC: Final = ROOT / "services/books/web/static"
 VENDORED: Final = ROOT / "scripts" / "vendored.toml"
 NPM_LOCK: Final = ROOT / "js/package-lock.json"
-RAY_LOCK: Final = ROOT / "requirements-ray.lock"
+RAY_LOCK: Final = ROOT / "requirements/ray.lock"
 RAY_LICENCES: Final = {
     "filelock": "MIT",
     "msgpack": "Apache-2.0",

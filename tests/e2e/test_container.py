@@ -40,15 +40,15 @@ bic = "BANKDEFF"
 def test_build_context_has_every_package_and_nothing_else() -> None:
     packages = {link.name for link in (ROOT / "tallystick").iterdir() if link.is_symlink()}
     folders = {name.split("/")[0] for name in list_context_files() if "/" in name}
-    assert folders == {"tallystick", *packages}
+    assert folders == {"tallystick", "requirements", *packages}
 
 
 def test_image_lock_pins_tested_versions_of_its_extras() -> None:
     def read_pins(name: str) -> set[str]:
         return set(re.findall(r"(?m)^[\w.-]+==\S+", (ROOT / name).read_text()))
 
-    pins = read_pins("requirements-image.lock")
-    assert read_pins("requirements.lock") <= pins <= read_pins("requirements-dev.lock")
+    pins = read_pins("requirements/image.lock")
+    assert read_pins("requirements/runtime.lock") <= pins <= read_pins("requirements/dev.lock")
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"][
         "optional-dependencies"
     ]

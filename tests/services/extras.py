@@ -38,7 +38,7 @@ for package in sys.argv[1:]:
 
 def read_declared_requirements() -> dict[str, list[Requirement]]:
     """Return the requirements of each extra. The key "" holds those of every installation."""
-    lines = (ROOT / "requirements.in").read_text().splitlines()
+    lines = (ROOT / "requirements/runtime.in").read_text().splitlines()
     base = [text for line in lines if (text := line.partition("#")[0].strip())]
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     groups = {"": base, **project["optional-dependencies"]}
@@ -70,7 +70,8 @@ def build_wheel(folder: Path) -> Path:
     source, ignored = folder / "source", shutil.ignore_patterns("__pycache__", "*.so")
     for name in _SOURCES:
         shutil.copytree(ROOT / name, source / name, symlinks=True, ignore=ignored)
-    for name in ("pyproject.toml", "requirements.in", "README.md", "LICENSE"):
+    shutil.copytree(ROOT / "requirements", source / "requirements")
+    for name in ("pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, source)
     options = ("--no-deps", "--no-build-isolation", "--no-index", "-w", folder)
     run_checked(sys.executable, "-m", "pip", "wheel", *options, source)
@@ -97,7 +98,7 @@ class Installation:
             groups = read_declared_requirements()
             options = ["--resolution", "lowest-direct", *groups[""], *groups[extra]]
         else:
-            locks = ("requirements-dev.lock", "requirements-ray.lock")
+            locks = ("requirements/dev.lock", "requirements/ray.lock")
             options = [f"--constraints={ROOT / name}" for name in locks]
         target = f"{wheel}[{extra}]" if extra else wheel
         run_checked(UV, "pip", "install", "--python", venv, *options, target, cwd=folder)

@@ -143,11 +143,11 @@ def test_standard_project_documents_exist() -> None:
 @pytest.mark.control("PCI 6.3.2", "dependencies are pinned by hash")
 def test_requirements_are_locked_by_hash() -> None:
     for name, min_pins in (
-        ("requirements.lock", 40),
-        ("requirements-dev.lock", 40),
-        ("requirements-docs.lock", 20),
-        ("requirements-image.lock", 40),
-        ("requirements-ray.lock", 10),
+        ("requirements/runtime.lock", 40),
+        ("requirements/dev.lock", 40),
+        ("requirements/docs.lock", 20),
+        ("requirements/image.lock", 40),
+        ("requirements/ray.lock", 10),
     ):
         text = (ROOT / name).read_text()
         pins = re.findall(r"^[a-z0-9][\w.-]*(?:\[[\w,]+\])?==", text, re.MULTILINE)

@@ -19,7 +19,7 @@ def wheel_sbom() -> dict[str, Any]:
 
 @pytest.mark.control("PCI 6.3.2", "a build's software bill of materials lists every locked package")
 def test_required_components_match_lock_file(wheel_sbom: dict[str, Any]) -> None:
-    lock = (components.ROOT / "requirements.lock").read_text("utf-8")
+    lock = (components.ROOT / "requirements/runtime.lock").read_text("utf-8")
     locked = dict(re.findall(r"^([a-z0-9-]+)==([^ ;]+)(?= \\$)", lock, re.MULTILINE))
     required = {
         re.sub(r"[-_.]+", "-", component["name"]).lower(): component["version"]
@@ -63,7 +63,7 @@ def test_ray_is_listed_from_its_lock_file(
     }
     assert {name: listed[name]["version"] for name in locked} == locked
     assert listed["ray"]["scope"] == "optional"
-    dev_lock = (components.ROOT / "requirements-dev.lock").read_text("utf-8")
+    dev_lock = (components.ROOT / "requirements/dev.lock").read_text("utf-8")
     always_installed = re.findall(r"^([a-z0-9-]+)==", dev_lock, re.MULTILINE)
     assert locked.keys() - always_installed == components.RAY_LICENCES.keys()
     [ray] = [
