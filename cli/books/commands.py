@@ -74,7 +74,7 @@ def run(
     """
     from tallystick.services.books.app.processes import run_books
     from tallystick.services.books.config import load_config
-    from tallystick.services.iso.message_source import GatewayMessages
+    from tallystick.services.iso.reports.message_source import GatewayMessages
 
     def on_ready(address: str) -> None:
         document: dict[str, object] = {"name": settings.name, "address": address}

@@ -375,7 +375,7 @@ class NetworkRunner:
             KeyError: `owner` has no books.
         """
         from tallystick.services.books.app.embedded import start_books
-        from tallystick.services.iso.message_source import GatewayMessages
+        from tallystick.services.iso.reports.message_source import GatewayMessages
 
         configs = self.books_configs
         owners = list(configs) if owner is None else [owner]

@@ -16,7 +16,7 @@ from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.wire.errors import OperationalError, Refused
 
 if TYPE_CHECKING:
-    from tallystick.services.iso.interbank.commands import GatewayAdmin
+    from tallystick.services.iso.commands import GatewayAdmin
     from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 
 T = TypeVar("T")
@@ -157,8 +157,8 @@ def _run_with_gateway(
     """
     import asyncio
 
+    from tallystick.services.iso.commands import open_gateway_admin
     from tallystick.services.iso.config import load_config
-    from tallystick.services.iso.interbank.commands import open_gateway_admin
 
     async def run() -> T:
         async with open_gateway_admin(load_config(config)) as admin:

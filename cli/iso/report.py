@@ -56,7 +56,7 @@ def report(
         fail(as_json, books_install_hint())
     from tallystick.network.iso20022.field_formats import FORMATS
     from tallystick.network.iso20022.identifier_codes import find_bic_error, parse_free_form_bic
-    from tallystick.services.iso.report_files import write_reports
+    from tallystick.services.iso.reports.report_files import write_reports
 
     message_type = kind[: len("camt.053")]  # without any version suffix
     if message_type not in KINDS:

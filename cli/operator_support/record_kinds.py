@@ -8,8 +8,8 @@ from tallystick.services.books.compliance.cases.retention import CASE_RECORDS
 from tallystick.services.books.compliance.screening.records import SCREENING_RECORDS
 from tallystick.services.books.people.authorship import AUTHORSHIP
 from tallystick.services.books.people.personal_records import KINDS as OF_THE_BOOKS
-from tallystick.services.iso.interbank.personal_records import PASSED_RECORDS
-from tallystick.services.iso.personal_records import GATEWAY_RECORDS
+from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
+from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
 from tallystick.services.personal_data.record_kinds import RecordKind
 

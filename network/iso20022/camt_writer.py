@@ -2,7 +2,7 @@
 
 Each message reports one account in one currency. A long report is split into pages, each of which
 is a message that balances: opening balance + entries = closing balance. Balances between pages are
-marked as intermediate (INTM), as in CBPR+. `services.iso.account_reports` provides the data.
+marked as intermediate (INTM), as in CBPR+. `services.iso.reports` provides the data.
 """
 
 from collections.abc import Sequence

@@ -2,7 +2,7 @@
 
 Sources: ISO 3166-1 (and XK, which banks use for Kosovo), ISO 4217, SWIFT's IBAN registry for ISO
 13616, and ISO 7064 (MOD 97-10). Each check returns an error text that starts with a verb, or None.
-Status reason codes such as AM04 are in `services.iso.payment_status`.
+Status reason codes such as AM04 are in `services.iso.messages.payment_status`.
 """
 
 import re

@@ -24,7 +24,6 @@ from zoneinfo import ZoneInfo
 from benches.load import percentile
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.database.connections import SqliteDatabase
 from tallystick.services.books.database.cursor import INDEX_BITS
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.migration_runner import migrate
@@ -37,6 +36,7 @@ from tallystick.services.books.queries import (
     history,
     parse_named_period,
 )
+from tallystick.services.db.connections import SqliteDatabase
 from vectors.examples import example_genesis
 
 PAYMENTS_PER_BLOCK: Final = 500

@@ -36,7 +36,7 @@ from localnet.bank_services import (
 )
 from localnet.network import OBSERVER, LocalNetwork, ScriptError
 from tallystick.services.books.config import load_config
-from tallystick.services.iso.stored_messages import decrypt_messages
+from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.signers import LocalSigner

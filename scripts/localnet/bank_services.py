@@ -20,8 +20,8 @@ from localnet.network import (
 )
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
+from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
-from tallystick.services.iso.interbank.commands import open_gateway_admin
 
 BOOKS: Final = "books"
 HUB: Final = "hub"

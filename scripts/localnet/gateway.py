@@ -21,8 +21,8 @@ from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.config import load_config
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.index.projection.table_generations import initialize_books
+from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config as load_hub
-from tallystick.services.iso.interbank.commands import open_gateway_admin
 from tallystick.services.personal_data.payee_directory import add_payees
 from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.services.personal_data.tables import pair_with_key_database

@@ -1,3 +1,3 @@
-"""Shared SQLite and PostgreSQL support: connection URLs and options, and operator-facing error
-messages.
+"""Shared SQLite and PostgreSQL support: connections and transactions, URL options, and
+operator-facing error messages.
 """

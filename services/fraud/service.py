@@ -25,10 +25,10 @@ from tallystick.server.process.supervisor import (
     run_service,
     tune_garbage_collector,
 )
-from tallystick.services.books.database.connections import write_when_reachable
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.index.projection.table_generations import initialize_books
+from tallystick.services.db.connections import write_when_reachable
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.config import FraudConfig, open_books_database
 from tallystick.services.fraud.features import VERSION, HistoryOutdated

@@ -4,7 +4,7 @@ Messages are answered in XML. All other responses follow the conventions of the 
 
 Callers must belong to the gateway's own bank: its payment hub submits messages, and other users may
 read. Gateways of other banks deliver messages on a separate route, and are authenticated by their
-signed envelopes (`interbank.receiver`).
+signed envelopes (`delivery.receiver`).
 """
 
 import time
@@ -46,14 +46,14 @@ from tallystick.server.http.openapi import (
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import HealthResponse
 from tallystick.server.http.version import installed_version
-from tallystick.services.books.database.connections import Database
-from tallystick.services.iso import store
-from tallystick.services.iso.inbox import Inbox
-from tallystick.services.iso.intake import Intake
-from tallystick.services.iso.interbank.peer_client import PATH
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.delivery.peer_client import PATH
+from tallystick.services.iso.delivery.responses import GatewayResponses
+from tallystick.services.iso.intake.file_intake import Intake
+from tallystick.services.iso.intake.inbox import Inbox
+from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.metrics import GatewayMetrics
-from tallystick.services.iso.payment_status import Verdict
-from tallystick.services.iso.responses import GatewayResponses
+from tallystick.services.iso.store import message_store
 from tallystick.services.iso.worker import GatewayWorker
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.secret_file import read_secret_text
@@ -234,7 +234,7 @@ async def _get_status_reports(request: web.Request) -> web.Response:
         ids = ids_for_uetr(uetr)
     except Refused as error:
         raise Refused(RejectReason.BAD_REQUEST, error.detail) from None
-    rows = await parts.database.read(store.find_messages, ids)
+    rows = await parts.database.read(message_store.find_messages, ids)
     reports = []
     for message_type in MESSAGE_TYPES:
         attempts = [
@@ -253,7 +253,7 @@ async def _get_status_reports(request: web.Request) -> web.Response:
 
 
 async def _load_latest_reports(
-    parts: GatewayApiDependencies, uetr: str, message_type: str, row: store.MessageRow
+    parts: GatewayApiDependencies, uetr: str, message_type: str, row: message_store.MessageRow
 ) -> list[bytes]:
     """Return the responses to a payment's last stored attempt, unless a later one supersedes it."""
     reports = await _await_responses(parts, [row.number], 0.0)

@@ -13,8 +13,8 @@ from tallystick.common.address import find_address_errors
 from tallystick.common.key_source import KeySource
 from tallystick.network.iso20022.identifier_codes import find_bic_error
 from tallystick.server.config import load_settings
-from tallystick.services.iso.bank_codes import BANK_CODE
-from tallystick.services.iso.queue_terms import WAIT_MS_MAX
+from tallystick.services.iso.messages.bank_codes import BANK_CODE
+from tallystick.services.iso.messages.queue_terms import WAIT_MS_MAX
 
 
 @dataclass(frozen=True, slots=True)

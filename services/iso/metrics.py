@@ -5,8 +5,8 @@ from collections.abc import Callable
 from prometheus_client import CollectorRegistry, Counter, Gauge
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.connections import Database
-from tallystick.services.iso import store
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.store import message_store
 
 
 class GatewayMetrics:
@@ -44,7 +44,7 @@ class GatewayMetrics:
         unavailable.
         """
         try:
-            count, since_ms = await self._database.read(store.read_backlog)
+            count, since_ms = await self._database.read(message_store.read_backlog)
         except OperationalError:
             return
         self._waiting.set(count)

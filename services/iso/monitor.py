@@ -11,9 +11,9 @@ from typing import Final
 import structlog
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.connections import Database
-from tallystick.services.iso import store_ownership
+from tallystick.services.db.connections import Database
 from tallystick.services.iso.identity import find_credential_error
+from tallystick.services.iso.store import store_ownership
 from tallystick.services.iso.worker import GatewayWorker
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.external import find_signer_problem

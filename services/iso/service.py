@@ -37,49 +37,49 @@ from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.services.books.app.credentials import load_credentials
 from tallystick.services.books.config import BooksConfig, database_url
 from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.database.connections import (
-    Database,
-    open_database,
-    write_when_reachable,
-)
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.database.shard_access import check_bank_on_shard
 from tallystick.services.books.database.time_zones import load_time_zone
-from tallystick.services.iso import store_ownership
-from tallystick.services.iso.account_reports import Reporter
+from tallystick.services.db.connections import (
+    Database,
+    open_database,
+    write_when_reachable,
+)
 from tallystick.services.iso.api import ERROR_STYLE, GatewayApiDependencies, make_iso_app
 from tallystick.services.iso.config import IsoConfig
-from tallystick.services.iso.customer_restrictions import CustomerRestrictions
-from tallystick.services.iso.duplicate_check import DuplicateCheck
-from tallystick.services.iso.file_claims import FileClaims
+from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
+from tallystick.services.iso.delivery.composition import GatewayFiles, open_interbank
+from tallystick.services.iso.delivery.handovers import TimeLimitedSender
+from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
+from tallystick.services.iso.delivery.lost_messages import LostMessages
+from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.identity import open_configured_signer, resolve_identity
-from tallystick.services.iso.inbox import Inbox
-from tallystick.services.iso.inquiries import InquiryHandler
-from tallystick.services.iso.intake import Intake
-from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
-from tallystick.services.iso.interbank.composition import GatewayFiles, open_interbank
-from tallystick.services.iso.interbank.handovers import TimeLimitedSender
-from tallystick.services.iso.interbank.inbound_delivery import InboundDelivery
-from tallystick.services.iso.interbank.lost_messages import LostMessages
-from tallystick.services.iso.message_index import MessageIndexer
-from tallystick.services.iso.message_lookup import StoredMessages
+from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
+from tallystick.services.iso.inquiries.responder import InquiryHandler
+from tallystick.services.iso.intake.file_intake import Intake
+from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.monitor import Monitor
-from tallystick.services.iso.network_rules import NetworkRules
-from tallystick.services.iso.notifications import Notifier
-from tallystick.services.iso.outbox import FolderOutbox
-from tallystick.services.iso.payment_attempts import PaymentAttempts
-from tallystick.services.iso.payment_finder import PaymentFinder
-from tallystick.services.iso.payment_processor import Ledger, PaymentProcessor
-from tallystick.services.iso.payment_signer import PaymentSigner, longest_hold_ms
-from tallystick.services.iso.pending_watch import PendingWatch
-from tallystick.services.iso.refusal_markers import RefusalRecorder
-from tallystick.services.iso.responses import GatewayResponses
-from tallystick.services.iso.returns import ReturnReserver
-from tallystick.services.iso.routing import DirectoryRouter
-from tallystick.services.iso.screening import MessageScreening
-from tallystick.services.iso.store_setup import prepare_store
+from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.file_claims import FileClaims
+from tallystick.services.iso.payment.network_rules import NetworkRules
+from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
+from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
+from tallystick.services.iso.payment.payment_signer import PaymentSigner, longest_hold_ms
+from tallystick.services.iso.payment.pending_watch import PendingWatch
+from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.payment.returns import ReturnReserver
+from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.reports.account_reports import Reporter
+from tallystick.services.iso.reports.message_lookup import StoredMessages
+from tallystick.services.iso.reports.notifications import Notifier
+from tallystick.services.iso.reports.outbox import FolderOutbox
+from tallystick.services.iso.screening.screener import MessageScreening
+from tallystick.services.iso.store import store_ownership
+from tallystick.services.iso.store.message_index import MessageIndexer
+from tallystick.services.iso.store.store_setup import prepare_store
 from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.iso.worker import GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.payee_directory import find_accounts

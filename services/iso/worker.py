@@ -15,17 +15,20 @@ import structlog
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database.connections import Database
-from tallystick.services.iso import store
-from tallystick.services.iso.call_batcher import CallBatcher
-from tallystick.services.iso.inquiries import InquiryResults
-from tallystick.services.iso.message_ids import is_payment_message, list_message_keys
-from tallystick.services.iso.payment_attempts import PaymentAttempts, needs_attempt_assignment
-from tallystick.services.iso.payment_processor import PaymentProcessor
-from tallystick.services.iso.payment_routes import PaymentWithRow, StatusesByMessage
-from tallystick.services.iso.payment_status import PENDING, Verdict
-from tallystick.services.iso.responses import GatewayResponses
-from tallystick.services.iso.stored_messages import decrypt_messages
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.delivery.responses import GatewayResponses
+from tallystick.services.iso.inquiries.responder import InquiryResults
+from tallystick.services.iso.messages.message_ids import is_payment_message, list_message_keys
+from tallystick.services.iso.messages.payment_status import PENDING, Verdict
+from tallystick.services.iso.payment.payment_attempts import (
+    PaymentAttempts,
+    needs_attempt_assignment,
+)
+from tallystick.services.iso.payment.payment_processor import PaymentProcessor
+from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.call_batcher import CallBatcher
+from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import CorruptRecord, Vault
 
 BATCH_SIZE: Final = 500
@@ -141,21 +144,23 @@ class GatewayWorker:
         parts, after = self._parts, 0
         await parts.answers.catch_up()
         before_ms = parts.now_ms() - self._open_after_ms - RECHECK_MS
-        while rows := await parts.database.read(store.read_unanswered_messages, before_ms, after):
+        while rows := await parts.database.read(
+            message_store.read_unanswered_messages, before_ms, after
+        ):
             await self.report_pending(rows)
             after = max(row.number for row in rows)
 
-    async def _read_due_messages(self) -> list[store.MessageRow]:
+    async def _read_due_messages(self) -> list[message_store.MessageRow]:
         parts = self._parts
         try:
             return await parts.database.read(
-                store.read_due_messages, parts.now_ms(), BATCH_SIZE, list(self._in_progress)
+                message_store.read_due_messages, parts.now_ms(), BATCH_SIZE, list(self._in_progress)
             )
         except OperationalError as error:
             self._record_error(error)
             return []
 
-    async def _process_batch(self, rows: Sequence[store.MessageRow]) -> None:
+    async def _process_batch(self, rows: Sequence[message_store.MessageRow]) -> None:
         """Process one batch. Operational errors are logged, and the batch is retried later."""
         try:
             await self._dispatch_messages(rows)
@@ -171,7 +176,7 @@ class GatewayWorker:
                 log.exception("failed to process a message", number=rows[0].number)
                 retry_ms = self._parts.now_ms() + ERROR_RETRY_MS
                 await self._parts.database.write_durably(
-                    store.reschedule, [rows[0].number], retry_ms
+                    message_store.reschedule, [rows[0].number], retry_ms
                 )
         finally:
             for row in rows:
@@ -182,12 +187,14 @@ class GatewayWorker:
             log.warning("message processing is blocked; will retry", why=str(error))
         self._error = str(error)
 
-    async def _dispatch_messages(self, rows: Sequence[store.MessageRow]) -> None:
+    async def _dispatch_messages(self, rows: Sequence[message_store.MessageRow]) -> None:
         parts = self._parts
         decrypted = await asyncio.to_thread(_decrypt_intact_rows, parts.vault, rows)
         if corrupt := sorted({row.number for row in rows} - {row.number for row, _ in decrypted}):
             log.error("stored messages are corrupt; restore a backup", numbers=corrupt)
-            await parts.database.write(store.reschedule, corrupt, parts.now_ms() + ERROR_RETRY_MS)
+            await parts.database.write(
+                message_store.reschedule, corrupt, parts.now_ms() + ERROR_RETRY_MS
+            )
         no_response: list[int] = []
         payments: dict[int, PaymentWithRow] = {}
         inquiries: list[PaymentWithRow] = []
@@ -226,7 +233,7 @@ class GatewayWorker:
             [(row, message, result.rejections[row.number]) for row, message in rejected]
         )
         numbers = [row.number for row, _ in payments]
-        await parts.database.write(store.reschedule, numbers, parts.now_ms() + RECHECK_MS)
+        await parts.database.write(message_store.reschedule, numbers, parts.now_ms() + RECHECK_MS)
         if result.moved:
             await self._process_payments(
                 {row.number: (row, message) for row, message in result.moved}
@@ -240,10 +247,10 @@ class GatewayWorker:
         await parts.answers.send_interim_replies(results.interim)
         await parts.answers.complete_without_response(results.silent)
         now_ms = parts.now_ms()
-        await parts.database.write(store.reschedule, results.later, now_ms + RECHECK_MS)
+        await parts.database.write(message_store.reschedule, results.later, now_ms + RECHECK_MS)
         interim_numbers = {reply.row.number for reply in results.interim}
         await parts.database.write(
-            store.reschedule, list(interim_numbers), now_ms + RECALL_RECHECK_MS
+            message_store.reschedule, list(interim_numbers), now_ms + RECALL_RECHECK_MS
         )
 
     async def _process_payments(self, payments: Mapping[int, PaymentWithRow]) -> None:
@@ -279,9 +286,9 @@ class GatewayWorker:
         await parts.answers.send_pending_statuses(pending)
         await parts.answers.send_warnings(warnings)
         for delay_ms, numbers in by_delay.items():
-            await parts.database.write(store.reschedule, numbers, now_ms + delay_ms)
+            await parts.database.write(message_store.reschedule, numbers, now_ms + delay_ms)
 
-    async def report_pending(self, rows: Sequence[store.MessageRow]) -> None:
+    async def report_pending(self, rows: Sequence[message_store.MessageRow]) -> None:
         """Report PDNG for those of these payments that have no response yet.
 
         Concurrent calls share a commit, because many requests time out together under overload.
@@ -289,7 +296,7 @@ class GatewayWorker:
         await self._pending_reports.submit(rows)
 
     async def _report_pending_groups(
-        self, groups: Sequence[Sequence[store.MessageRow]]
+        self, groups: Sequence[Sequence[message_store.MessageRow]]
     ) -> AsyncGenerator[None, None]:
         rows = list({row.number: row for group in groups for row in group}.values())
         decrypted = await asyncio.to_thread(_decrypt_intact_rows, self._parts.vault, rows)
@@ -305,8 +312,8 @@ class GatewayWorker:
 
 
 def _decrypt_intact_rows(
-    vault: Vault, rows: Sequence[store.MessageRow]
-) -> list[tuple[store.MessageRow, Message | None]]:
+    vault: Vault, rows: Sequence[message_store.MessageRow]
+) -> list[tuple[message_store.MessageRow, Message | None]]:
     """Pair each row with its message, or None if it is erased. Corrupt rows are left out."""
     try:
         messages = decrypt_messages(vault, [(row.people, row.sealed) for row in rows])

@@ -3,11 +3,11 @@ the expected network.
 """
 
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.network_check import check_network
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.db.connections import Database
 from tallystick.services.relay.event_reader import EventBatch, EventFilter, read_events_after
 
 

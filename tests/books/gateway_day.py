@@ -11,13 +11,15 @@ from sqlalchemy import insert
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.iso import store
-from tallystick.services.iso.interbank import store as interbank_store
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, MessageAcknowledgement
-from tallystick.services.iso.message_source import GatewayMessages
-from tallystick.services.iso.payment_status import encode_refusal_note, gateway_rejection_status
-from tallystick.services.iso.stored_messages import encrypt_messages
-from tallystick.services.iso.tables import GATEWAY
+from tallystick.services.iso.messages.payment_status import (
+    encode_refusal_note,
+    gateway_rejection_status,
+)
+from tallystick.services.iso.reports.message_source import GatewayMessages
+from tallystick.services.iso.store import interbank_store, message_store
+from tallystick.services.iso.store.stored_messages import encrypt_messages
+from tallystick.services.iso.store.tables import GATEWAY
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.queues import MILLION, QueueScenario
 from tests.books.visitor import PagesHarness
@@ -128,7 +130,7 @@ def serve_gateway_books(
         harness.run(
             harness.database.write(lambda connection: connection.execute(insert_owner).rowcount)
         )
-        harness.run(harness.database.write(store.add_messages, 1, sent_rows, 1))
+        harness.run(harness.database.write(message_store.add_messages, 1, sent_rows, 1))
         harness.run(harness.database.write(interbank_store.insert_rows, received_rows))
         yield harness
 

@@ -26,7 +26,6 @@ from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.dependencies import BooksDependencies
 from tallystick.services.books.app.api import ERROR_STYLE, RETRY_ADVICE, make_books_app
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.database.store.migration_runner import migrate
@@ -38,6 +37,7 @@ from tallystick.services.books.index.incoming_findings import (
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.db.connections import open_database
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tests.books.feeds import list_feed_ranges
 from tests.books.keys import create_vault

@@ -9,9 +9,9 @@ from pathlib import Path
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.iso import store
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.service import RunningGateway, open_gateway
+from tallystick.services.iso.store import message_store
 from tallystick.testing import RunningNetwork
 from tests.unit.network.iso20022.samples import UETR, sample_document
 
@@ -37,7 +37,7 @@ class GatewayDriver:
         """Process each open message once, then consume the new responses and return their statuses
         and reasons.
         """
-        rows = await self.database.read(store.read_due_messages, unix_ms() + 3_600_000, 500)
+        rows = await self.database.read(message_store.read_due_messages, unix_ms() + 3_600_000, 500)
         await self.gateway.worker._dispatch_messages(rows)
         await self.gateway.worker.report_pending(rows)
         self.responses = [file.read_text() for file in self.out_folder.glob("*.xml")]

@@ -18,7 +18,6 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.database.connections import Database, SqliteDatabase
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
@@ -33,13 +32,14 @@ from tallystick.services.books.sync.node_client import NodeConnections
 from tallystick.services.books.sync.node_monitor import HttpStatusSource, NodeMonitor
 from tallystick.services.books.sync.progress import read_follower_progress
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
+from tallystick.services.db.connections import Database, SqliteDatabase
 from tallystick.testing import RunningNetwork, running_network
 from tests.books.ledgers import make_test_genesis
 
 FOLLOWER_SCRIPT = """
 import asyncio, sys
 from pathlib import Path
-from tallystick.services.books.database.connections import SqliteDatabase
+from tallystick.services.db.connections import SqliteDatabase
 from tallystick.services.books.sync.block_follower import follow
 from tests.e2e.test_books_sync import config_of
 

@@ -19,9 +19,12 @@ from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, derive_payment_id
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
-from tallystick.services.iso import store
-from tallystick.services.iso.payment_lookup import find_outcome_for_used_id, find_settled_payments
-from tallystick.services.iso.refusal_markers import RefusalRecorder
+from tallystick.services.iso.payment.payment_lookup import (
+    find_outcome_for_used_id,
+    find_settled_payments,
+)
+from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.store import message_store
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import RefundTooLarge
 from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
@@ -348,7 +351,7 @@ async def test_payment_for_a_new_holiday_is_revoked_and_can_be_sent_again(net, n
         assert await issuer.set_calendar(plan)
         assert await hub.process_messages() == ["RJCT TM01"]
         assert "no longer a business day" in parse_status(hub.responses[0].encode()).text
-        assert not await hub.database.read(store.read_due_messages, unix_ms() + HOUR_MS, 1)
+        assert not await hub.database.read(message_store.read_due_messages, unix_ms() + HOUR_MS, 1)
     async with run_gateway(new_office()) as hub:
         assert await hub.answers(about(uetr, STATUS)) == ["RJCT TM01"]
         assert await hub.answers(payment_on(uetr, 2)) == ["PDNG"]

@@ -17,11 +17,11 @@ from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.iso import duplicate_check
+from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
-from tallystick.services.iso.interbank.commands import open_gateway_admin
-from tallystick.services.iso.payment_submission import PaymentSubmitter
-from tallystick.services.iso.returns import ReturnReserver
+from tallystick.services.iso.payment import duplicate_check
+from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
+from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import RefundTooLarge, Unreachable

@@ -24,9 +24,9 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions import Priority
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
-from tallystick.services.iso.account_reports import ReportFile
-from tallystick.services.iso.payment_signer import SigningTerms
-from tallystick.services.iso.queue_terms import QueueTerms
+from tallystick.services.iso.messages.queue_terms import QueueTerms
+from tallystick.services.iso.payment.payment_signer import SigningTerms
+from tallystick.services.iso.reports.account_reports import ReportFile
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway

@@ -20,8 +20,8 @@ from tallystick.network.wire.transactions import Instruction, Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
-from tallystick.services.iso import store
-from tallystick.services.iso.payment_submission import PaymentSubmitter
+from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
+from tallystick.services.iso.store import message_store
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import RefundTooLarge
 from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
@@ -213,12 +213,18 @@ async def test_queued_return_reduces_refundable_amount(net, office, uetr):
             assert await gateway.answers(build_message(uetr, RETURN)) == ["PDNG"]
             with pytest.raises(RefundTooLarge):
                 await bank.refund(payment, "1.00")
-            (row,) = await gateway.database.read(store.read_due_messages, unix_ms() + HOUR_MS, 1)
-            await gateway.database.write(store.reschedule, [row.number], unix_ms() + HOUR_MS)
+            (row,) = await gateway.database.read(
+                message_store.read_due_messages, unix_ms() + HOUR_MS, 1
+            )
+            await gateway.database.write(
+                message_store.reschedule, [row.number], unix_ms() + HOUR_MS
+            )
             await gateway.gateway.pending.check()
             await fund(net)
             async with asyncio.timeout(60):  # the end of the payment makes its message due
-                while not await gateway.database.read(store.read_due_messages, unix_ms(), 1):
+                while not await gateway.database.read(
+                    message_store.read_due_messages, unix_ms(), 1
+                ):
                     await gateway.gateway.pending.check()
                     await asyncio.sleep(0.1)
             assert await gateway.process_messages() == ["ACSC"]

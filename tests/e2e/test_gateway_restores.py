@@ -19,11 +19,15 @@ from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick.network.iso20022.messages import iter_messages
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.iso import store
-from tallystick.services.iso.duplicate_check import DuplicateCheck, unknown_result
-from tallystick.services.iso.message_ids import derive_legacy_key
-from tallystick.services.iso.payment_status import PENDING, Verdict, gateway_rejection_status
-from tallystick.services.iso.routing import DirectoryRouter
+from tallystick.services.iso.messages.message_ids import derive_legacy_key
+from tallystick.services.iso.messages.payment_status import (
+    PENDING,
+    Verdict,
+    gateway_rejection_status,
+)
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, unknown_result
+from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.store import message_store
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.signers import LocalSigner
@@ -239,7 +243,7 @@ async def test_recall_stops_cover_payment(office):
         assert await hub.answers(build_message(uetr).replace("INDA", "COVE")) == ["RJCT AG03"]
         assert await hub.answers(build_message(uetr, RECALL)) == ["CNCL"]
         assert await hub.answers(build_message(uetr, "pacs.009.001.08")) == ["RJCT DS02"]
-        assert await hub.database.read(store.read_backlog) == (0, None)
+        assert await hub.database.read(message_store.read_backlog) == (0, None)
 
 
 async def test_rejected_order_consumes_id_and_moves_no_money(net, office):

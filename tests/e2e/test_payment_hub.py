@@ -21,8 +21,9 @@ from tallystick.__main__ import app
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.transactions import Transfer
-from tallystick.services.iso import duplicate_check, store
 from tallystick.services.iso.config import load_config
+from tallystick.services.iso.payment import duplicate_check
+from tallystick.services.iso.store import message_store
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import tx_builder
@@ -99,14 +100,14 @@ async def test_paid_payment_is_not_rejected_after_store_loss(net, office):
 async def test_expired_signed_payment_reports_later_settlement(net, office, uetr):
     async with run_gateway(office) as gateway, net.wallet("bank-a") as bank:
         await gateway.take(build_message(uetr))
-        (row,) = await gateway.database.read(store.read_due_messages, unix_ms(), 500)
+        (row,) = await gateway.database.read(message_store.read_due_messages, unix_ms(), 500)
         envelope = tx_builder.build_envelope(
             bank.terms, bank.account, row.key, unix_ms() - 120_000, 1_000
         )
         overdue = bank.sign(
             Transfer(*envelope, creditor=net.account("bank-b"), asset="EUR", amount_minor=100)
         )
-        await gateway.database.write_durably(store.store_signed, {row.number: overdue.raw})
+        await gateway.database.write_durably(message_store.store_signed, {row.number: overdue.raw})
     execute_sql(office, "UPDATE iso_messages SET came_ms = came_ms - 86400000")
     await pay_directly(net, uetr)
     async with run_gateway(office) as gateway:
@@ -175,7 +176,7 @@ async def test_multi_payment_recall_ends_after_last_decision(office, uetr, monke
         assert [status[:4] for status in statuses] == ["PDCR", "PDNG", "RJCR"]
         monkeypatch.undo()
         assert await gateway.process_messages() == ["CNCL", "RJCR NOOR", "RJCT DS02"]
-        assert await gateway.database.read(store.read_backlog) == (0, None)
+        assert await gateway.database.read(message_store.read_backlog) == (0, None)
 
 
 async def test_excessive_validity_period_is_rejected_at_startup(office):

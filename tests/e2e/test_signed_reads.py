@@ -32,8 +32,8 @@ from tallystick.services.books.config import load_config
 from tallystick.services.books.index.account_proofs import PROOF_INTERVAL_MS
 from tallystick.services.books.sync.node_client import NodeConnections
 from tallystick.services.books.sync.proof_collector import ProofCollector
-from tallystick.services.iso.interbank.root_keys import LedgerRootKeys
-from tallystick.services.iso.network_rules import NetworkRules
+from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
+from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.errors import Denied, Unreachable

@@ -29,8 +29,8 @@ from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.index.account_proofs import enable_proofs, store_proof
-from tallystick.services.iso.account_reports import Reporter, ReportFile
-from tallystick.services.iso.notifications import Notifier
+from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
+from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.wallet.history import entries as sdk
 from tests.books.listener import EventStreamClient
 from tests.lifecycle.clients import (

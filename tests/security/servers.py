@@ -20,9 +20,9 @@ from tallystick.services.books.app.pages import register_pages
 from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.app.web3_route import ETHEREUM, build_ethereum_handlers
 from tallystick.services.books.compliance.cases.filing import file_alerts
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.web import TokenSignIn
+from tallystick.services.db.connections import open_database
 from tallystick.services.fraud import http as fraud
 from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
 from tallystick.services.iso.api import GatewayApiDependencies, make_iso_app
@@ -34,7 +34,7 @@ from tests.books.stage import BooksHarness
 from tests.books.visitor import SECRET
 from tests.security.edge import RawHttpsClient
 from tests.security.stage import OWN, THIRD, NodeApiHarness
-from tests.unit.services.iso.gateway.stage import GatewayHarness
+from tests.unit.services.iso.stage import GatewayHarness
 
 GATEWAY_SUBJECT = "alder-gateway"
 

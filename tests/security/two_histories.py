@@ -38,7 +38,7 @@ from tallystick.node.runtime.clock import WallClock
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.store_factory import open_store
 from tallystick.services.books.app.embedded import RunningBooks, start_books
-from tallystick.services.iso.message_source import GatewayMessages
+from tallystick.services.iso.reports.message_source import GatewayMessages
 from tallystick.testing import free_base_port
 
 VIEWER, THIRD, FOURTH = "bank-a", "bank-b", "bank-c"

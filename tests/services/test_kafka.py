@@ -22,11 +22,11 @@ from localnet.network import wait_until
 from servers.kafka import Broker, start_broker
 from servers.server_folder import ServerDirectory
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.table_generations import initialize_books
+from tallystick.services.db.connections import open_database
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.testing import free_base_port
 from tests.books.ledgers import FakeLedger, build_random_ledger

@@ -19,10 +19,10 @@ from servers import patroni
 from servers.patroni import PatroniCluster
 from servers.server_folder import ServerDirectory
 from tallystick.services.books.config import load_config
-from tallystick.services.books.database.connections import Database, SqliteDatabase, open_database
 from tallystick.services.books.database.store.tables import REFERENCES
 from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
 from tallystick.services.books.sync.block_follower import follow
+from tallystick.services.db.connections import Database, SqliteDatabase, open_database
 from tallystick.services.db.postgres_hosts import connect
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tests.books.process import BooksProcess

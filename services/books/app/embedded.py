@@ -17,12 +17,12 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.app.http_server import BooksServer, build_books_server
 from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.config import load_config
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.read_snapshot import POLL_S
 from tallystick.services.books.database.tables import GENERATIONS
 from tallystick.services.books.statements.historical_proofs.worker import run_proof_jobs
 from tallystick.services.books.sync.block_follower import follow
+from tallystick.services.db.connections import Database
 
 LAG_S_MAX: Final = 20.0
 """Maximum wait for a block to be indexed. Far longer than the lag on a busy machine."""

@@ -58,7 +58,6 @@ from tallystick.services.books.compliance.controls.node_limits import UsageReade
 from tallystick.services.books.compliance.controls.pages import USAGE
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database.cache.factory import open_query_cache
-from tallystick.services.books.database.connections import Database, write_when_reachable
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import record_or_check_shard
@@ -66,6 +65,7 @@ from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, AccountKeys
 from tallystick.services.books.web import OidcSignIn, TokenSignIn
+from tallystick.services.db.connections import Database, write_when_reachable
 from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.held_error import Held

@@ -29,7 +29,6 @@ from tallystick.server.process.supervisor import (
     run_service,
 )
 from tallystick.services.books.config import BooksConfig, database_url
-from tallystick.services.books.database.connections import Database, open_database
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.time_zones import load_time_zone
@@ -41,6 +40,7 @@ from tallystick.services.books.statements.historical_proofs.jobs import (
 )
 from tallystick.services.books.statements.historical_proofs.worker import run_proof_jobs
 from tallystick.services.books.statements.proofs import resolve_proof_heights
+from tallystick.services.db.connections import Database, open_database
 
 RESTART_DELAY_S: Final = 0.5
 """Initial delay before restarting the follower.

@@ -27,13 +27,13 @@ from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies,
 from tallystick.services.books.api.event_streams import STREAMS
 from tallystick.services.books.compliance.holds.queries import count_expiring_holds
 from tallystick.services.books.database import view_models
-from tallystick.services.books.database.connections import Database, SqliteDatabase
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.bank_history import load_bank_history
 from tallystick.services.books.queries.governance_changes import get_current_roles
 from tallystick.services.books.sync.alerts import BooksAlertKind
 from tallystick.services.books.webhooks.subscriptions import count_abandoned_deliveries
+from tallystick.services.db.connections import Database, SqliteDatabase
 
 BUSINESS_DAY_START: Final = time(9)
 """Business days start at 09:00, Monday to Friday. Public holidays are not taken into account."""

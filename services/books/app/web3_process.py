@@ -35,10 +35,10 @@ from tallystick.services.books.app.credentials import load_credentials
 from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.app.web3_server import make_app
 from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
+from tallystick.services.db.connections import Database
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import NetworkFile
 

@@ -37,9 +37,9 @@ from tallystick.services.books.backup.screening_state import (
 )
 from tallystick.services.books.backup.sqlite_store import inherit_owner
 from tallystick.services.books.backup.stores import BackupStore, open_backup_store
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.tables import NOTES, REFERENCES, WEBHOOKS
+from tallystick.services.db.connections import open_database
 from tallystick.services.personal_data.key_database import KeyDatabase, SqliteKeyDatabase
 from tallystick.services.personal_data.key_merge import merge_backup, open_key_backup
 from tallystick.services.personal_data.key_upgrade import is_paired_with

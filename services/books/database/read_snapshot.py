@@ -19,7 +19,6 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cache.local_cache import QueryCache
-from tallystick.services.books.database.connections import NOT_INITIALIZED, Database
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.shard import Shard, load_shard
 from tallystick.services.books.database.tables import (
@@ -29,6 +28,7 @@ from tallystick.services.books.database.tables import (
     define_generation_tables,
 )
 from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.db.connections import NOT_INITIALIZED, Database
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.transport.network_file import NetworkFile
 

@@ -13,7 +13,6 @@ from sqlalchemy.schema import DropTable
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.network_check import check_network
 from tallystick.services.books.database.shard import SHARD_BANKS, Shard, load_shard, record_shard
 from tallystick.services.books.database.sql_views import create_views
@@ -25,6 +24,7 @@ from tallystick.services.books.index.projection.table_generations import (
     create_generation,
     read_generation_state,
 )
+from tallystick.services.db.connections import Database
 
 PAYMENTS_PER_BATCH: Final = 20_000
 """Approximate number of payments per transaction. Each blocks the follower for about half a

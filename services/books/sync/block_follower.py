@@ -20,7 +20,6 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused, require_present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.database.connections import Database, write_when_reachable
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.index.block_store.block_ranges import (
@@ -60,6 +59,7 @@ from tallystick.services.books.sync.progress import record_progress
 from tallystick.services.books.sync.proof_collector import ProofCollector
 from tallystick.services.books.sync.range_source import FullBlockSource, RangeSource
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
+from tallystick.services.db.connections import Database, write_when_reachable
 
 WAIT_MS: Final = 5_000
 """How long a node may wait for its next block before another is tried. An idle network makes one a

@@ -13,7 +13,6 @@ from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.tables import FEED_EVIDENCE, define_generation_tables
 from tallystick.services.books.index.block_store.block_ranges import load_validator_set_changes
 from tallystick.services.books.index.certified_block import VerifiedRange
@@ -32,6 +31,7 @@ from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.books.sync.feed_reader import FeedFault, FeedReader, FeedValidators
 from tallystick.services.books.sync.node_history import NodeHistory
 from tallystick.services.books.sync.node_selection import NodeSelector
+from tallystick.services.db.connections import Database
 
 POLL_INTERVAL_S: Final = 0.2
 """Every bank polls, and each page costs f+1 validators a request and a signature."""

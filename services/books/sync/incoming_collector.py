@@ -16,7 +16,6 @@ from sqlalchemy.exc import SQLAlchemyError
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.incoming_findings import IncomingBatch, IncomingHead, verify_batch
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.index.incoming_findings import (
     GAP_ALERT,
     Gap,
@@ -25,6 +24,7 @@ from tallystick.services.books.index.incoming_findings import (
 )
 from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
 from tallystick.services.books.sync.node_client import NodeRequestError
+from tallystick.services.db.connections import Database
 
 POLL_INTERVAL_S: Final = 2.0
 """Pause between rounds. A round without new findings costs a node one state proof."""

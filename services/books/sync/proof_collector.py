@@ -13,9 +13,9 @@ import structlog
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.index.account_proofs import find_accounts_due_for_proof, store_proof
 from tallystick.services.books.sync.node_client import NodeRequestError
+from tallystick.services.db.connections import Database
 
 POLL_INTERVAL_S: Final = 60.0
 """Interval between checks for due proofs. A proof may therefore be up to a minute late."""

@@ -8,10 +8,10 @@ from sqlalchemy import Connection
 
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.index.block_store.block_ranges import is_following_feed
 from tallystick.services.books.index.certified_block import VerifiedRange
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.db.connections import Database
 
 
 class RangeSource(Protocol):

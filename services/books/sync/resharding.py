@@ -16,7 +16,6 @@ from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
 from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.shard import Shard, covers_shard, load_shard
 from tallystick.services.books.database.tables import EPOCHS, RECORDS
 from tallystick.services.books.index import rebuild
@@ -35,6 +34,7 @@ from tallystick.services.books.index.projection.table_generations import (
     read_generation_state,
 )
 from tallystick.services.books.sync.node_history import NodeHistory
+from tallystick.services.db.connections import Database
 
 BLOCKS_MAX: Final = 5_000
 """Blocks after which a transaction is committed, if they are nearly empty."""

@@ -17,10 +17,10 @@ from sqlalchemy import Connection
 from tallystick.common.background_tasks import start_background_task
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.books.webhooks.delivery import DeliveryAttempt, WebhookSender
 from tallystick.services.books.webhooks.subscriptions import Delivery, Webhook
+from tallystick.services.db.connections import Database
 from tallystick.services.personal_data.vault import Vault
 
 LEASE_S: Final = 60.0

@@ -22,7 +22,7 @@ from tallystick.services.books.compliance.screening.lists import (
     compute_lists_digest,
     load_list_content,
 )
-from tallystick.services.books.database.connections import Database
+from tallystick.services.db.connections import Database
 from tallystick.services.fraud.screening.embargoes import build_embargo_match
 from tallystick.services.fraud.screening.entries import ListEntry, decode_entries
 from tallystick.services.fraud.screening.free_text import PhraseFinder

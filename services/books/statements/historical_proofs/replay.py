@@ -32,7 +32,6 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.maintenance.store_factory import create_scratch_store
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
 from tallystick.services.books.index.account_proofs import store_proof
 from tallystick.services.books.index.block_store.block_ranges import (
@@ -47,6 +46,7 @@ from tallystick.services.books.statements.historical_proofs.jobs import (
     record_job_progress,
 )
 from tallystick.services.books.sync.node_history import NodeHistory
+from tallystick.services.db.connections import Database
 
 PROOF_GAP_MS: Final = RECORD_INTERVAL_MS_MAX - 3_600_000
 """Maximum time between two proofs, an hour less than a statement allows."""

@@ -11,8 +11,8 @@ import structlog
 
 from tallystick.common.child_processes import tallystick_command
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.statements.historical_proofs.jobs import list_pending_proof_jobs
+from tallystick.services.db.connections import Database
 
 POLL_INTERVAL_S: Final = 3.0
 """Polling interval for pending jobs."""

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.services.books.database.connections import Database, open_database
+from tallystick.services.db.connections import Database, open_database
 from tallystick.services.personal_data.vault import Vault
 from tests.books.keys import create_vault
 from tests.books.postgres import server, url

@@ -20,11 +20,11 @@ from tallystick.services.books.backup.stores import open_backup_store
 from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.screening import hits as screening_hits
 from tallystick.services.books.compliance.screening import lists as screening_lists
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store import notes, payment_references
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
+from tallystick.services.db.connections import open_database
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.personal_data.identifiers import ledger_account_identifier, name_identifier
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES

@@ -13,11 +13,11 @@ from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.cli.personal_data.report import format_subject_data, subject_data_to_json
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.cache.local_cache import QueryCache
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.store import notes, payment_references
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.queries import PaymentQuery, history, list_payments
+from tallystick.services.db.connections import open_database
 from tallystick.services.personal_data.tables import link_records
 from tallystick.services.relay.books_source import BooksSource
 from tallystick.services.relay.cloud_events import common_headers, encode_event, format_event_source

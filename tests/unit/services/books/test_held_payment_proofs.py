@@ -17,7 +17,6 @@ from tallystick.network.proofs.statement_verifier import check_statement
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX, Verifier
 from tallystick.network.wire.genesis import account_id
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.account_proofs import store_proof
 from tallystick.services.books.queries import fetch_statement_totals
@@ -26,6 +25,7 @@ from tallystick.services.books.statements.periods import (
     fetch_period_turnovers,
 )
 from tallystick.services.books.statements.proofs import build_proven_statement
+from tallystick.services.db.connections import Database
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, load_books
 from tests.books.waiting import build_held_payment_scenario
 

@@ -7,7 +7,6 @@ import pytest
 from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import fetch_statement_totals
 from tallystick.services.books.statements.historical_proofs import jobs
@@ -17,6 +16,7 @@ from tallystick.services.books.statements.historical_proofs.jobs import (
 )
 from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
 from tallystick.services.books.statements.proofs import build_proven_statement
+from tallystick.services.db.connections import Database
 from tallystick.wallet.history.receipt_checks import check_period
 from tests.books.ledgers import ALDER, FakeLedger, load_books
 from tests.unit.network.proofs.test_statement_verifier import get_fixture

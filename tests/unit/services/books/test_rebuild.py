@@ -9,7 +9,6 @@ import pytest
 from sqlalchemy import Connection, inspect, select, update
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.connections import Database, open_database
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.tables import FORMAT, GENERATIONS
 from tallystick.services.books.index import rebuild as rebuilding
@@ -22,6 +21,7 @@ from tallystick.services.books.index.projection.table_generations import (
 )
 from tallystick.services.books.index.rebuild import rebuild_if_outdated, rebuild_tables
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.db.connections import Database, open_database
 from tests.books.ledgers import FakeLedger, build_random_ledger
 from tests.books.postgres import Server
 from tests.books.runs import iter_encoded_ranges

@@ -10,12 +10,12 @@ from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.receipts import Receipt2, Status
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import get_payment
 from tallystick.services.books.queries.receipt_redaction import fetch_visible_receipt
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.db.connections import Database
 from tests.books.ledgers import (
     ALDER,
     BIRCH,

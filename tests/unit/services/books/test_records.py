@@ -7,12 +7,12 @@ from sqlalchemy import Connection
 
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.connections import SqliteDatabase
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.index.block_store.block_ranges import load_blocks_from, store_ranges
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder, build_receipt_at
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.db.connections import SqliteDatabase
 from tests.books.ledgers import ALDER, FakeLedger, build_random_ledger
 from tests.books.runs import iter_encoded_ranges
 

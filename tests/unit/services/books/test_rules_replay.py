@@ -21,10 +21,10 @@ from tallystick.network.proofs.governance_records import Limit, limits_in_force
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.tables import GENERATIONS
 from tallystick.services.books.index.certified_block import Block
+from tallystick.services.db.connections import Database
 from tallystick.services.personal_data.vault import Vault
 from tests.books.ledgers import (
     ALDER,

@@ -9,7 +9,6 @@ from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index import account_proofs
@@ -22,6 +21,7 @@ from tallystick.services.books.index.account_proofs import (
 from tallystick.services.books.queries import fetch_statement_totals
 from tallystick.services.books.statements import proofs as statement_proofs
 from tallystick.services.books.statements.proofs import build_proven_statement
+from tallystick.services.db.connections import Database
 from tests.books.ledgers import ALDER, BIRCH, load_books
 from tests.unit.network.proofs.test_statement_verifier import StatementFixture, get_fixture
 

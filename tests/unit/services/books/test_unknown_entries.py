@@ -19,7 +19,6 @@ from tallystick.network.wire.errors import InvariantError
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
 from tallystick.services.books.api.serializers import encode_compact_json, serialize_payment
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.time_zones import load_time_zone
@@ -31,9 +30,10 @@ from tallystick.services.books.queries.payments import get_payment
 from tallystick.services.books.statements.rows import COLUMNS, StatementHead, iter_statement_rows
 from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
+from tallystick.services.db.connections import Database
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
-from tallystick.services.iso.account_reports import Reporter, ReportFile
-from tallystick.services.iso.notifications import Notifier
+from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
+from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.relay import event_reader
 from tests.books.ledgers import (
     ALDER,

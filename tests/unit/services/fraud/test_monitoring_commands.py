@@ -9,8 +9,8 @@ import pytest
 from typer.testing import CliRunner
 
 from tallystick.cli.operator_commands import fraud_app
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.db.connections import open_database
 from tallystick.services.fraud.monitoring import workspace
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, load_books

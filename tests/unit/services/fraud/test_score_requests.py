@@ -20,7 +20,7 @@ from tallystick.node.api.assessment_rules import AssessmentNeed
 from tallystick.node.api.scored_submitter import ScoredSubmitter
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
-from tallystick.services.books.database.connections import open_database
+from tallystick.services.db.connections import open_database
 from tallystick.services.fraud import score_requests
 from tallystick.services.fraud.attestations import SCORE_VALIDITY_MS
 from tallystick.services.fraud.features import PaymentHistory

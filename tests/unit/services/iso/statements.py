@@ -9,7 +9,7 @@ from lxml import etree
 from tallystick.network.iso20022.camt_writer import STATEMENT
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.services.books.database.time_zones import load_time_zone
-from tallystick.services.iso.account_reports import Reporter, ReportFile
+from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
 from tests.books.ledgers import AccountHolder
 from tests.unit.services.books.queries.conftest import PopulatedBooks
 

@@ -9,18 +9,21 @@ import pytest
 from tallystick.network.iso20022.camt_writer import STATEMENT
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.iso.account_reports import Reporter, ReportFile
-from tallystick.services.iso.interbank.message_proofs import prove
-from tallystick.services.iso.notifications import Notifier
-from tallystick.services.iso.payment_lookup import find_outcome_for_used_id, find_settled_payments
-from tallystick.services.iso.report_requests import KINDS
+from tallystick.services.db.connections import open_database
+from tallystick.services.iso.delivery.message_proofs import prove
+from tallystick.services.iso.payment.payment_lookup import (
+    find_outcome_for_used_id,
+    find_settled_payments,
+)
+from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
+from tallystick.services.iso.reports.notifications import Notifier
+from tallystick.services.iso.reports.report_requests import KINDS
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, FakeLedger, load_books
 from tests.books.shards import make_sharded_network_file, shared_mixed_scenario
-from tests.unit.services.iso.interbank.conftest import town
-from tests.unit.services.iso.interbank.hubs import make_outbound_payment, open_gateways
+from tests.unit.services.iso.delivery.conftest import town
+from tests.unit.services.iso.delivery.hubs import make_outbound_payment, open_gateways
 from tests.unit.services.iso.statements import NOW, WRITER, ZONE
 
 __all__ = ["town"]

@@ -11,8 +11,8 @@ import pytest
 from sqlalchemy import delete
 
 from tallystick.network.wire.errors import InvariantError, OperationalError
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.store.migration_runner import migrate
+from tallystick.services.db.connections import open_database
 from tallystick.services.personal_data.identifiers import (
     account_number_identifier,
     iban_identifier,

@@ -3,9 +3,9 @@ settlement to the payee's.
 """
 
 from tallystick.services.books.api.events import read_events_after as streamed
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.db.connections import Database
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tests.books.ledgers import ALDER, BIRCH, load_books
 from tests.books.waiting import build_held_payment_scenario

@@ -15,7 +15,7 @@ from tallystick.network.proofs.json_format import receipt_from_document
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.api import block_waiters, bounds, event_streams
-from tallystick.services.books.database.connections import SqliteDatabase
+from tallystick.services.db.connections import SqliteDatabase
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger
 from tests.books.listener import EventStreamClient
 from tests.books.stage import BooksHarness

@@ -8,9 +8,9 @@ from tallystick.services.books.api.serializers import (
     serialize_history_entry,
     serialize_payment,
 )
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import PaymentQuery, list_entries, list_payments
+from tallystick.services.db.connections import open_database
 from tests.books.ledgers import build_everyday_scenario, load_books
 
 

@@ -9,7 +9,6 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cache.local_cache import QueryCache
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store import payment_references
@@ -25,6 +24,7 @@ from tallystick.services.books.queries import (
     list_payments,
     read_balances,
 )
+from tallystick.services.db.connections import Database
 from tallystick.services.personal_data.vault import Vault
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, AccountHolder, FakeLedger, build_random_ledger
 

@@ -10,7 +10,7 @@ from sqlalchemy.exc import DBAPIError
 from structlog.testing import capture_logs
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.connections import (
+from tallystick.services.db.connections import (
     Database,
     SqliteDatabase,
     open_database,
@@ -203,7 +203,7 @@ async def test_sqlite_wal_stays_small_under_constant_reads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Otherwise a read delayed for a second by a busy machine would count as a long query.
-    monkeypatch.setattr("tallystick.services.books.database.connections.LOG_WAIT_MS", 120_000)
+    monkeypatch.setattr("tallystick.services.db.connections.LOG_WAIT_MS", 120_000)
     path = tmp_path / "books.sqlite"
     database = SqliteDatabase(path, log_bytes_max=200_000)
     await database.write(run_sql, "create table notes (words blob)")

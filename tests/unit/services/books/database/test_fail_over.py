@@ -1,6 +1,6 @@
 """After a failover to a server that lacks the latest blocks, the follower fetches them again."""
 
-from tallystick.services.books.database.connections import open_database
+from tallystick.services.db.connections import open_database
 from tests.books.ledgers import build_random_ledger
 from tests.books.postgres import Server
 from tests.unit.services.books.sync.test_block_follower import (

@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy import Connection, text
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.connections import open_database
+from tallystick.services.db.connections import open_database
 from tallystick.services.db.postgres_hosts import split_by_host
 from tests.books.postgres import Server
 

@@ -12,10 +12,10 @@ from asyncpg.exceptions import DuplicatePreparedStatementError, InvalidSQLStatem
 from sqlalchemy import Connection, select, text
 
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.database.store.tables import WEBHOOKS
+from tallystick.services.db.connections import open_database
 from tallystick.services.db.errors import PGBOUNCER_MESSAGE, postgres_error_message
 from tallystick.services.db.postgres_options import CONNECT_S, parse_url_options
 from tallystick.services.personal_data.vault import Vault

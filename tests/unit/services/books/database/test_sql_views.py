@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Connection, text
 
-from tallystick.services.books.database.connections import Database, open_database
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.index.rebuild import rebuild_tables
+from tallystick.services.db.connections import Database, open_database
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario, load_books
 from tests.books.postgres import Server
 

@@ -7,7 +7,6 @@ import pytest
 from tallystick.network.ethereum.errors import RpcError
 from tallystick.network.ethereum.ledger_port import LOGS_MAX, LogQuery
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum import ledger_reads as module
@@ -15,6 +14,7 @@ from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.books.index.projection.address_index import derive_address
 from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.db.connections import Database
 from tallystick.wallet.verification.response_checks import Checker
 from tests.books.ledgers import (
     ALDER,

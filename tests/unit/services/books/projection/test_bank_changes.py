@@ -6,7 +6,6 @@ from sqlalchemy import select
 from tallystick.network.proofs.bank_records import BANKS_KEY, decode_recovery, recovery_key
 from tallystick.network.proofs.verification_result import EXIT_VERIFIED
 from tallystick.network.proofs.verifier import Verifier
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
@@ -15,6 +14,7 @@ from tallystick.services.books.index.rebuild import rebuild_tables
 from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.queries.bank_history import load_bank_history
 from tallystick.services.books.treasury.queues.queries import load_funds
+from tallystick.services.db.connections import Database
 from tallystick.wallet.core.bank_changes import list_bank_entries
 from tests.books.ledgers import ALDER, load_books
 from tests.books.member_banks import (

@@ -3,9 +3,9 @@
 import pytest
 from sqlalchemy import select
 
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.db.connections import Database
 from tests.books.ledgers import build_random_ledger, load_books
 
 

@@ -3,9 +3,9 @@
 import pytest
 from sqlalchemy import Connection, select
 
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.index.projection.bulk_insert import ROWS_PER_STATEMENT, insert_rows
+from tallystick.services.db.connections import Database
 
 TABLES = define_generation_tables(7)
 

@@ -8,10 +8,10 @@ from sqlalchemy import select
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.proofs.verification_result import EXIT_INTERIM, EXIT_VERIFIED
 from tallystick.network.proofs.verifier import Verifier
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.cursor import LedgerPosition, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
+from tallystick.services.db.connections import Database
 from tests.books.ledgers import load_books
 from tests.books.waiting import build_held_payment_scenario
 

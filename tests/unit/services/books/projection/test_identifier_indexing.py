@@ -8,7 +8,6 @@ from sqlalchemy import Connection, select
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import account_id
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import CHUNK_ENTRIES
 from tallystick.services.books.index.projection.address_index import derive_address
@@ -17,6 +16,7 @@ from tallystick.services.books.index.projection.table_generations import (
     initialize_books,
     read_generation_state,
 )
+from tallystick.services.db.connections import Database
 from tests.books.ledgers import (
     ALDER,
     BIRCH,

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.db.connections import open_database
 from tallystick.services.personal_data.vault import Vault
 from tests.books.keys import create_vault
 from tests.books.ledgers import FakeLedger, load_books

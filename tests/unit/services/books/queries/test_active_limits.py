@@ -9,7 +9,6 @@ from tallystick.network.proofs.governance_records import (
 )
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewAsset, NewLimit, NewTier
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.block_writer import BlockWriter
@@ -20,6 +19,7 @@ from tallystick.services.books.queries import (
     list_accounts,
     list_asset_codes,
 )
+from tallystick.services.db.connections import Database
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, AccountHolder, FakeLedger, load_books
 
 SUPERVISOR = Viewer("supervisor", everything=True)

@@ -8,7 +8,6 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.holds import payer_activity
 from tallystick.services.books.compliance.holds.queries import list_ended_holds, query_held_payments
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Case
 from tallystick.services.books.database.visibility import Viewer
@@ -22,6 +21,7 @@ from tallystick.services.books.queries.account_lookup import get_limit_usage
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.point_in_time import snapshot_as_of
 from tallystick.services.books.queries.turnover import compute_turnover
+from tallystick.services.db.connections import Database
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, load_books
 from tests.books.lively import build_statement_scenario
 from tests.books.waiting import build_held_payment_scenario

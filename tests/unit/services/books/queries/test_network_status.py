@@ -2,12 +2,12 @@
 
 from dataclasses import dataclass, field
 
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.view_models import AsOf, MemberState
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import list_open_alerts, list_validator_statuses
 from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
 from tallystick.services.books.sync.node_monitor import NodeMonitor
+from tallystick.services.db.connections import Database
 from tallystick.wallet.errors import Unreachable
 from tallystick.wallet.reads.node_reader import NodeStatus
 from tallystick.wallet.transport.responses import StatusAnswer

@@ -13,7 +13,6 @@ from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.pruned_tree import PrunedTree, gap_roots
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.hashing import leaf_hashes
-from tallystick.services.books.database.connections import Database, open_database
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.shard import record_or_check_shard
@@ -34,6 +33,7 @@ from tallystick.services.books.sync.node_history import NodeHistory
 from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
 from tallystick.services.books.sync.resharding import rebuild_for_shard
+from tallystick.services.db.connections import Database, open_database
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.runs import build_range_response, iter_encoded_ranges
 from tests.books.shards import shared_mixed_scenario

@@ -7,11 +7,11 @@ from alembic import command
 from sqlalchemy import text
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.store import migration_runner, notes, payment_references
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.webhooks import subscriptions
+from tallystick.services.db.connections import open_database
 
 ALICE, BOB = b"a" * 20, b"b" * 20
 BANK, APP = Viewer("token:bank-a", participant=2), Viewer("token:app", accounts=frozenset({ALICE}))

@@ -18,8 +18,8 @@ from tallystick.services.books.database.store import migrations, notes
 from tallystick.services.books.database.store.migration_runner import VERSION_TABLE, migrate
 from tallystick.services.books.database.store.tables import NOTES, STORE_METADATA
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.iso.interbank.tables import PASSED
-from tallystick.services.iso.tables import ANSWERS, MESSAGES
+from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.tables import ANSWERS, MESSAGES
 from tallystick.services.personal_data.payee_directory import PAYEES
 
 KINDS = (NOTES, PASSED, PAYEES, MESSAGES, ANSWERS)

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.store.migration_runner import migrate
+from tallystick.services.db.connections import open_database
 
 ACCOUNT, OTHER, ID = bytes(20), b"o" * 20, b"i" * 32
 

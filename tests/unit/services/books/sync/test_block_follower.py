@@ -12,7 +12,6 @@ from sqlalchemy import Connection, func, select
 from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.tables import GENERATIONS, RECORDS, define_generation_tables
 from tallystick.services.books.index.block_store.block_ranges import load_blocks_from
 from tallystick.services.books.index.projection.table_generations import initialize_books
@@ -21,6 +20,7 @@ from tallystick.services.books.sync.block_follower import BlockFollower
 from tallystick.services.books.sync.node_client import NodeRequestError
 from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.books.sync.progress import read_follower_progress
+from tallystick.services.db.connections import Database
 from tests.books.ledgers import ALDER, FakeLedger, build_random_ledger, make_test_genesis
 from tests.books.runs import build_range_response
 

@@ -9,7 +9,6 @@ from sqlalchemy import Connection, select
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.index.account_proofs import (
     ACCOUNT_PROOFS,
     PROOF_INTERVAL_MS,
@@ -17,6 +16,7 @@ from tallystick.services.books.index.account_proofs import (
 )
 from tallystick.services.books.sync.node_client import NodeRequestError
 from tallystick.services.books.sync.proof_collector import ProofCollector
+from tallystick.services.db.connections import Database
 from tests.books.ledgers import build_everyday_scenario, load_books
 
 

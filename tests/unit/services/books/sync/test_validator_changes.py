@@ -10,7 +10,6 @@ from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.node.core.replica import Replica
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.index.block_store.block_ranges import (
     load_blocks_from,
@@ -21,6 +20,7 @@ from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.index.certified_block import VerifiedRange
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.db.connections import Database
 from tests.books.runs import iter_encoded_ranges
 from tests.unit.node.core.test_epoch_change import EpochNetwork, settle_transaction
 

@@ -21,11 +21,11 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.people.erasure import erase_subject
 from tallystick.services.books.queries import index_scan
 from tallystick.services.fraud.payment_source import fetch_payments_after
-from tallystick.services.iso.interbank.personal_records import PASSED_RECORDS
-from tallystick.services.iso.interbank.tables import PASSED
-from tallystick.services.iso.message_index import MessageIndexer, has_stale_tokens
-from tallystick.services.iso.personal_records import GATEWAY_RECORDS
-from tallystick.services.iso.tables import MESSAGES
+from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
+from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.message_index import MessageIndexer, has_stale_tokens
+from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
+from tallystick.services.iso.store.tables import MESSAGES
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.wallet.history.entries import Entry, line_to_entry

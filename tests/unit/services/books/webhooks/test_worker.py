@@ -10,7 +10,6 @@ from aiohttp import web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.database.visibility import Viewer
@@ -22,6 +21,7 @@ from tallystick.services.books.webhooks.delivery import (
 )
 from tallystick.services.books.webhooks.signatures import build_signature_headers
 from tallystick.services.books.webhooks.worker import Event, WebhookWorker
+from tallystick.services.db.connections import open_database
 
 BANK = Viewer("token:bank-a", participant=2)
 

@@ -12,9 +12,9 @@ from tallystick.services.books.compliance.alerts.store import decrypt_alert_deta
 from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.books.compliance.screening.hits import BlockedPayment, clear_hit
 from tallystick.services.books.compliance.screening.tables import BLOCKED
-from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.db.connections import Database
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list

@@ -28,7 +28,7 @@ from tallystick.network.wire.transactions.controls import (
 from tallystick.network.wire.transactions.envelope import NO_ACCOUNT
 from tallystick.network.wire.transactions.instructions import Leg
 from tallystick.services.books.compliance.screening.hits import confirm_hit
-from tallystick.services.books.database.connections import open_database
+from tallystick.services.db.connections import open_database
 from tallystick.services.fraud import score_requests
 from tallystick.services.fraud.attestations import SCORE_VALIDITY_MS, ScoreAttester
 from tallystick.services.fraud.monitoring.monitor import FEATURE_VERSION, RuleMonitor

@@ -11,7 +11,7 @@ from tallystick.cli.fraud import screening as fraud_screening
 from tallystick.cli.operator_commands import fraud_app
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.compliance.cases.blocked_amount_queries import BlockedAmount
-from tallystick.services.books.database.connections import open_database
+from tallystick.services.db.connections import open_database
 from tests.books.ledgers import ALDER, FakeLedger
 from tests.unit.services.fraud.screening.screening_bank import screening_bank
 

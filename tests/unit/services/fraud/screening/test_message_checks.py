@@ -10,7 +10,7 @@ from tallystick.services.fraud.screening.embargoes import read_embargoes, replac
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.fraud.screening.free_text import PhraseFinder
 from tallystick.services.fraud.screening.list_import import remove_list
-from tallystick.services.iso.named_parties import extract_parties
+from tallystick.services.iso.screening.named_parties import extract_parties
 from tests.books.ledgers import ALDER
 from tests.unit.network.iso20022.samples import sample_document
 from tests.unit.services.fraud.screening.screening_bank import VARNIK

@@ -18,16 +18,16 @@ from tallystick.services.books.compliance.screening.requests import (
     outgoing_request_key,
 )
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, LISTS, REQUESTS
-from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.store.case_tables import ACCESS_LOG
 from tallystick.services.books.people.erasure import delete_records, erase_subject
+from tallystick.services.db.connections import open_database
 from tallystick.services.fraud.screening import rescreening
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list, remove_list
-from tallystick.services.iso.data_subjects import resolve_data_subjects
-from tallystick.services.iso.named_parties import extract_parties
-from tallystick.services.iso.screening import MessageScreening, MessageToScreen
+from tallystick.services.iso.messages.data_subjects import resolve_data_subjects
+from tallystick.services.iso.screening.named_parties import extract_parties
+from tallystick.services.iso.screening.screener import MessageScreening, MessageToScreen
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger

@@ -1,0 +1,237 @@
+"""Implements the commands `tallystick iso descriptor`, `iso trust` and `iso prove`."""
+
+import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Protocol
+
+from msgspec import structs
+from sqlalchemy import Connection, inspect, select
+
+from tallystick.common.atomic_files import write_output
+from tallystick.common.clock import unix_ms
+from tallystick.common.key_source import KeySource
+from tallystick.network.iso20022.message_proof import proof_to_bytes
+from tallystick.network.proofs.payment_details import parse_id
+from tallystick.network.proofs.uetr_ids import ids_for_uetr
+from tallystick.network.transport.tls import spki_hash
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.config import load_config as load_books
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.iso.delivery.composition import open_descriptor_store
+from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
+from tallystick.services.iso.delivery.message_proofs import prove
+from tallystick.services.iso.identity import open_configured_signer
+from tallystick.services.iso.interbank.gateway_descriptor import (
+    CARD,
+    GatewayDescriptor,
+    check_url,
+    decode_descriptor,
+    descriptor_digest,
+    encode_descriptor,
+    find_descriptor_signers,
+    merge_descriptor_signatures,
+)
+from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_pair
+from tallystick.services.iso.store.interbank_tables import HUB_CARDS
+from tallystick.services.iso.store.store_setup import prepare_store
+from tallystick.services.personal_data.vault import open_vault
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.keys.external import ExternalSigner
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.network_file import NetworkFile
+
+FILE_BYTES_MAX: Final = 64 * 1024
+_UETR: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
+
+
+class Settings(Protocol):
+    """The gateway settings that these commands need."""
+
+    @property
+    def books(self) -> Path: ...
+    @property
+    def keystore(self) -> KeySource: ...
+    @property
+    def password(self) -> Path | None: ...
+    @property
+    def card(self) -> Path: ...
+    @property
+    def card_keys(self) -> Path: ...
+
+
+@dataclass(frozen=True, slots=True)
+class GatewayAdmin:
+    """Access to a gateway's files and its bank's database while one administration command runs."""
+
+    settings: Settings
+    config: BooksConfig
+    books: Books
+    cards: DescriptorStore
+
+    async def create_descriptor(
+        self,
+        address: str,
+        *,
+        new_keys: bool,
+        add_to: Path | None,
+        signer: LocalSigner | ExternalSigner | None = None,
+    ) -> tuple[GatewayDescriptor, Path, int]:
+        """Create or co-sign the gateway descriptor and write it to a file.
+
+        The gateway keeps using its current descriptor until the new one has enough signatures.
+        `signer` is a key of the root account, by default the gateway's own.
+
+        Returns:
+            The descriptor, the path of its file, and the number of signatures that are still
+            missing.
+        """
+        signer = signer or open_configured_signer(self.settings.keystore, self.settings.password)
+        bank = await self._find_bank_by_key(signer.key)
+        if add_to is None:
+            descriptor = self._build_descriptor(bank, address, new_keys=new_keys)
+        else:
+            descriptor = decode_descriptor(_read_descriptor_file(add_to))
+            if descriptor.bank != bank:
+                raise Refused(
+                    RejectReason.BAD_FIELD,
+                    f"{add_to} is the gateway descriptor of bank {descriptor.bank}, but this key "
+                    f"belongs to bank {bank}",
+                )
+        digest = descriptor_digest(self.cards.digester, descriptor)
+        signed = structs.replace(descriptor, signatures=(signer.sign(digest),))
+        descriptor = merge_descriptor_signatures(descriptor, signed)
+        keys, threshold = await self.cards.roots.fetch_root_keys(bank)
+        signers = find_descriptor_signers(descriptor, self.cards.digester, keys)
+        missing_signatures = max(0, threshold - len(signers))
+        file = self.settings.card
+        unfinished_file = file.with_name(f"{file.stem}-unfinished{file.suffix}")
+        output_file = unfinished_file if missing_signatures else file
+        write_output(output_file, encode_descriptor(descriptor))
+        if not missing_signatures:
+            unfinished_file.unlink(missing_ok=True)
+        return descriptor, output_file, missing_signatures
+
+    async def trust_descriptor(self, file: Path) -> tuple[GatewayDescriptor, str]:
+        """Trust another bank's gateway descriptor and its address, and return it with the bank's
+        name.
+        """
+        card = decode_descriptor(_read_descriptor_file(file))
+        await self._prepare_store()
+        await self.cards.trust(card)
+        return card, (await self.cards.roots.list_banks()).name_of(card.bank)
+
+    async def known(self) -> list[tuple[GatewayDescriptor, str]]:
+        """Return the stored gateway descriptors of other banks, each with the bank's name."""
+        await self._prepare_store()
+        cards = await self.books.database.read(_read_all_descriptors)
+        banks = await self.books.load_banks()
+        return [(card, banks.name_of(card.bank)) for card in cards]
+
+    async def write_message_proof(self, payment: str, output_path: Path) -> None:
+        """Write a file with which a third party can verify which ISO 20022 message a settled
+        payment was for.
+        """
+        await self._prepare_store()
+        vault = open_vault(self.config, self.settings.books)
+        try:
+            proof = await self.books.run_query(prove, vault, _parse_payment_ids(payment))
+        finally:
+            vault.close()
+        write_output(output_path, proof_to_bytes(proof), private=True)
+
+    async def _prepare_store(self) -> None:
+        """Create the tables if neither the gateway nor the books service has run yet."""
+        if await self.books.database.write(
+            lambda connection: inspect(connection).has_table(HUB_CARDS.name)
+        ):
+            return
+        vault = open_vault(self.config, self.settings.books)
+        try:
+            await self.books.database.write_durably(prepare_store, vault, self.books.genesis)
+        finally:
+            vault.close()
+
+    def _build_descriptor(self, bank: int, address: str, *, new_keys: bool) -> GatewayDescriptor:
+        """Return a new, unsigned gateway descriptor."""
+        settings = self.settings
+        now_ms = unix_ms()
+        if not address:
+            if not settings.card.exists():
+                message = (
+                    "--address is required: the URL at which other banks reach this gateway, such "
+                    "as https://iso.bank.example:7691"
+                )
+                raise Refused(RejectReason.BAD_FIELD, message)
+            address = decode_descriptor(_read_descriptor_file(settings.card)).url
+        check_url(address)
+        if new_keys or not settings.card_keys.exists():
+            add_key_pair(settings.card_keys, now_ms)
+        sealing_key, signing_key = GatewayKeys.load(settings.card_keys).newest
+        tls_key_hash = spki_hash(self.config.tls_certificate.read_bytes())
+        chain = self.cards.digester.domain.chain
+        return GatewayDescriptor(
+            "tallystick/hub-card",
+            1,
+            chain,
+            bank,
+            now_ms,
+            address,
+            tls_key_hash,
+            sealing_key,
+            signing_key,
+        )
+
+    async def _find_bank_by_key(self, key: bytes) -> int:
+        """Return the bank whose root account currently has this key."""
+        banks = sorted(await self.cards.roots.list_banks(), key=lambda bank: key not in bank.keys)
+        for bank in banks:
+            if key in (await self.cards.roots.fetch_root_keys(bank.id)).keys:
+                return int(bank.id)
+        raise Refused(
+            RejectReason.WRONG_KEYS,
+            f"{key.hex()} is not a current key of any bank's root account; a gateway descriptor "
+            "must be signed with such a key, which --root-key selects",
+        )
+
+
+@asynccontextmanager
+async def open_gateway_admin(settings: Settings) -> AsyncIterator[GatewayAdmin]:
+    """Open a gateway's files and store, raising `OperationalError` if its configuration is
+    invalid.
+    """
+    config = load_books(settings.books)
+    try:
+        genesis = NetworkFile.load(config.network).genesis
+    except WalletError as error:
+        raise OperationalError(str(error)) from None
+    database = open_books(config, settings.books)
+    try:
+        books = Books(database, genesis)
+        async with open_descriptor_store(config, books) as cards:
+            yield GatewayAdmin(settings, config, books, cards)
+    finally:
+        await database.close()
+
+
+def _parse_payment_ids(payment: str) -> list[bytes]:
+    """Convert a command-line argument, either a payment id or a UETR, to the ledger ids that it may
+    refer to. Several payments can share a UETR.
+    """
+    id_ = parse_id(payment)
+    return [*ids_for_uetr(payment)] if _UETR.fullmatch(payment) else [id_]
+
+
+def _read_descriptor_file(file: Path) -> bytes:
+    with file.open("rb") as stream:
+        return stream.read(FILE_BYTES_MAX)
+
+
+def _read_all_descriptors(connection: Connection) -> list[GatewayDescriptor]:
+    rows = connection.scalars(select(HUB_CARDS.c.card).order_by(HUB_CARDS.c.bank))
+    return [CARD.decode(card) for card in rows]

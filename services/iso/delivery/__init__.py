@@ -1,0 +1,1 @@
+"""Delivers responses and incoming payments to the payment hub, and messages to other banks."""

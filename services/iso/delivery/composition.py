@@ -1,0 +1,133 @@
+"""Assembles the components that exchange messages with other banks' gateways.
+
+async with open_interbank(files, books_config, books, vault, by, directory) as interbank:
+    await interbank.passing.hand_over(…)          # before a payment is ordered
+    app.router.add_post(PATH, interbank.taking.handle)
+    await interbank.arriving.run()                # until cancelled
+"""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import structlog
+
+from tallystick.network.iso20022.header_writer import RespondingBank
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.iso.delivery.account_check import Directory
+from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
+from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
+from tallystick.services.iso.delivery.handovers import TimeLimitedSender
+from tallystick.services.iso.delivery.inbound_delivery import (
+    InboundDelivery,
+    SettledInboundPayment,
+)
+from tallystick.services.iso.delivery.local_identity import LocalGateway
+from tallystick.services.iso.delivery.lost_messages import LostMessages
+from tallystick.services.iso.delivery.receiver import EnvelopeReceiver
+from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
+from tallystick.services.iso.delivery.sender import InterbankSender
+from tallystick.services.iso.screening.screener import MessageScreening
+from tallystick.services.iso.token_file import TokenFile
+from tallystick.services.personal_data.vault import Vault
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import WalletError
+
+log = structlog.get_logger("iso")
+
+
+@dataclass(frozen=True, slots=True)
+class GatewayFiles:
+    """Paths of the files that the gateway needs for interbank messaging."""
+
+    card: Path
+    """The gateway descriptor, as written by `tallystick iso descriptor`."""
+    keys: Path
+    """The private keys that belong to the descriptor."""
+    received: Path
+    """The output folder for the messages of settled incoming payments."""
+
+
+@dataclass(frozen=True, slots=True)
+class InterbankComponents:
+    """The components that send messages to other banks' gateways, and receive and deliver
+    theirs.
+    """
+
+    sender: TimeLimitedSender
+    receiver: EnvelopeReceiver
+    delivery: InboundDelivery
+    lost_messages: LostMessages
+
+
+@asynccontextmanager
+async def open_descriptor_store(
+    config: BooksConfig, books: Books
+) -> AsyncIterator[DescriptorStore]:
+    """Open the store of other banks' gateway descriptors.
+
+    Root keys are read from the ledger with the books service's token, which may read every account.
+    """
+    try:
+        wallet = Wallet(config.network, token=TokenFile(config.token))
+    except WalletError as error:
+        raise OperationalError(str(error)) from None
+    async with wallet:
+        yield DescriptorStore(books.database, wallet.digester, LedgerRootKeys(wallet))
+
+
+@asynccontextmanager
+async def open_interbank(
+    files: GatewayFiles,
+    config: BooksConfig,
+    books: Books,
+    vault: Vault,
+    writer: RespondingBank,
+    directory: Directory,
+    screening: MessageScreening | None = None,
+) -> AsyncIterator[InterbankComponents]:
+    """Create the components that exchange messages with other banks' gateways, and close them on
+    exit.
+
+    `writer` identifies this bank in the messages.
+
+    Raises:
+        OperationalError: The gateway descriptor or its keys are missing.
+    """
+    local_gateway = LocalGateway(files.card, files.keys)
+    async with open_descriptor_store(config, books) as descriptors:
+        sender = InterbankSender(local_gateway, descriptors, books.database, vault)
+        delivery = InboundDelivery(
+            books,
+            vault,
+            AtomicFolder(files.received),
+            writer,
+            _log_disputed_payment,
+            screening=screening,
+        )
+        receiver = EnvelopeReceiver(
+            local_gateway, descriptors, books, vault, directory, sender, on_stored=delivery.wake
+        )
+        handovers = TimeLimitedSender(sender)
+        lost_messages = LostMessages(books, sender, local_gateway.card.bank)
+        try:
+            yield InterbankComponents(handovers, receiver, delivery, lost_messages)
+        finally:
+            await handovers.close()
+            await sender.close()
+
+
+def _log_disputed_payment(settled: SettledInboundPayment) -> None:
+    """Log a settled payment that differs from its message. An operator must contact the other
+    bank.
+    """
+    log.error(
+        "payment does not match its message; the message is withheld",
+        place=str(settled.place),
+        payment=settled.id.hex(),
+        payer=settled.payer.hex(),
+        message_from_bank=settled.row.key.bank,
+    )

@@ -1,0 +1,128 @@
+"""Stores the newest gateway descriptor of each other bank, and the address approved for it.
+
+A gateway includes its descriptor in every request, so new keys are picked up automatically. A new
+address must be approved by an operator (`tallystick iso trust`) before anything is sent to it.
+Otherwise any bank could make this gateway connect to an arbitrary host.
+"""
+
+from collections.abc import Callable
+from datetime import UTC, datetime
+
+from sqlalchemy import Connection, delete, insert, select
+
+from tallystick.common.clock import unix_ms
+from tallystick.network.wire.eip712 import Digester
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.delivery.root_keys import RootKeySource
+from tallystick.services.iso.interbank.gateway_descriptor import (
+    CARD,
+    GatewayDescriptor,
+    verify_descriptor,
+)
+from tallystick.services.iso.store.interbank_tables import HUB_CARDS
+
+
+class DescriptorStore:
+    """Verifies and stores the gateway descriptors of other banks."""
+
+    def __init__(
+        self,
+        database: Database,
+        digester: Digester,
+        roots: RootKeySource,
+        clock_ms: Callable[[], int] = unix_ms,
+    ) -> None:
+        self._database = database
+        self.digester = digester
+        self.roots = roots
+        self._clock_ms = clock_ms
+        self._newest: dict[int, int] = {}
+        """Creation time of the newest descriptor that this process has seen, by bank."""
+
+    async def check(self, card: GatewayDescriptor) -> None:
+        """Raise `Refused` unless a descriptor is signed by the current keys of its bank's root
+        account.
+        """
+        keys, threshold = await self.roots.fetch_root_keys(card.bank)
+        verify_descriptor(card, self.digester, keys, threshold, self._clock_ms())
+
+    async def trust(self, card: GatewayDescriptor) -> None:
+        """Store a descriptor that an operator has supplied, and approve its address.
+
+        Raises:
+            Refused: The descriptor is invalid or older than the stored one.
+        """
+        await self.check(card)
+        await self._database.write_durably(_store_descriptor, card, True)
+
+    async def store_received(self, card: GatewayDescriptor) -> None:
+        """Store a descriptor that was received from another gateway, without approving its address.
+
+        Raises:
+            Refused: The descriptor is invalid or older than the stored one.
+        """
+        await self.check(card)
+        if self._newest.get(card.bank) != card.made_ms:
+            await self._database.write_durably(_store_descriptor, card, False)
+            self._newest[card.bank] = card.made_ms
+
+    async def get_approved_descriptor(self, bank: int) -> GatewayDescriptor:
+        """Return the descriptor to use for connecting to a bank's gateway.
+
+        Raises:
+            Refused: NOT_FOUND if there is no descriptor or its address has not been approved.
+        """
+        stored = await self._database.read(_read_descriptor, bank)
+        if stored is None:
+            raise Refused(
+                RejectReason.NOT_FOUND,
+                f"the gateway of bank {bank} is unknown; get its descriptor and run "
+                "`tallystick iso trust FILE`",
+            )
+        card, approved_url = stored
+        if card.url != approved_url:
+            raise Refused(
+                RejectReason.NOT_FOUND,
+                f"the gateway of bank {bank} announced the unapproved address {card.url}; "
+                "confirm it with that bank, then run `tallystick iso trust FILE`",
+            )
+        await self.check(card)
+        return card
+
+
+def _read_descriptor(connection: Connection, bank: int) -> tuple[GatewayDescriptor, str] | None:
+    row = connection.execute(
+        select(HUB_CARDS.c.card, HUB_CARDS.c.url).where(HUB_CARDS.c.bank == bank)
+    ).one_or_none()
+    return None if row is None else (CARD.decode(row.card), row.url)
+
+
+def _store_descriptor(connection: Connection, card: GatewayDescriptor, approve_url: bool) -> None:
+    """Store a descriptor, replacing the bank's older one."""
+    existing = _read_descriptor(connection, card.bank)
+    url = card.url if approve_url else ""
+    if existing is not None:
+        stored, stored_url = existing
+        if stored.made_ms > card.made_ms:
+            created = datetime.fromtimestamp(stored.made_ms / 1000, UTC).strftime(
+                "%Y-%m-%d %H:%M:%SZ"
+            )
+            raise Refused(
+                RejectReason.BAD_KEY,
+                f"this gateway descriptor is outdated: bank {card.bank} created a newer one at "
+                f"{created}",
+            )
+        if stored.made_ms == card.made_ms and stored.fingerprint != card.fingerprint:
+            raise Refused(
+                RejectReason.BAD_KEY,
+                f"bank {card.bank} has a different gateway descriptor with the same creation "
+                "time; ask it for a new one",
+            )
+        if stored == card and (not approve_url or stored_url == url):
+            return
+        url = url or stored_url
+    connection.execute(delete(HUB_CARDS).where(HUB_CARDS.c.bank == card.bank))
+    row = {"bank": card.bank, "made_ms": card.made_ms, "card": CARD.encode(card), "url": url}
+    connection.execute(insert(HUB_CARDS), row)

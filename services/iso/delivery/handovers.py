@@ -1,0 +1,135 @@
+"""Limits how long payments wait for another bank's gateway.
+
+A call that takes too long continues in the background, and a later attempt collects its results.
+Until it ends, no further call goes to that bank. A gateway that hangs therefore delays only the
+messages that are addressed to it.
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final, Generic, TypeVar
+
+from tallystick.services.iso.delivery.sender import (
+    RETRYABLE,
+    DeliveryFailure,
+    InterbankSender,
+    OutboundNotice,
+    OutboundPayment,
+)
+
+WAIT_S: Final = 2.0
+"""How long the caller waits for a call, plus `WAIT_PER_MESSAGE_S` for each message in it."""
+WAIT_PER_MESSAGE_S: Final = 0.01
+RESULT_TTL_S: Final = 180.0
+"""How long after the start of a background call its results may be used."""
+
+_NO_RESPONSE_YET: Final = DeliveryFailure(RETRYABLE, "its gateway has not responded yet")
+
+M = TypeVar("M")
+R = TypeVar("R")
+
+
+class TimeLimitedSender:
+    """Wraps `InterbankSender` so that a slow gateway cannot block the caller. Call `close` when
+    done.
+    """
+
+    def __init__(self, sender: InterbankSender, wait_s: float = WAIT_S) -> None:
+        self._sender = sender
+        self._payments = _BackgroundCalls[OutboundPayment, bytes](
+            wait_s, lambda payment: (payment.payment, payment.payee)
+        )
+        self._notices = _BackgroundCalls[OutboundNotice, None](
+            wait_s, lambda notice: (notice.notice, notice.about)
+        )
+
+    async def hand_over(
+        self, bank: int, payments: Sequence[OutboundPayment]
+    ) -> list[bytes | DeliveryFailure]:
+        """Send payment messages to another bank's gateway, but stop waiting if that gateway is
+        slow.
+
+        The results are as in `InterbankSender.hand_over`.
+        """
+        # A later attempt signs a later deadline, and the receiver must still keep the message then.
+        extended = [
+            replace(payment, until_ms=payment.until_ms + int(RESULT_TTL_S * 1_000))
+            for payment in payments
+        ]
+        return await self._payments.run(bank, extended, partial(self._sender.hand_over, bank))
+
+    async def tell(
+        self, bank: int, notices: Sequence[OutboundNotice]
+    ) -> list[DeliveryFailure | None]:
+        """Send messages about settled payments, such as recalls, to another bank's gateway, but
+        stop waiting if that gateway is slow.
+
+        The results are as in `InterbankSender.tell`.
+        """
+        return await self._notices.run(bank, notices, partial(self._sender.tell, bank))
+
+    async def close(self) -> None:
+        """Cancel the calls that are still running."""
+        tasks = self._payments.running | self._notices.running
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+class _BackgroundCalls(Generic[M, R]):
+    """Tracks requests to other banks' gateways for one kind of message, including slow requests
+    that continue in the background.
+
+    `M` is the message type. The result of each message is an `R` or a `DeliveryFailure`.
+    """
+
+    def __init__(self, wait_s: float, get_key: Callable[[M], Hashable]) -> None:
+        self._wait_s = wait_s
+        self._get_key = get_key
+        self.running: set[asyncio.Future[list[R | DeliveryFailure]]] = set()
+        self._overdue: dict[asyncio.Future[list[R | DeliveryFailure]], int] = {}
+        """The bank of each call that continues in the background."""
+        self._results: dict[Hashable, tuple[float, R | DeliveryFailure]] = {}
+        """Results of background calls by message, each with the time when it expires."""
+
+    async def run(
+        self,
+        bank: int,
+        messages: Sequence[M],
+        call: Callable[[Sequence[M]], Awaitable[list[R | DeliveryFailure]]],
+    ) -> list[R | DeliveryFailure]:
+        """Send messages to a bank, wait for a limited time, and return a result for each message in
+        order. A message that is still unanswered gets a temporary failure.
+        """
+        now_s = time.monotonic()
+        self._results = {key: entry for key, entry in self._results.items() if entry[0] > now_s}
+        keys = [(bank, self._get_key(message)) for message in messages]
+        results = {key: self._results.pop(key)[1] for key in keys if key in self._results}
+        unsent = {key: item for key, item in zip(keys, messages, strict=True) if key not in results}
+        if unsent and bank not in self._overdue.values():
+            task = asyncio.ensure_future(call(list(unsent.values())))
+            self.running.add(task)
+            task.add_done_callback(self.running.discard)
+            await asyncio.wait([task], timeout=self._wait_s + WAIT_PER_MESSAGE_S * len(unsent))
+            if task.done():
+                results |= zip(unsent, task.result(), strict=True)
+            else:
+                self._overdue[task] = bank
+                task.add_done_callback(
+                    partial(self._store_late_results, list(unsent), now_s + RESULT_TTL_S)
+                )
+        return [results.get(key, _NO_RESPONSE_YET) for key in keys]
+
+    def _store_late_results(
+        self,
+        keys: Sequence[Hashable],
+        expires_s: float,
+        task: asyncio.Future[list[R | DeliveryFailure]],
+    ) -> None:
+        del self._overdue[task]
+        if not task.cancelled():
+            for key, result in zip(keys, task.result(), strict=True):
+                self._results[key] = expires_s, result

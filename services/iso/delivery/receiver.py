@@ -1,0 +1,351 @@
+"""Receives messages from other banks' gateways, stores them and signs an acknowledgement for each.
+
+A message is acknowledged only after it is stored durably. A repeated message gets the same
+acknowledgement. A different message for the same payment is rejected, and the first one is kept.
+`sender` is the other side, and `inbound_delivery` takes over when the payment settles.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from aiohttp import web
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import structs
+from sqlalchemy import Connection
+
+from tallystick.common.clock import unix_ms
+from tallystick.network.iso20022.message_commitment import message_root
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import OperationalError, Refused, fail_invariant
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.http.error_responses import problem
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.iso.delivery.account_check import Directory, find_account_mismatches
+from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
+from tallystick.services.iso.delivery.local_identity import LocalGateway
+from tallystick.services.iso.delivery.sender import InterbankSender
+from tallystick.services.iso.interbank import bounds
+from tallystick.services.iso.interbank.envelope import (
+    ANSWER,
+    ENVELOPE,
+    RESEND_REQUEST,
+    AcceptedMessage,
+    AnnouncedPayment,
+    Batch,
+    EnvelopeResponse,
+    Notice,
+    RejectedMessage,
+    sign_acknowledgement,
+    verify_and_decrypt_envelope,
+)
+from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+from tallystick.services.iso.interbank.message_validation import (
+    build_rejection,
+    validate_announced_payment,
+    validate_notice,
+)
+from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
+from tallystick.services.iso.store.original_payments import read_original_subjects
+from tallystick.services.personal_data.vault import Vault
+
+CONCURRENT_ENVELOPES_MAX: Final = 4
+"""Maximum number of envelopes processed concurrently. Others wait."""
+CONCURRENT_READS_MAX: Final = 32
+"""Maximum number of envelopes read concurrently. The sender is unknown until one is complete."""
+READ_TIMEOUT_S: Final = 15.0
+"""Timeout for reading one envelope."""
+TOO_LARGE: Final = f"the envelope exceeds the limit of {bounds.ENVELOPE_BYTES_MAX} bytes"
+BACKLOG_FULL: Final = (
+    "too many messages from the sending bank are still waiting for their payments; retry later"
+)
+CONFLICTING_MESSAGE: Final = "a different message was already accepted for this payment"
+
+ValidatedMessage = tuple[AnnouncedPayment | Notice, Message]
+"""A received message and its parsed form."""
+
+
+class EnvelopeReceiver:
+    """Receives envelopes from other banks' gateways. `handle` serves `POST` at
+    `peer_client.PATH`.
+    """
+
+    def __init__(
+        self,
+        local: LocalGateway,
+        descriptors: DescriptorStore,
+        books: Books,
+        vault: Vault,
+        directory: Directory,
+        sender: InterbankSender,
+        clock_ms: Callable[[], int] = unix_ms,
+        on_stored: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._on_stored = on_stored
+        self._own = local
+        self._descriptors = descriptors
+        self._books = books
+        self._vault = vault
+        self._directory = directory
+        self._sender = sender
+        self._clock_ms = clock_ms
+        self._exponents = {asset.code: asset.exponent for asset in books.genesis.assets}
+        self._read_slots = asyncio.Semaphore(CONCURRENT_READS_MAX)
+        self._processing_slots = asyncio.Semaphore(CONCURRENT_ENVELOPES_MAX)
+
+    async def handle(self, request: web.Request) -> web.Response:
+        """Handle an HTTP request that carries encrypted messages from another bank's gateway, and
+        respond with an acknowledgement or rejection for each.
+        """
+        try:
+            if (request.content_length or 0) > bounds.ENVELOPE_BYTES_MAX:
+                raise Refused(RejectReason.OVERSIZED, TOO_LARGE)
+            async with self._read_slots, asyncio.timeout(READ_TIMEOUT_S):
+                body = await _read_body(request)
+            async with self._processing_slots:
+                response_body = await self.process_envelope(body)
+        except TimeoutError:
+            return problem(
+                RejectReason.NOT_READY,
+                f"the envelope was not received within {READ_TIMEOUT_S:.0f} seconds",
+            )
+        except Refused as rejection:
+            return problem(rejection.reason, rejection.detail)
+        except OperationalError as error:
+            return problem(RejectReason.NOT_READY, str(error))
+        return web.Response(body=response_body, content_type="application/octet-stream")
+
+    async def process_envelope(self, body: bytes) -> bytes:
+        """Validate an envelope, store the accepted messages durably, and return the encoded
+        response.
+
+        Raises:
+            Refused: The envelope is addressed to another bank, was not created by the gateway that
+                it names, or carries an outdated descriptor.
+        """
+        envelope = await asyncio.to_thread(ENVELOPE.decode, body)
+        own_descriptor = self._own.card
+        if envelope.to != own_descriptor.bank:
+            raise Refused(
+                RejectReason.BAD_FIELD,
+                f"the envelope is addressed to bank {envelope.to}, but this is the gateway of "
+                f"bank {own_descriptor.bank}",
+            )
+        await self._descriptors.store_received(envelope.card)
+        batch = await asyncio.to_thread(
+            verify_and_decrypt_envelope, envelope, self._own.decryption_keys
+        )
+        valid, rejections = await asyncio.to_thread(self._validate_batch, batch)
+        sender = envelope.card
+        payments = [(item, parsed) for item, parsed in valid if isinstance(item, AnnouncedPayment)]
+        rejections |= await self._books.run_query(
+            find_account_mismatches, sender.bank, own_descriptor.bank, payments, self._directory
+        )
+        notices = [item for item, _ in valid if isinstance(item, Notice)]
+        rejections |= await self._books.database.read(
+            _reject_unsettled_notices, sender.bank, notices
+        )
+        if await self._books.database.read(interbank_store.is_backlog_full, sender.bank):
+            rejections = {
+                _get_message_id(item): build_rejection(_get_message_id(item), "", BACKLOG_FULL)
+                for item, _ in valid
+            } | rejections
+        accepted, conflicts = await self._store_messages(
+            sender,
+            own_descriptor,
+            [(item, parsed) for item, parsed in valid if _get_message_id(item) not in rejections],
+        )
+        rejections |= conflicts | await self._resend_messages(sender.bank, batch)
+        newer_descriptor = (
+            own_descriptor if envelope.sealing_key != own_descriptor.sealing_key else None
+        )
+        return ANSWER.encode(
+            EnvelopeResponse(1, tuple(accepted), tuple(rejections.values()), newer_descriptor)
+        )
+
+    async def _resend_messages(self, bank: int, batch: Batch) -> dict[bytes, RejectedMessage]:
+        """Send the lost messages that a bank asks for, and return the replies to its requests."""
+        requests = [notice for notice in batch.notices if notice.name == RESEND_REQUEST]
+        if not requests:
+            return {}
+        ids = [request.about for request in requests]
+        replies = await self._sender.resend(bank, ids, self._clock_ms())
+        return {
+            request.notice: build_rejection(request.notice, reply.code, reply.message)
+            for request, reply in zip(requests, replies, strict=True)
+        }
+
+    def _validate_batch(
+        self, batch: Batch
+    ) -> tuple[list[ValidatedMessage], dict[bytes, RejectedMessage]]:
+        """Validate each message of a batch, and return the valid ones and the rejections."""
+        valid: list[ValidatedMessage] = []
+        rejections = {}
+        now_ms = self._clock_ms()
+        notices = [notice for notice in batch.notices if notice.name != RESEND_REQUEST]
+        messages: tuple[AnnouncedPayment | Notice, ...] = (*batch.payments, *notices)
+        for item in messages:
+            if isinstance(item, AnnouncedPayment):
+                message, rejection = validate_announced_payment(item, self._exponents, now_ms)
+            else:
+                message, rejection = validate_notice(item)
+            if rejection is not None:
+                rejections[_get_message_id(item)] = rejection
+            elif message is not None:
+                valid.append((item, message))
+        return valid, rejections
+
+    async def _store_messages(
+        self,
+        sender: GatewayDescriptor,
+        own_descriptor: GatewayDescriptor,
+        valid: Sequence[ValidatedMessage],
+    ) -> tuple[list[AcceptedMessage], dict[bytes, RejectedMessage]]:
+        """Store messages durably, and return their acknowledgements and any rejections.
+
+        A repeated message keeps its original acknowledgement. A different message with the same id
+        is rejected.
+        """
+        if not valid:
+            return [], {}
+        now_ms = self._clock_ms()
+        signing_key = self._own.signing_key
+        new_messages = [
+            _build_new_message(sender, own_descriptor, item, message, now_ms, signing_key)
+            for item, message in valid
+        ]
+        originals = await read_original_subjects(
+            self._books.database, (item.content for item in new_messages)
+        )
+        rows = await asyncio.to_thread(
+            interbank_store.encrypt_messages, self._vault, new_messages, originals
+        )
+        stored_rows = await self._books.database.write_durably(_insert_messages, rows)
+        self._on_stored()
+        earlier_rows = [
+            stored_rows[row.key] for row in rows if stored_rows[row.key].sealed != row.sealed
+        ]
+        earlier_messages = await asyncio.to_thread(self._decrypt_rows, earlier_rows)
+        accepted: list[AcceptedMessage] = []
+        rejections: dict[bytes, RejectedMessage] = {}
+        for item in new_messages:
+            message_id = item.key.id
+            row = stored_rows[item.key]
+            message = earlier_messages.get(item.key, item.message)
+            if message is None or not _is_same_message(message, item.message):
+                rejections[message_id] = build_rejection(message_id, "AM05", CONFLICTING_MESSAGE)
+                continue
+            acknowledgement = row.word
+            # re-sign the acknowledgement with the current key
+            if acknowledgement.signing_key != own_descriptor.signing_key:
+                acknowledgement = sign_acknowledgement(
+                    sender,
+                    own_descriptor,
+                    message_id,
+                    row.root,
+                    acknowledgement.taken_ms,
+                    signing_key,
+                )
+            accepted.append(
+                AcceptedMessage(message_id, row.root, _get_salt(message), acknowledgement)  # type: ignore[arg-type]
+            )
+        return accepted, rejections
+
+    def _decrypt_rows(self, rows: Sequence[Row]) -> dict[Key, AnnouncedPayment | Notice | None]:
+        """Decrypt stored messages. A value is None if one of its data subjects has been erased."""
+        return dict(
+            zip(
+                (row.key for row in rows),
+                interbank_store.decrypt_messages(self._vault, rows),
+                strict=True,
+            )
+        )
+
+
+def _insert_messages(connection: Connection, rows: Sequence[Row]) -> dict[Key, Row]:
+    """Insert the received messages that are not stored yet, and return the stored row of every
+    message.
+
+    Existing rows take on the later deadline, because their payments may be submitted again.
+    """
+    earlier_rows = interbank_store.insert_rows(connection, rows)
+    interbank_store.extend_deadlines(connection, [row for row in rows if row.key in earlier_rows])
+    return {row.key: row for row in rows} | earlier_rows
+
+
+def _reject_unsettled_notices(
+    connection: Connection, sender: int, notices: Sequence[Notice]
+) -> dict[bytes, RejectedMessage]:
+    """Reject notices about payments that have not settled between the two banks.
+
+    A recall refers to a payment from the sender, and its response (camt.029) to a payment to it.
+    """
+    payment_keys = [
+        Key(Side.GIVEN if notice.name.startswith("camt.029") else Side.GOT, sender, notice.about)
+        for notice in notices
+    ]
+    stored_rows = interbank_store.fetch_rows(connection, payment_keys)
+    rejections = {}
+    for notice, key in zip(notices, payment_keys, strict=True):
+        row = stored_rows.get(key)
+        if row is None or row.root == ZERO:
+            rejections[bytes(notice.notice)] = build_rejection(
+                notice.notice, "NOOR", "no such payment was exchanged between the two banks"
+            )
+        elif row.state is not State.ENDED:
+            rejections[bytes(notice.notice)] = build_rejection(
+                notice.notice, "", "the original payment has not settled yet"
+            )
+    return rejections
+
+
+def _build_new_message(
+    sender: GatewayDescriptor,
+    own_descriptor: GatewayDescriptor,
+    message: AnnouncedPayment | Notice,
+    parsed: Message,
+    now_ms: int,
+    signing_key: Ed25519PrivateKey,
+) -> NewMessage:
+    """Build the record and the signed acknowledgement for a newly received message."""
+    message_id = _get_message_id(message)
+    root = ZERO
+    until_ms = now_ms
+    if isinstance(message, AnnouncedPayment):
+        root = message_root(message.salt, parsed.content_hash)
+        until_ms = message.until_ms
+    if parsed.content is None:
+        fail_invariant("an invalid message passed validation", name=parsed.name)
+    acknowledgement = sign_acknowledgement(
+        sender, own_descriptor, message_id, root, now_ms, signing_key
+    )
+    key = Key(Side.GOT, sender.bank, message_id)
+    return NewMessage(key, root, parsed.content, message, acknowledgement, until_ms, State.WAITS)
+
+
+def _is_same_message(first: AnnouncedPayment | Notice, second: AnnouncedPayment | Notice) -> bool:
+    """Return whether two messages are equal, ignoring a payment's salt, deadline and header."""
+    if isinstance(first, AnnouncedPayment) and isinstance(second, AnnouncedPayment):
+        second = structs.replace(second, salt=first.salt, until_ms=first.until_ms, head=first.head)
+    return first == second
+
+
+def _get_message_id(message: AnnouncedPayment | Notice) -> bytes:
+    return message.payment if isinstance(message, AnnouncedPayment) else message.notice
+
+
+def _get_salt(message: AnnouncedPayment | Notice) -> bytes:
+    return message.salt if isinstance(message, AnnouncedPayment) else ZERO
+
+
+async def _read_body(request: web.Request) -> bytes:
+    """Read the request body, raising `Refused` as soon as it exceeds the envelope size limit."""
+    chunks, size = [], 0
+    async for chunk in request.content.iter_chunked(256 * 1024):
+        size += len(chunk)
+        if size > bounds.ENVELOPE_BYTES_MAX:
+            raise Refused(RejectReason.OVERSIZED, TOO_LARGE)
+        chunks.append(chunk)
+    return b"".join(chunks)

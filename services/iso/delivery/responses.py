@@ -1,0 +1,406 @@
+"""Creates response messages, stores them, and publishes each exactly once in the output folder.
+
+Files are staged first, then recorded in the transaction that completes their messages, and then
+moved into the folder. After a crash, a response has either not been recorded and is created again,
+or is published by the next process.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from tallystick.network.iso20022 import status_writer
+from tallystick.network.iso20022.header_writer import RespondingBank
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.versions import PAIN_001_2009
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
+from tallystick.services.iso.messages.file_rejection import (
+    INVALID_FILE,
+    NOT_ACCEPTED_REASON,
+    FileRejection,
+)
+from tallystick.services.iso.messages.message_ids import response_message_id
+from tallystick.services.iso.messages.payment_status import PENDING, Verdict
+from tallystick.services.iso.metrics import GatewayMetrics
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.call_batcher import make_batched_lookup
+from tallystick.services.iso.store.stored_messages import ANSWER_PURPOSE, split_subject_ids
+from tallystick.services.personal_data.vault import Vault
+
+StatusUpdate = tuple[message_store.MessageRow, Message, Verdict]
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """A response message that has not been stored yet."""
+
+    row: message_store.MessageRow
+    status: str
+    number: str
+    content: bytes
+
+
+class GatewayResponses:
+    """Stores, publishes and looks up the gateway's responses."""
+
+    def __init__(
+        self,
+        database: Database,
+        vault: Vault,
+        writer: RespondingBank,
+        folder: AtomicFolder | None,
+        metrics: GatewayMetrics,
+        now_ms: Callable[[], int],
+        pain_002: bool = False,
+    ) -> None:
+        """Set up the responses of one gateway.
+
+        Args:
+            folder: Where responses are published, or None if they are only served on request.
+            pain_002: Answer pain.001.001.09 with pain.002. Version 03 always gets pain.002.
+        """
+        self._use_pain_002 = pain_002
+        self._database = database
+        self._vault = vault
+        self._writer = writer
+        self._folder = folder
+        self._metrics = metrics
+        self._now_ms = now_ms
+        self._waiters: dict[int, list[asyncio.Future[list[bytes]]]] = {}
+        """The requests that wait for a message's final responses, by its number."""
+        self._has_unpublished = False
+        """True if an error may have left stored responses unpublished."""
+        self._publishing = asyncio.Lock()
+        """Keeps an interim response that has been read from appearing after the final one."""
+        # Under overload, hundreds of requests stop waiting and read the store together.
+        self._look_up_open = make_batched_lookup(
+            self._read_open_rows, message_store.KEYS_PER_QUERY_MAX
+        )
+        self._look_up_responses = make_batched_lookup(
+            self.load_responses, message_store.KEYS_PER_QUERY_MAX
+        )
+
+    async def begin(self) -> None:
+        """Recover the output folder at startup: publish the response files that the database has
+        recorded, and delete any other files in the staging folder.
+        """
+        staged_ids = await self._publish_staged()
+        if self._folder is not None:
+            await asyncio.to_thread(
+                self._folder.discard_all_but, set(map(response_file_name, staged_ids))
+            )
+
+    async def catch_up(self) -> None:
+        """Publish the stored responses that a disk or database error has left unpublished."""
+        if self._has_unpublished:
+            self._has_unpublished = False
+            with self._flag_backlog_on_error():
+                await self._publish_staged()
+
+    async def _publish_staged(self) -> list[str]:
+        """Publish all responses that may not have been published yet, and return their ids."""
+        staged = await self._database.read(message_store.read_staged_responses)
+        await self._publish_interim(
+            [
+                (id_, number)
+                for id_, number, status in staged
+                if status in message_store.INTERIM_STATUSES
+            ]
+        )
+        await self._publish_final(
+            [id_ for id_, _, status in staged if status not in message_store.INTERIM_STATUSES]
+        )
+        return [id_ for id_, _, _ in staged]
+
+    @contextmanager
+    def _flag_backlog_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception:
+            self._has_unpublished = True
+            raise
+
+    async def send_final_statuses(self, verdicts: Sequence[StatusUpdate]) -> bool:
+        """Send the final status of these payments, and return whether any response was new."""
+        if not verdicts:
+            return False
+        return await self.send_final_replies(
+            await asyncio.to_thread(self._build_status_replies, verdicts)
+        )
+
+    async def send_pending_statuses(
+        self, messages: Sequence[tuple[message_store.MessageRow, Message, str]]
+    ) -> None:
+        """Send PDNG, with the given explanation, for each payment that has no response yet."""
+        if not messages:
+            return
+        updates = [(row, message, Verdict(PENDING, None, text)) for row, message, text in messages]
+        await self.send_interim_replies(
+            await asyncio.to_thread(self._build_status_replies, updates)
+        )
+
+    async def send_warnings(self, warnings: Sequence[StatusUpdate]) -> None:
+        """Send each of these PDNG statuses once, in place of the payment's earlier PDNG."""
+        if warnings:
+            await self.send_interim_replies(
+                await asyncio.to_thread(self._build_status_replies, warnings), supersede=True
+            )
+
+    async def send_interim_replies(self, replies: Sequence[Reply], supersede: bool = False) -> None:
+        """Store and publish interim responses, except for messages that already have a response.
+
+        With `supersede`, they replace other interim responses.
+        """
+        if not replies:
+            return
+        encrypted = await asyncio.to_thread(self._encrypt_replies, replies)
+        with self._flag_backlog_on_error():
+            stored = await self._database.write_durably(
+                message_store.add_interim_responses, encrypted, supersede
+            )
+            self._record_response_metrics(stored)
+            await self._publish_interim([(response.id, response.message) for response in stored])
+
+    async def _publish_interim(self, answers: Sequence[tuple[str, int]]) -> None:
+        """Publish interim responses to the output folder, skipping messages that already have a
+        final response.
+
+        Each response is given as (response id, message number).
+        """
+        if answers:
+            ids = [id_ for id_, _ in answers]
+            await self.republish(sorted({number for _, number in answers}), set(ids))
+            await self._database.write(message_store.mark_published, ids)
+
+    async def send_final_replies(self, replies: Sequence[Reply]) -> bool:
+        """Store and publish final responses, and return whether any was new.
+
+        A message never gets a second final response.
+        """
+        if not replies:
+            return False
+        with self._flag_backlog_on_error():
+            stored_ids = await self._store_and_publish_final(replies)
+        contents = defaultdict[int, list[bytes]](list)
+        for reply in sorted(replies, key=lambda reply: reply.number):
+            if reply.number in stored_ids:
+                contents[reply.row.number].append(reply.content)
+        self._notify_waiters(contents)
+        return bool(stored_ids)
+
+    async def complete_without_response(self, numbers: Sequence[int]) -> None:
+        """Mark messages that get no response as complete."""
+        if numbers:
+            await self._database.write_durably(message_store.mark_complete, numbers)
+            self._notify_waiters({number: [] for number in numbers})
+
+    async def _store_and_publish_final(self, replies: Sequence[Reply]) -> set[str]:
+        if self._folder is not None:
+            files = {response_file_name(reply.number): reply.content for reply in replies}
+            await asyncio.to_thread(self._folder.stage, files)
+        encrypted = await asyncio.to_thread(self._encrypt_replies, replies)
+        stored = await self._database.write_durably(message_store.add_final_responses, encrypted)
+        self._record_response_metrics(stored)
+        await self._publish_final([response.id for response in stored])
+        if self._folder is not None and len(stored) < len(encrypted):
+            staged_responses = await self._database.read(message_store.read_staged_responses)
+            recorded_ids = {id_ for id_, _, _ in staged_responses}
+            orphaned = [
+                response_file_name(response.id)
+                for response in encrypted
+                if response.id not in recorded_ids
+            ]
+            await asyncio.to_thread(self._folder.discard, orphaned)
+        return {response.id for response in stored}
+
+    async def republish(
+        self, numbers: Sequence[int], only_ids: Collection[str] | None = None
+    ) -> None:
+        """Publish the existing responses to these messages again.
+
+        If `only_ids` is given, only the responses with those ids are published.
+        """
+        for start in range(0, len(numbers), message_store.KEYS_PER_QUERY_MAX):
+            chunk = numbers[start : start + message_store.KEYS_PER_QUERY_MAX]
+            async with self._publishing:
+                files = {
+                    response_file_name(id_): content
+                    for answers in (await self.load_responses(chunk)).values()
+                    for id_, content in answers
+                    if only_ids is None or id_ in only_ids
+                }
+                if self._folder is not None and files:
+                    await asyncio.to_thread(self._folder.write_and_publish, files)
+
+    async def load_responses(self, numbers: Sequence[int]) -> Mapping[int, list[tuple[str, bytes]]]:
+        """Return the (id, content) of the current responses, by message number.
+
+        Messages without a response, or whose data subjects were erased, are omitted.
+        """
+        by_message = await self._database.read(message_store.read_responses, numbers)
+        stored = [response for answers in by_message.values() for response in answers]
+        sealed = [(response.people, response.sealed, ANSWER_PURPOSE) for response in stored]
+        decrypted = await asyncio.to_thread(self._vault.decrypt_many, sealed)
+        answers: dict[int, list[tuple[str, bytes]]] = defaultdict(list)
+        for response, content in zip(stored, decrypted, strict=True):
+            if content is not None:
+                answers[response.message].append((response.id, content))
+        return answers
+
+    async def read_contents(self, numbers: Sequence[int]) -> list[bytes]:
+        """Return the current responses to these messages, in order."""
+        try:
+            by_message = await self._look_up_responses(numbers)
+        except OperationalError:  # a corrupt record may belong to another request of the batch
+            own_responses = await self.load_responses(numbers)
+            by_message = [own_responses.get(number, []) for number in numbers]
+        return [content for responses in by_message for _, content in responses]
+
+    async def list_open_messages(self, numbers: Sequence[int]) -> list[message_store.MessageRow]:
+        """Return those of these messages that have no final response yet."""
+        return await self._look_up_open(numbers)
+
+    async def _read_open_rows(self, numbers: Sequence[int]) -> dict[int, message_store.MessageRow]:
+        rows = await self._database.read(message_store.read_open_messages, numbers)
+        return {row.number: row for row in rows}
+
+    async def wait_for_final_responses(
+        self, numbers: Sequence[int], timeout_s: float
+    ) -> list[bytes] | None:
+        """Wait until all of these messages end, and return their stored final responses.
+
+        Returns None after `timeout_s`, also if a message had ended before the call.
+        """
+        loop = asyncio.get_running_loop()
+        futures: dict[int, asyncio.Future[list[bytes]]] = {
+            number: loop.create_future() for number in numbers
+        }
+        for number, future in futures.items():
+            self._waiters.setdefault(number, []).append(future)
+        try:
+            async with asyncio.timeout(timeout_s):
+                return [content for number in numbers for content in await futures[number]]
+        except TimeoutError:
+            return None
+        finally:
+            for number, future in futures.items():
+                self._waiters[number].remove(future)
+                if not self._waiters[number]:
+                    del self._waiters[number]
+
+    async def reject_file(
+        self, rejection: FileRejection, name: str, in_folder: bool = True
+    ) -> bytes:
+        """Create and return the rejection of a whole file. `name` is the sender's name for the
+        file.
+        """
+        self._metrics.refused_files.inc()
+        message_id = response_message_id(
+            f"{name}\n{rejection.sentence}".encode(errors="replace"), "file"
+        )
+        header = None if rejection.message is None else rejection.message.header
+        reference = rejection.reference or name
+        writer = self._writer
+        now = self._now()
+        if rejection.message is not None and self._should_use_pain_002(rejection.message):
+            reason = INVALID_FILE if rejection.reason == NOT_ACCEPTED_REASON else rejection.reason
+            content = status_writer.build_initiation_rejection(
+                writer, rejection.message, reason, rejection.sentence, now, message_id
+            )
+        else:
+            content = status_writer.build_rejection_file(
+                writer,
+                reference,
+                rejection.reason,
+                rejection.sentence,
+                rejection.place,
+                now,
+                message_id,
+                header,
+            )
+        if self._folder is not None and in_folder:
+            await asyncio.to_thread(
+                self._folder.write_and_publish, {response_file_name(message_id): content}
+            )
+        return content
+
+    def _build_status_replies(self, verdicts: Sequence[StatusUpdate]) -> list[Reply]:
+        now = self._now()
+        replies = []
+        for row, message, verdict in verdicts:
+            # Each status has its own file name, so a late status never replaces the staged file of
+            # the recorded one.
+            detail = "warning" if verdict.is_warning else verdict.reason or ""
+            message_id = response_message_id(row.key, verdict.status + detail)
+            content = self._build_status_report(message, verdict, now, message_id)
+            replies.append(Reply(row, verdict.status, message_id, content))
+        return replies
+
+    def _build_status_report(
+        self, message: Message, verdict: Verdict, now: datetime, message_id: str
+    ) -> bytes:
+        """Return the pacs.002 or pain.002 that reports a payment's status."""
+        writer = self._writer
+        entry = verdict.entry
+        settled_at = verdict.settlement_time
+        status = status_writer.Status(verdict.status, verdict.reason, verdict.text)
+        if self._should_use_pain_002(message):
+            return status_writer.build_order_status_report(
+                writer, message, message.order, status, now, message_id, entry
+            )
+        return status_writer.build_payment_status_report(
+            writer,
+            message,
+            message.order or None,
+            *status,
+            now,
+            message_id,
+            settled=settled_at,
+            entry=entry,
+        )
+
+    def _should_use_pain_002(self, message: Message) -> bool:
+        name = message.name
+        return name == PAIN_001_2009 or (self._use_pain_002 and name == "pain.001.001.09")
+
+    def _encrypt_replies(self, replies: Sequence[Reply]) -> list[message_store.Answer]:
+        now_ms = self._now_ms()
+        sealed = self._vault.encrypt_many(
+            (split_subject_ids(reply.row.people), reply.content, ANSWER_PURPOSE)
+            for reply in replies
+        )
+        return [
+            message_store.Answer(reply.number, reply.row.number, reply.status, data, now_ms)
+            for reply, data in zip(replies, sealed, strict=True)
+        ]
+
+    def _record_response_metrics(self, answers: Sequence[message_store.Answer]) -> None:
+        for response in answers:
+            self._metrics.responses.labels(response.status).inc()
+
+    def _notify_waiters(self, contents: Mapping[int, list[bytes]]) -> None:
+        for number in contents.keys() & self._waiters.keys():
+            for future in self._waiters[number]:
+                if not future.done():
+                    future.set_result(contents[number])
+
+    async def _publish_final(self, ids: Sequence[str]) -> None:
+        if not ids:
+            return
+        if self._folder is not None:
+            async with self._publishing:
+                await asyncio.to_thread(self._folder.publish, list(map(response_file_name, ids)))
+        await self._database.write(message_store.mark_published, ids)
+
+    def _now(self) -> datetime:
+        return datetime.fromtimestamp(self._now_ms() / 1000, UTC)
+
+
+def response_file_name(id_: str) -> str:
+    """Return the file name of the response with this id."""
+    return f"{id_}.xml"

@@ -1,0 +1,398 @@
+"""Sends each payment's ISO 20022 message to the payee's bank, and returns a hash commitment to the
+message that the ledger payment must include.
+
+    outbound = OutboundPayment(payment, payer, payee, "EUR", 1250_75, until_ms, message)
+    roots = await sender.hand_over(bank, [outbound])
+
+A payment is submitted only with such a commitment (its root), which shows that the other bank has
+stored the message. Retrying is always safe, even after a crash, because the other bank returns the
+same commitment for the same message. `receiver` is the other side.
+"""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from secrets import token_bytes
+from typing import Final, TypeVar
+
+from msgspec import structs
+
+from tallystick.network.iso20022.canonical_form import content_hash
+from tallystick.network.iso20022.message_commitment import SALT_BYTES, message_root
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import Content
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import OperationalError, Refused, fail_invariant
+from tallystick.network.wire.ids import PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
+from tallystick.services.iso.delivery.local_identity import LocalGateway
+from tallystick.services.iso.delivery.peer_client import GatewayClient, GatewayUnavailable
+from tallystick.services.iso.interbank import bounds
+from tallystick.services.iso.interbank.app_header import header_to_wire
+from tallystick.services.iso.interbank.envelope import (
+    ANSWER,
+    RESEND_REQUEST,
+    AcceptedMessage,
+    AnnouncedPayment,
+    Batch,
+    EnvelopeResponse,
+    Notice,
+    encrypt_and_sign_envelope,
+    is_valid_acknowledgement,
+)
+from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+from tallystick.services.iso.interbank.travel_rule import find_missing_fields
+from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.interbank_store import Key, NewMessage, Side, State
+from tallystick.services.iso.store.original_payments import read_original_subjects
+from tallystick.services.personal_data.vault import Vault
+
+T = TypeVar("T", AnnouncedPayment, Notice)
+
+
+@dataclass(frozen=True, slots=True)
+class OutboundPayment:
+    """An outgoing payment and its message (pacs.008, pacs.009 or pacs.004), before it is
+    submitted.
+    """
+
+    payment: bytes
+    """The payment's 32-byte id on the ledger."""
+    payer: bytes
+    """The ledger account to debit."""
+    payee: bytes
+    """The ledger account to credit."""
+    asset: str
+    amount_minor: int
+    until_ms: int
+    """The latest time at which the payment can settle: its `valid_until_ms`, or the end of its
+    time in review or in the queue.
+    """
+    message: Message
+
+
+@dataclass(frozen=True, slots=True)
+class OutboundNotice:
+    """An outgoing message, such as a recall, that refers to a settled payment."""
+
+    notice: bytes
+    """The 32-byte id that this gateway assigned to the notice."""
+    about: bytes
+    """The payment's id on the ledger."""
+    message: Message
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryFailure:
+    """Why a message was not delivered to the other bank. Its payment must not be submitted."""
+
+    code: str
+    """The ISO 20022 reason code if the failure is final, or empty if it can be retried."""
+    message: str
+
+    @property
+    def is_final(self) -> bool:
+        """Whether the other bank will never accept this message."""
+        return self.code != ""
+
+
+RETRYABLE: Final = ""
+"""The reason code of a temporary failure."""
+_NOT_STORED: Final = DeliveryFailure("NOOR", "the payer's gateway does not have the message")
+_RESENT: Final = DeliveryFailure(RETRYABLE, "the message was sent again")
+
+
+class InterbankSender:
+    """Sends messages to other banks' gateways. Use one per process, and call `close` when done."""
+
+    def __init__(
+        self, local: LocalGateway, descriptors: DescriptorStore, database: Database, vault: Vault
+    ) -> None:
+        self._own = local
+        self._descriptors = descriptors
+        self._database = database
+        self._vault = vault
+        self.client = GatewayClient()
+
+    async def hand_over(
+        self, bank: int, payments: Sequence[OutboundPayment]
+    ) -> list[bytes | DeliveryFailure]:
+        """Send any number of payment messages to another bank. For each, return the hash commitment
+        to include in the ledger payment, or why delivery failed.
+
+        The commitment goes into the transaction's `payload_root` (`request` in a Payment).
+        """
+        prepared = {
+            payment.payment: _find_precheck_failure(payment) or _to_announced_payment(payment)
+            for payment in payments
+        }
+        sendable = [
+            payment for payment in prepared.values() if isinstance(payment, AnnouncedPayment)
+        ]
+        results: dict[bytes, bytes | DeliveryFailure] = {
+            message_id: payment
+            for message_id, payment in prepared.items()
+            if isinstance(payment, DeliveryFailure)
+        }
+        contents = {payment.payment: _require_content(payment.message) for payment in payments}
+        for batch in _split_into_batches(sendable):
+            results |= await self._send_batch(bank, Batch(1, batch, ()), contents)
+        return [results[payment.payment] for payment in payments]
+
+    async def tell(
+        self, bank: int, notices: Sequence[OutboundNotice]
+    ) -> list[DeliveryFailure | None]:
+        """Send notices about settled payments to a bank, and return None or a failure for each."""
+        oversized = {
+            notice.notice: _TOO_LARGE for notice in notices if _is_too_large(notice.message)
+        }
+        wire_notices = [
+            Notice(
+                PaymentId(notice.notice),
+                PaymentId(notice.about),
+                notice.message.name,
+                notice.message.canonical,
+                header_to_wire(notice.message.header),
+            )
+            for notice in notices
+            if notice.notice not in oversized
+        ]
+        contents = {notice.notice: _require_content(notice.message) for notice in notices}
+        results: dict[bytes, bytes | DeliveryFailure] = {**oversized}
+        for batch in _split_into_batches(wire_notices):
+            results |= await self._send_batch(bank, Batch(1, (), batch), contents)
+        ordered_results = [results[notice.notice] for notice in notices]
+        return [
+            result if isinstance(result, DeliveryFailure) else None for result in ordered_results
+        ]
+
+    async def request_resend(self, bank: int, payments: Sequence[bytes]) -> list[DeliveryFailure]:
+        """Ask a bank's gateway to send the messages of these payments again.
+
+        A request is never acknowledged. The reply is final if the message cannot be expected.
+        """
+        requests = [
+            Notice(message_id, message_id, RESEND_REQUEST, b"-", None)  # type: ignore[arg-type]
+            for message_id in payments
+        ]
+        replies: dict[bytes, bytes | DeliveryFailure] = {}
+        for batch in _split_into_batches(requests):
+            replies |= await self._send_batch(bank, Batch(1, (), batch), {})
+        return [_to_resend_status(replies[message_id]) for message_id in payments]
+
+    async def resend(
+        self, bank: int, payments: Sequence[bytes], now_ms: int
+    ) -> list[DeliveryFailure]:
+        """Send the messages that a bank once acknowledged for these payments to it again, and
+        return the replies to its requests.
+
+        Each keeps its salt, so it has the commitment that the payment carries on the ledger.
+        """
+        keys = [Key(Side.GIVEN, bank, message_id) for message_id in payments]
+        rows = list((await self._database.read(interbank_store.fetch_rows, keys)).values())
+        decrypted = await asyncio.to_thread(interbank_store.decrypt_payments, self._vault, rows)
+        stored_payments = list(filter(None, decrypted))
+        contents: dict[bytes, Content] = {
+            payment.payment: _require_content(message) for payment, message in stored_payments
+        }
+        until_ms = now_ms + 2 * bounds.CLOCK_MS
+        announced = [structs.replace(payment, until_ms=until_ms) for payment, _ in stored_payments]
+        results: dict[bytes, bytes | DeliveryFailure] = {}
+        for batch in _split_into_batches(announced):
+            results |= await self._send_batch(bank, Batch(1, batch, ()), contents)
+        return [_to_resend_status(results.get(message_id, _NOT_STORED)) for message_id in payments]
+
+    async def close(self) -> None:
+        """Close the connections."""
+        await self.client.close()
+
+    async def _send_batch(
+        self, bank: int, batch: Batch, contents: dict[bytes, Content]
+    ) -> dict[bytes, bytes | DeliveryFailure]:
+        """Send one batch of messages to another bank and store its acknowledgements. For each
+        message, return its hash commitment or why delivery failed.
+        """
+        ids = [*_index_messages(batch)]
+        try:
+            descriptor = await self._descriptors.get_approved_descriptor(bank)
+            own_descriptor = self._own.card
+            envelope = await asyncio.to_thread(
+                encrypt_and_sign_envelope, batch, own_descriptor, self._own.signing_key, descriptor
+            )
+            response = ANSWER.decode(await self.client.post_envelope(descriptor, envelope))
+            if response.card is not None and response.card.bank == bank:
+                await self._descriptors.store_received(response.card)
+                descriptor = response.card
+            results = await asyncio.to_thread(
+                _verify_response, batch, response, own_descriptor, descriptor
+            )
+            await self._store_acknowledged(bank, batch, response, contents)
+        except (Refused, GatewayUnavailable, OperationalError) as error:
+            reason = error.detail if isinstance(error, Refused) else str(error)
+            return dict.fromkeys(ids, DeliveryFailure(RETRYABLE, reason))
+        return results
+
+    async def _store_acknowledged(
+        self, bank: int, batch: Batch, response: EnvelopeResponse, contents: dict[bytes, Content]
+    ) -> None:
+        """Store the messages with the other bank's acknowledgements, as evidence."""
+        sent = _index_messages(batch)
+        new_messages = []
+        for accepted in response.taken:
+            if accepted.id not in contents:  # a request for a lost message is not evidence
+                continue
+            message = sent[accepted.id]
+            if isinstance(message, AnnouncedPayment):
+                message = structs.replace(message, salt=accepted.salt)
+            key = Key(Side.GIVEN, bank, accepted.id)
+            new_messages.append(
+                NewMessage(
+                    key,
+                    accepted.root,
+                    contents[accepted.id],
+                    message,
+                    accepted.word,
+                    None,
+                    State.ENDED,
+                )
+            )
+        if new_messages:
+            originals = await read_original_subjects(
+                self._database, (accepted.content for accepted in new_messages)
+            )
+            rows = await asyncio.to_thread(
+                interbank_store.encrypt_messages, self._vault, new_messages, originals
+            )
+            await self._database.write_durably(interbank_store.upsert_rows, rows)
+
+
+_TOO_LARGE: Final = DeliveryFailure(
+    "FF01",
+    f"the message exceeds the limit of {bounds.DOCUMENT_BYTES_MAX} bytes for interbank messages",
+)
+
+
+def _to_resend_status(result: bytes | DeliveryFailure) -> DeliveryFailure:
+    return result if isinstance(result, DeliveryFailure) else _RESENT
+
+
+def _is_too_large(message: Message) -> bool:
+    return len(message.canonical) > bounds.DOCUMENT_BYTES_MAX
+
+
+def _find_precheck_failure(payment: OutboundPayment) -> DeliveryFailure | None:
+    """Return a failure if the message is too large or lacks data that the travel rule requires."""
+    if _is_too_large(payment.message):
+        return _TOO_LARGE
+    missing = find_missing_fields(_require_content(payment.message))
+    if not missing:
+        return None
+    return DeliveryFailure(missing[0].code, "; ".join(field.message for field in missing))
+
+
+def _to_announced_payment(payment: OutboundPayment) -> AnnouncedPayment:
+    """Convert an outgoing payment to its wire format, with a fresh salt."""
+    message = payment.message
+    return AnnouncedPayment(
+        payment.payment,  # type: ignore[arg-type]
+        payment.payer,  # type: ignore[arg-type]
+        payment.payee,  # type: ignore[arg-type]
+        payment.asset,
+        payment.amount_minor,
+        payment.until_ms,
+        token_bytes(SALT_BYTES),
+        message.name,
+        message.canonical,
+        header_to_wire(message.header),
+    )
+
+
+def _require_content(message: Message) -> Content:
+    if message.content is None:
+        fail_invariant("tried to send an invalid message to another bank", name=message.name)
+    return message.content
+
+
+def _split_into_batches(messages: Sequence[T]) -> Iterator[tuple[T, ...]]:
+    """Split messages into batches that fit in one request. Oversized messages were rejected
+    earlier.
+    """
+    batch: list[T] = []
+    size = 0
+    for message in messages:
+        size += len(message.document)
+        if batch and (size > bounds.BATCH_BYTES_MAX or len(batch) == bounds.PAYMENTS_MAX):
+            yield tuple(batch)
+            batch = []
+            size = len(message.document)
+        batch.append(message)
+    if batch:
+        yield tuple(batch)
+
+
+def _index_messages(batch: Batch) -> dict[bytes, AnnouncedPayment | Notice]:
+    """Return the messages of a batch, by id."""
+    messages: dict[bytes, AnnouncedPayment | Notice] = {
+        payment.payment: payment for payment in batch.payments
+    }
+    return messages | {notice.notice: notice for notice in batch.notices}
+
+
+def _verify_response(
+    batch: Batch,
+    response: EnvelopeResponse,
+    own_descriptor: GatewayDescriptor,
+    descriptor: GatewayDescriptor,
+) -> dict[bytes, bytes | DeliveryFailure]:
+    """Verify the other gateway's response, and return each message's hash commitment or why
+    delivery failed.
+
+    Raises:
+        Refused: An acknowledgement is invalid.
+    """
+    messages = _index_messages(batch)
+    results = dict[bytes, bytes | DeliveryFailure]()
+    for rejected in response.not_taken:
+        results[rejected.id] = DeliveryFailure(rejected.code, rejected.sentence)
+    for accepted in response.taken:
+        message = messages.get(accepted.id)
+        if message is None or not _is_acknowledged(accepted, message, own_descriptor, descriptor):
+            detail = (
+                f"the gateway of bank {descriptor.bank} returned an acknowledgement that does not "
+                "match the message"
+            )
+            raise Refused(RejectReason.BAD_SIGNATURE, detail)
+        results[accepted.id] = accepted.root
+    omitted = DeliveryFailure(
+        RETRYABLE, f"the gateway of bank {descriptor.bank} omitted this message from its response"
+    )
+    return {message_id: results.get(message_id, omitted) for message_id in messages}
+
+
+def _is_acknowledged(
+    accepted: AcceptedMessage,
+    message: AnnouncedPayment | Notice,
+    own_descriptor: GatewayDescriptor,
+    descriptor: GatewayDescriptor,
+) -> bool:
+    """Return whether the receiving gateway has signed an acknowledgement of exactly this
+    message.
+    """
+    root = ZERO
+    if isinstance(message, AnnouncedPayment):
+        root = message_root(accepted.salt, content_hash(message.document))
+    acknowledgement = accepted.word
+    return (
+        accepted.root == root
+        and acknowledgement.signing_key == descriptor.signing_key
+        and is_valid_acknowledgement(
+            acknowledgement,
+            own_descriptor.chain,
+            own_descriptor.bank,
+            descriptor.bank,
+            accepted.id,
+            root,
+        )
+    )

@@ -1,0 +1,1 @@
+"""Answers status requests, recalls and queries."""

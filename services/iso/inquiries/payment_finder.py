@@ -1,0 +1,179 @@
+"""Finds the payment that a status request or recall refers to, with its current status.
+
+A payment's status is that of its latest attempt (`payment_attempts`). It is read from the ledger
+unless the gateway has stored a final response.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import date
+from typing import Final, NamedTuple
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.status_writer import parse_status
+from tallystick.network.iso20022.values import Original
+from tallystick.network.proofs.uetr_ids import (
+    MESSAGE_TYPES,
+    derive_attempt_id,
+    derive_payment_id,
+    ids_for_uetr,
+    next_attempt_id,
+    parse_uetr_id,
+)
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.delivery.responses import GatewayResponses
+from tallystick.services.iso.messages.message_ids import (
+    PAYMENT_CONTENT_TYPES,
+    derive_message_key,
+    is_payment_message,
+)
+from tallystick.services.iso.messages.payment_status import PENDING, REJECTED, SETTLED, Verdict
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
+from tallystick.services.iso.payment.payment_processor import PaymentProcessor
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.stored_messages import decrypt_messages
+from tallystick.services.iso.store.tables import State
+from tallystick.services.personal_data.vault import Vault
+
+COVERED: Final = "AG03"
+"""The reason for rejecting a pacs.008 that a pacs.009 with the same UETR settles."""
+
+_NOT_ON_LEDGER: Final = Verdict(PENDING, None, "The payment has not reached the ledger yet.")
+_OUTCOME_UNKNOWN: Final = Verdict(PENDING, None, "The outcome of the payment is not known yet.")
+_DATE_NOT_RECEIVED: Final = Verdict(
+    PENDING,
+    None,
+    "This UETR was rejected for an earlier value date, and has not been received with this one. It "
+    "is safe to resend it: it is paid at most once.",
+)
+
+
+class FoundPayment(NamedTuple):
+    """A payment that was found in the gateway's database or on the ledger, with its status."""
+
+    key: bytes
+    """The payment's id on the ledger."""
+    verdict: Verdict
+    row: message_store.MessageRow | None
+
+
+@dataclass(frozen=True, slots=True)
+class PaymentFinder:
+    """Looks up payments by UETR, in the gateway's database and on the ledger."""
+
+    database: Database
+    vault: Vault
+    answers: GatewayResponses
+    duplicate_check: DuplicateCheck
+    processor: PaymentProcessor
+
+    async def find(self, original: Original) -> FoundPayment | None:
+        """Return the latest attempt of the payment that a message refers to.
+
+        A missed value date is reported only if no later attempt is known to be on its way, because
+        the sender may pay again with another UETR.
+        """
+        payment = await self._select_payment(original)
+        if payment is None or not payment.verdict.has_missed_date:
+            return payment
+        if await self._has_unassigned_message(derive_attempt_id(payment.key, 1)):
+            return payment._replace(verdict=_NOT_ON_LEDGER)
+        if original.settlement_date is not None:
+            dates = await self.duplicate_check.fetch_missed_value_dates([payment.key])
+            missed_date = dates.get(payment.key, date.max)
+            if missed_date is None:
+                payment = payment._replace(verdict=_OUTCOME_UNKNOWN)
+            elif missed_date < original.settlement_date:
+                payment = payment._replace(verdict=_DATE_NOT_RECEIVED)
+        # A message may have been assigned to the next attempt in the meantime.
+        latest = await self._select_payment(original)
+        return payment if latest is None or latest.key == payment.key else latest
+
+    async def current_status(self, row: message_store.MessageRow) -> Verdict:
+        """Return the ledger's status of a stored payment."""
+        (message,) = await self.decrypt_messages([row])
+        if message is None:
+            earlier = (await self.duplicate_check.find_earlier_transactions([row.key])).get(row.key)
+            return _NOT_ON_LEDGER if earlier is None else earlier.verdict
+        verdict = await self.processor.status((row, message))
+        return (
+            _NOT_ON_LEDGER
+            if verdict is None or needs_attempt_assignment(message, verdict)
+            else verdict
+        )
+
+    async def decrypt_messages(
+        self, rows: Sequence[message_store.MessageRow]
+    ) -> list[Message | None]:
+        """Return the messages of these rows, with None for an erased one."""
+        pairs = [(row.people, row.sealed) for row in rows]
+        return await asyncio.to_thread(decrypt_messages, self.vault, pairs)
+
+    async def _select_payment(self, original: Original) -> FoundPayment | None:
+        """Select one of the payments with a UETR.
+
+        A customer payment, its cover and its return share a UETR, so the original message name
+        selects one. If there is no name, or the named payment is settled by a cover, a payment that
+        was not rejected is preferred.
+        """
+        uetr = original.ids.uetr or ""
+        name = (original.message_name or "")[:8]
+        payments = await self._find_latest_attempts(uetr)
+        named_id = derive_payment_id(name, uetr)
+        return_id = derive_payment_id("pacs.004", uetr)
+        if named_id in payments and payments[named_id].verdict.reason != COVERED:
+            return payments[named_id]
+        candidates = [
+            payment
+            for first_id, payment in payments.items()
+            if not name or return_id not in (named_id, first_id)
+        ]
+        return min(candidates, key=lambda payment: payment.verdict.status == REJECTED, default=None)
+
+    async def _find_latest_attempts(self, uetr: str) -> dict[bytes, FoundPayment]:
+        """Return the latest attempt of each payment with a UETR, by its first attempt's id."""
+        rows = await self.database.read(message_store.find_messages, ids_for_uetr(uetr))
+        rows = {key: row for key, row in rows.items() if row.state is not State.CHECKED}
+        latest: dict[bytes, FoundPayment] = {}
+        ids = [derive_payment_id(name, uetr) for name in MESSAGE_TYPES]
+        while ids:
+            used = await self.duplicate_check.find_earlier_transactions(
+                [id_ for id_ in ids if id_ not in rows]
+            )
+            next_ids = []
+            for id_ in ids:
+                verdict = await self._load_stored_status(rows[id_]) if id_ in rows else None
+                verdict = used[id_].verdict if id_ in used else verdict
+                if verdict is not None:
+                    latest[derive_attempt_id(id_, 1)] = FoundPayment(id_, verdict, rows.get(id_))
+                next_id = next_attempt_id(id_)
+                if next_id and (next_id in rows or (verdict and verdict.allows_later_attempt)):
+                    next_ids.append(next_id)
+            ids = next_ids
+        return latest
+
+    async def _load_stored_status(self, row: message_store.MessageRow) -> Verdict:
+        """Return a stored payment's final response, or else its status on the ledger."""
+        responses = (await self.answers.load_responses([row.number])).get(row.number, ())
+        status = next(filter(None, (parse_status(content) for _, content in responses)), None)
+        if status is None or status.status == PENDING:
+            return await self.current_status(row)
+        if status.status == SETTLED:  # the ledger also has its entry and its settlement time
+            earlier = (await self.duplicate_check.find_earlier_transactions([row.key])).get(row.key)
+            if earlier is not None and earlier.verdict.status == SETTLED:
+                return earlier.verdict
+        return Verdict(*status)
+
+    async def _has_unassigned_message(self, first_id: bytes) -> bool:
+        """Return whether an unanswered message may become another attempt of this payment."""
+        keys = await self.database.read(message_store.open_keys, PAYMENT_CONTENT_TYPES)
+        keys = [key for key in keys if key == first_id or parse_uetr_id(key) is None]
+        rows = await self.database.read(message_store.find_messages, keys)
+        return any(
+            message is not None
+            and is_payment_message(message)
+            and derive_message_key(message) == first_id
+            for message in await self.decrypt_messages(list(rows.values()))
+        )

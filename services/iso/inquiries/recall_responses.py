@@ -1,0 +1,129 @@
+"""Carries the response to a recall (camt.029) from the payee's bank to the payer's bank.
+
+The response travels as a notice whose id begins with a digest of the payment's id. The payer's
+gateway finds it by that prefix, and ends the recall if the response declines it.
+"""
+
+import asyncio
+from typing import Final
+
+from sqlalchemy import Connection, select
+
+from tallystick.network.iso20022.messages import Message, read
+from tallystick.network.iso20022.values import (
+    Reason,
+    RecalledPayment,
+    RecallResolution,
+    ResolvedPayment,
+)
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.errors import require_present
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.delivery.sender import OutboundNotice
+from tallystick.services.iso.payment.payment_lookup import find_settled_by_uetr
+from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.personal_data.vault import Vault
+
+DECLINED: Final = "RJCR"
+RESPONSES_MAX: Final = 100
+"""Maximum number of responses read for one payment. A recall normally gets one or two."""
+
+_PREFIX: Final = Tag(b"tallystick/iso/recall-response")
+_PREFIX_BYTES: Final = 16
+
+
+def build_response_notices(
+    snapshot: ReadSnapshot,
+    own_bank: int,
+    key: bytes,
+    message: Message,
+    resolution: RecallResolution,
+) -> tuple[int, list[OutboundNotice]] | str:
+    """Return the payer's bank and the notices that forward a camt.029 to it, or an error message.
+
+    Args:
+        key: The key of the camt.029 in the store.
+    """
+    banks: set[int] = set()
+    notices = {}
+    for payment in resolution.payments:
+        uetr = payment.original.ids.uetr or ""
+        received = _find_first_received(snapshot, own_bank, uetr)
+        if received is None:
+            return f"No payment with the UETR {uetr} was received from another bank."
+        bank, id_ = received
+        banks.add(bank)
+        notices[id_] = OutboundNotice(_notice_id_prefix(id_) + key[_PREFIX_BYTES:], id_, message)
+    if len(banks) > 1:
+        return "The payments came from different banks. Send one camt.029 per bank."
+    return banks.pop(), list(notices.values())
+
+
+def _find_first_received(
+    snapshot: ReadSnapshot, own_bank: int, uetr: str
+) -> tuple[int, bytes] | None:
+    """Return the bank and id of the first payment received with a UETR. Later ones may be
+    copies.
+    """
+    received = [
+        (payment.position, payment.payer_bank, payment.id)
+        for payment in find_settled_by_uetr(snapshot, uetr, "pacs.008", "pacs.009")
+        if payment.payee_bank == own_bank and payment.payer_bank not in (None, own_bank)
+    ]
+    if not received:
+        return None
+    _, bank, id_ = min(received)
+    return require_present(bank, "a received payment has no bank"), id_
+
+
+async def find_recall_refusal(
+    database: Database,
+    vault: Vault,
+    bank: int,
+    payment: bytes,
+    recalled: RecalledPayment,
+    recalled_ms: int,
+) -> Reason | None:
+    """Return why the payee's bank has declined a recall, or None if it has not.
+
+    Args:
+        bank: The payee's bank.
+        payment: The payment's id on the ledger.
+        recalled_ms: When the recall was received. Earlier responses answered another recall.
+    """
+    rows = await database.read(_read_responses, bank, payment)
+    newer_rows = [row for row in rows if row.word.taken_ms >= recalled_ms]
+    for notice in await asyncio.to_thread(interbank_store.decrypt_messages, vault, newer_rows):
+        content = None if notice is None else read([notice.document])[0].content
+        if not isinstance(content, RecallResolution):
+            continue
+        for response in content.payments:
+            if response.status == DECLINED and _is_response_to_recall(response, recalled):
+                return response.reasons[0] if response.reasons else Reason(None, ())
+    return None
+
+
+def format_refusal_text(reason: Reason) -> str:
+    """Return the explanation for the bank that asked for the recall."""
+    return " ".join(("The payee's bank has declined the recall.", *reason.texts))
+
+
+def _is_response_to_recall(response: ResolvedPayment, recalled: RecalledPayment) -> bool:
+    case_ids = {case.case_id for case in (response.case, recalled.case) if case is not None}
+    return response.original.ids.uetr == recalled.original.ids.uetr and len(case_ids) < 2
+
+
+def _read_responses(connection: Connection, bank: int, payment: bytes) -> list[interbank_store.Row]:
+    first_key = interbank_store.Key(interbank_store.Side.GOT, bank, _notice_id_prefix(payment)).raw
+    query = select(PASSED).where(
+        PASSED.c.key.between(first_key, first_key + b"\xff" * _PREFIX_BYTES)
+    )
+    return [
+        interbank_store.decode_row(row) for row in connection.execute(query.limit(RESPONSES_MAX))
+    ]
+
+
+def _notice_id_prefix(payment: bytes) -> bytes:
+    return _PREFIX.hash(payment)[:_PREFIX_BYTES]

@@ -1,0 +1,448 @@
+"""Answers status requests (pacs.028), recalls (camt.056) and queries (camt.018, camt.060).
+
+Every payment without a final response in the store is looked up on the ledger. A recalled payment
+that is held, queued or not yet on the ledger is cancelled there (`refusal_markers`). If it has
+settled, the recall is forwarded to the payee's bank, and is answered finally when the funds are
+returned or that bank declines (`recall_responses`). Otherwise it waits for the payment's outcome.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from typing import Final, NamedTuple, Protocol
+
+import structlog
+
+from tallystick.network.iso20022.business_day_writer import build_business_day_file
+from tallystick.network.iso20022.header_writer import RespondingBank
+from tallystick.network.iso20022.messages import Message, read
+from tallystick.network.iso20022.status_writer import (
+    build_payment_status_report,
+    build_recall_resolution,
+    build_rejection_file,
+)
+from tallystick.network.iso20022.values import (
+    BusinessDayRequest,
+    CustomerTransfer,
+    Original,
+    Recall,
+    RecalledPayment,
+    RecallResolution,
+    ReportRequest,
+    StatusRequest,
+)
+from tallystick.network.proofs.uetr_ids import derive_payment_id, next_attempt_id
+from tallystick.network.wire.errors import OperationalError, Refused, fail_invariant
+from tallystick.network.wire.money import format_amount
+from tallystick.services.iso.delivery.responses import Reply
+from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundNotice
+from tallystick.services.iso.inquiries.business_days import business_days
+from tallystick.services.iso.inquiries.payment_finder import COVERED, FoundPayment, PaymentFinder
+from tallystick.services.iso.inquiries.recall_responses import (
+    DECLINED,
+    build_response_notices,
+    find_recall_refusal,
+    format_refusal_text,
+)
+from tallystick.services.iso.messages.message_ids import (
+    PAYMENT_CONTENT_TYPES,
+    response_message_id,
+)
+from tallystick.services.iso.messages.payment_status import (
+    DUPLICATE_UETR,
+    PENDING,
+    REJECTED,
+    SETTLED,
+    Verdict,
+)
+from tallystick.services.iso.payment.payment_lookup import (
+    find_settled_by_uetr,
+    find_settled_payments,
+)
+from tallystick.services.iso.payment.payment_processor import Ledger
+from tallystick.services.iso.reports.account_reports import Reporter
+from tallystick.services.iso.reports.report_requests import generate_requested_reports
+from tallystick.services.iso.store import message_store
+from tallystick.services.personal_data.vault import Vault
+
+UNKNOWN_UETR_TEXT: Final = (
+    "No payment with this UETR has been received. It is safe to resend it: it is paid at most once."
+)
+_STATUS_REQUEST: Final = (
+    '<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.028.001.03"><FIToFIPmtStsReq><GrpHdr>'
+    "<MsgId>NOTPROVIDED</MsgId><CreDtTm>{now:%Y-%m-%dT%H:%M:%S}Z</CreDtTm></GrpHdr>"
+    "<TxInf><OrgnlUETR>{uetr}</OrgnlUETR></TxInf></FIToFIPmtStsReq></Document>"
+)
+FINAL_RECALL_STATUSES: Final = ("CNCL", "RJCR")
+NO_REPORT_TEXT: Final = "No report is available: the account has never held a currency."
+
+log = structlog.get_logger("iso")
+
+
+class NoticeSender(Protocol):
+    """Forwards messages about settled payments to other banks. See `InterbankSender.tell`."""
+
+    async def tell(
+        self, bank: int, notices: Sequence[OutboundNotice]
+    ) -> list[DeliveryFailure | None]: ...
+
+
+class Resolution(NamedTuple):
+    """The current status of a payment's recall."""
+
+    status: str
+    reason: str | None = None
+    text: str | None = None
+
+
+@dataclass(slots=True)
+class InquiryResults:
+    """The results of processing a batch of inquiries."""
+
+    final: list[Reply] = field(default_factory=list)
+    interim: list[Reply] = field(default_factory=list)
+    silent: list[int] = field(default_factory=list)
+    """Row numbers of messages that are complete and need no response."""
+    later: list[int] = field(default_factory=list)
+    """Row numbers of messages to retry later, for example when the books service has caught up."""
+
+
+@dataclass(frozen=True, slots=True)
+class InquiryHandler:
+    """Answers status requests, recalls and report requests. Implements `InquiryResponder`."""
+
+    vault: Vault
+    finder: PaymentFinder
+    reporter: Reporter
+    ledger: Ledger
+    notice_sender: NoticeSender | None
+    responder: RespondingBank
+    account: bytes
+    """The ledger account that the gateway pays from."""
+
+    async def answer(
+        self, inquiries: Sequence[tuple[message_store.MessageRow, Message]]
+    ) -> InquiryResults:
+        """Process a batch of non-payment messages and return the responses that are available
+        now.
+        """
+        results = InquiryResults()
+        for row, message in inquiries:
+            try:
+                await self._handle_inquiry(row, message, results)
+            except Refused as error:
+                log.warning("inquiry postponed until the books service is ready", why=error.detail)
+                results.later.append(row.number)
+        return results
+
+    async def _handle_inquiry(
+        self, row: message_store.MessageRow, message: Message, results: InquiryResults
+    ) -> None:
+        match message.content:
+            case StatusRequest() as request:
+                results.final += await self._build_status_replies(row, message, request)
+            case Recall() as recall:
+                replies = await self._build_recall_replies(row, message, recall)
+                if replies[0].status in FINAL_RECALL_STATUSES:
+                    results.final.extend(replies)
+                else:
+                    results.interim.extend(replies)
+            case RecallResolution() as resolution:
+                await self._forward_recall_response(row, message, resolution, results)
+            case ReportRequest():
+                results.final += await self._build_report_replies(row, message)
+            case BusinessDayRequest() as query:
+                await self._handle_business_day_request(row, message, query, results)
+            case _:  # a status report needs no response
+                results.silent.append(row.number)
+
+    async def _forward_recall_response(
+        self,
+        row: message_store.MessageRow,
+        message: Message,
+        resolution: RecallResolution,
+        results: InquiryResults,
+    ) -> None:
+        """Forward this bank's response to a recall (camt.029) to the payer's bank. The submitter
+        gets a reply only if it cannot be delivered.
+        """
+        reporter = self.reporter
+        error = None
+        outbound = await reporter.books.run_query(
+            build_response_notices, reporter.bank, row.key, message, resolution
+        )
+        if self.notice_sender is None:
+            error = "This gateway does not forward messages to other banks (hand_over is false)."
+        elif isinstance(outbound, str):
+            error = outbound
+        elif failures := list(filter(None, await self.notice_sender.tell(*outbound))):
+            if not all(failure.is_final for failure in failures):
+                results.later.append(row.number)
+                return
+            error = f"The payer's bank rejected the camt.029: {failures[0].message}"
+        if error is None:
+            results.silent.append(row.number)
+            return
+        message_id = response_message_id(row.key, "undelivered")
+        reference = message.reference or ""
+        content = build_rejection_file(
+            self.responder,
+            reference,
+            "NARR",
+            error,
+            None,
+            _received_at(row),
+            message_id,
+            message.header,
+        )
+        results.final.append(Reply(row, REJECTED, message_id, content))
+
+    async def _handle_business_day_request(
+        self,
+        row: message_store.MessageRow,
+        message: Message,
+        query: BusinessDayRequest,
+        results: InquiryResults,
+    ) -> None:
+        """Answer a camt.018 with a camt.019, or postpone it while the nodes cannot be reached."""
+        wallet = self.ledger.wallet
+        now_ms = self.ledger.wallet.now_ms()
+        try:
+            days = await business_days(wallet, self.ledger.rules, query, now_ms, self.reporter.zone)
+        except OperationalError as error:
+            log.warning("camt.018 postponed until the nodes respond", why=str(error))
+            results.later.append(row.number)
+            return
+        message_id = response_message_id(row.key, "day")
+        now = datetime.fromtimestamp(now_ms / 1_000, UTC)
+        content = build_business_day_file(self.responder, message, days, now, message_id)
+        results.final.append(Reply(row, "RPRT", message_id, content))
+
+    async def _build_report_replies(
+        self, row: message_store.MessageRow, message: Message
+    ) -> list[Reply]:
+        """Return the requested reports, or an admi.002 if there are none."""
+        files = [
+            file
+            async for file in generate_requested_reports(self.reporter, message, _received_at(row))
+        ]
+        replies = [
+            Reply(row, "RPRT", response_message_id(row.key, str(index)), file.content)
+            for index, file in enumerate(files)
+        ]
+        if replies:
+            return replies
+        message_id = response_message_id(row.key, "none")
+        reference = message.reference or ""
+        content = build_rejection_file(
+            self.responder,
+            reference,
+            "NARR",
+            NO_REPORT_TEXT,
+            None,
+            _received_at(row),
+            message_id,
+            message.header,
+        )
+        return [Reply(row, "RPRT", message_id, content)]
+
+    async def _build_status_replies(
+        self, row: message_store.MessageRow, message: Message, request: StatusRequest
+    ) -> list[Reply]:
+        """Return a pacs.002 with the current status of each payment in the request."""
+        replies = []
+        for index, requested in enumerate(request.payments, 1):
+            payment = await self.finder.find(requested.original)
+            verdict = (
+                Verdict(PENDING, None, UNKNOWN_UETR_TEXT) if payment is None else payment.verdict
+            )
+            message_id = response_message_id(row.key, str(index))
+            content = self._build_status_report(
+                message, index, verdict, _received_at(row), message_id
+            )
+            replies.append(Reply(row, "STAT", message_id, content))
+        return replies
+
+    async def _build_recall_replies(
+        self, row: message_store.MessageRow, message: Message, recall: Recall
+    ) -> list[Reply]:
+        """Build a response (camt.029) for each payment in a recall request. The responses are
+        interim until every payment in the request has a decision.
+        """
+        resolutions = [
+            await self._resolve_recall(row, message, recalled) for recalled in recall.payments
+        ]
+        is_decided = all(resolution.status in FINAL_RECALL_STATUSES for resolution in resolutions)
+        replies = []
+        for index, resolution in enumerate(resolutions, 1):
+            message_id = response_message_id(row.key, f"{index} {is_decided}")
+            content = build_recall_resolution(
+                self.responder, message, index, *resolution, _received_at(row), message_id
+            )
+            replies.append(
+                Reply(row, resolution.status if is_decided else "PDCR", message_id, content)
+            )
+        return replies
+
+    async def _resolve_recall(
+        self, row: message_store.MessageRow, message: Message, recalled: RecalledPayment
+    ) -> Resolution:
+        original = recalled.original
+        payment = await self.finder.find(original)
+        if payment is None:
+            return Resolution("RJCR", "NOOR", "No payment with this UETR has been received.")
+        key, verdict = await self._cancel_recalled_payments(payment, original)
+        if not verdict.is_final:
+            return Resolution("PDCR", None, "The outcome of the payment is not known yet.")
+        if verdict.reason == DUPLICATE_UETR:
+            return Resolution("RJCR", "NARR", "This UETR was used for a different payment.")
+        if verdict.status == REJECTED:
+            return Resolution("CNCL", None, "The payment was not made. No funds were transferred.")
+        return await self._request_return(row, message, key, recalled)
+
+    async def _cancel_recalled_payments(
+        self, payment: FoundPayment, original: Original
+    ) -> tuple[bytes, Verdict]:
+        """Cancel every payment that a recall can refer to, and return the id and status that
+        decide the response.
+
+        A customer payment and its cover share a UETR but have different ledger ids, and a restored
+        database may know only one of them. The result is a rejection only if none of the ids can
+        settle any more.
+        """
+        uetr = original.ids.uetr or ""
+        name = (original.message_name or "")[:8]
+        key, verdict, row = payment
+        if verdict.status == SETTLED or verdict.reason == DUPLICATE_UETR:
+            return key, verdict
+        cover_id = derive_payment_id("pacs.009", uetr)
+        is_payment_type = any(content_type[:8] == name for content_type in PAYMENT_CONTENT_TYPES)
+        names = [name] if is_payment_type else ["pacs.008", "pacs.009"]
+        keys = [key, *(derive_payment_id(message_name, uetr) for message_name in names)]
+        if verdict.reason == COVERED or await self._needs_cover_payment(row):
+            keys = [cover_id]  # the cover moves the money, and may still arrive
+        cancelled: set[bytes] = set()
+        while keys:
+            if (key := keys.pop(0)) in cancelled:
+                continue
+            cancelled.add(key)
+            key, verdict = await self._cancel_by_id(key, payment)
+            if verdict.reason == COVERED:
+                keys.append(cover_id)
+            elif verdict.status != REJECTED or verdict.reason == DUPLICATE_UETR:
+                return key, verdict
+        return key, verdict
+
+    async def _cancel_by_id(self, key: bytes, payment: FoundPayment) -> tuple[bytes, Verdict]:
+        """Cancel a payment if that is still possible, and return its last id and status.
+
+        After a missed value date, the next attempt is cancelled too, because it may be on its way.
+        """
+        earlier = await self.ledger.refusals.cancel(key)
+        row = payment.row
+        if row is not None and row.key == key:
+            database = self.reporter.books.database  # have the worker answer it immediately
+            await database.write(
+                message_store.reschedule, [row.number], self.ledger.wallet.now_ms()
+            )
+        if earlier.verdict.has_missed_date and (next_id := next_attempt_id(key)):
+            return await self._cancel_by_id(next_id, payment)
+        if row is not None and row.key == key and not payment.verdict.is_final:
+            return key, await self.finder.current_status(row)  # a former id may have settled
+        return key, earlier.verdict
+
+    async def _needs_cover_payment(self, row: message_store.MessageRow | None) -> bool:
+        """Return whether a stored payment is a pacs.008 that a covering pacs.009 settles."""
+        if row is None:
+            return False
+        (message,) = await self.finder.decrypt_messages([row])
+        content = None if message is None else message.content
+        return isinstance(content, CustomerTransfer) and content.settlement_method == "COVE"
+
+    async def _request_return(
+        self, row: message_store.MessageRow, message: Message, key: bytes, recalled: RecalledPayment
+    ) -> Resolution:
+        """Ask the payee's bank to return a settled payment, unless it has already returned or
+        declined.
+        """
+        books = self.reporter.books
+        uetr = recalled.original.ids.uetr or ""
+        payments = await books.run_query(find_settled_payments, [key], self.account)
+        bank = payments[0].payee_bank if payments else None
+        returns = await books.run_query(find_settled_by_uetr, uetr, "pacs.004") if payments else []
+        for returned in returns:
+            is_from_payee = returned.payer_bank == bank and returned.payee == self.account
+            if is_from_payee and returned.asset == payments[0].asset:
+                exponent = self.ledger.wallet.terms.decimals(returned.asset)
+                returned_amount = format_amount(returned.amount_minor, exponent)
+                original_amount = format_amount(payments[0].amount_minor, exponent)
+                return Resolution(
+                    "CNCL",
+                    None,
+                    f"{returned_amount} of {original_amount} {returned.asset} was returned.",
+                )
+        if bank == self.reporter.bank:
+            return Resolution(
+                "RJCR", "NARR", "The payee's account is at this bank. Contact the payee directly."
+            )
+        if self.notice_sender is None:
+            text = "This gateway does not forward recalls. Contact the payee's bank directly."
+            return Resolution("RJCR", "NARR", text)
+        if bank is not None:
+            refusal = await find_recall_refusal(
+                books.database, self.vault, bank, key, recalled, row.came_ms
+            )
+            if refusal is not None:
+                return Resolution(DECLINED, refusal.code or "NARR", format_refusal_text(refusal))
+            (failure,) = await self.notice_sender.tell(
+                bank, [OutboundNotice(row.key, key, message)]
+            )
+            if failure is not None and failure.is_final:
+                text = f"The payee's bank rejected the recall: {failure.message}"
+                return Resolution("RJCR", "NARR", text)
+        return Resolution(
+            "PDCR", None, "The payment has settled. The payee's bank has been asked to return it."
+        )
+
+    async def build_status_report(self, uetr: str, message_type: str | None) -> bytes | None:
+        """Return a status report (pacs.002) for the payment with this UETR, or None if there is no
+        such payment.
+
+        The payment is found on the ledger even if the gateway's database lacks it. `uetr` must be
+        valid. `message_type` distinguishes a payment from its cover and its return.
+        """
+        now = datetime.fromtimestamp(self.ledger.wallet.now_ms() / 1_000, UTC)
+        (message,) = read([_STATUS_REQUEST.format(now=now, uetr=uetr).encode()])
+        if not isinstance(message.content, StatusRequest):
+            fail_invariant("the gateway's own status request is invalid")
+        original = message.content.payments[0].original
+        payment = await self.finder.find(replace(original, message_name=message_type))
+        if payment is None:
+            return None
+        verdict = payment.verdict
+        message_id = response_message_id(payment.key, f"ledger {verdict.status}")
+        return self._build_status_report(message, 1, verdict, now, message_id)
+
+    def _build_status_report(
+        self, request: Message, position: int, verdict: Verdict, now: datetime, message_id: str
+    ) -> bytes:
+        """Return the pacs.002 for the payment at this position in a status request."""
+        status = verdict.status, verdict.reason, verdict.text
+        settled, entry = verdict.settlement_time, verdict.entry
+        return build_payment_status_report(
+            self.responder,
+            request,
+            position,
+            *status,
+            now,
+            message_id,
+            settled=settled,
+            entry=entry,
+        )
+
+
+def _received_at(row: message_store.MessageRow) -> datetime:
+    """Return when the message was received. Responses use this time so that they are
+    reproducible.
+    """
+    return datetime.fromtimestamp(row.came_ms / 1_000, UTC)

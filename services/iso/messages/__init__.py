@@ -1,0 +1,1 @@
+"""What every stage derives from a message: its keys, dates, parties and status codes. No I/O."""

@@ -1,0 +1,74 @@
+"""Stops the payments of an ordering customer whose ledger account is restricted.
+
+The gateway pays from the bank's account, so the ledger never sees the customer and cannot apply
+their restrictions itself.
+"""
+
+import asyncio
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.books.compliance.restrictions.queries import list_active_restrictions
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.iso.messages.payment_status import (
+    PENDING,
+    Verdict,
+    ledger_rejection_status,
+)
+from tallystick.services.iso.payment.duplicate_check import CONCURRENT_LOOKUPS_MAX
+from tallystick.services.iso.payment.routing import BEHIND_MS_MAX
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import WalletError
+
+_STOPPING_FLAGS: Final = RestrictionFlag.NO_DEBITS | RestrictionFlag.CLOSED | RestrictionFlag.REVIEW
+"""The gateway cannot make the ledger hold a payment, so one that needs review is declined."""
+_UNKNOWN: Final = Verdict(
+    PENDING, None, "The debtor's account cannot be checked until the books service has caught up."
+)
+
+
+class CustomerRestrictions:
+    """Reads the restrictions on one bank's accounts."""
+
+    def __init__(self, wallet: Wallet, books: Books, bank: int) -> None:
+        self._wallet, self._books, self._bank = wallet, books, bank
+
+    async def find_restricted_payers(
+        self, accounts: Collection[AccountId]
+    ) -> dict[AccountId, Verdict]:
+        """Return the status of a payment for each of these accounts that may not pay now."""
+        slots = asyncio.Semaphore(CONCURRENT_LOOKUPS_MAX)
+
+        async def check_account(account: AccountId) -> Verdict | None:
+            async with slots:
+                try:
+                    controls = await self._wallet.controls(account)
+                except WalletError:  # for example, the token may only submit
+                    return await self._books.run_query(self._check_indexed_restrictions, account)
+            return _status_for_flags(restriction.flags for restriction in controls.restrictions)
+
+        verdicts = await asyncio.gather(*map(check_account, accounts))
+        return {
+            account: verdict for account, verdict in zip(accounts, verdicts, strict=True) if verdict
+        }
+
+    def _check_indexed_restrictions(
+        self, snapshot: ReadSnapshot, account: AccountId
+    ) -> Verdict | None:
+        if self._wallet.now_ms() - snapshot.as_of.time_ms > BEHIND_MS_MAX:
+            return _UNKNOWN
+        viewer = Viewer("gateway", participant=self._bank)
+        page = list_active_restrictions(snapshot, viewer, ControlQuery(account, limit=LIMIT_MAX))
+        return _status_for_flags(restriction.flags for restriction in page.lines)
+
+
+def _status_for_flags(flag_sets: Iterable[int]) -> Verdict | None:
+    """A stopped payment gets the ledger's own status, which does not tip off the customer."""
+    is_stopped = any(flags & _STOPPING_FLAGS for flags in flag_sets)
+    return ledger_rejection_status(RejectReason.DECLINED) if is_stopped else None

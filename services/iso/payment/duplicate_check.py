@@ -1,0 +1,266 @@
+"""Detects duplicate payments by checking whether a ledger transaction has already used a payment's
+id (its idempotency key).
+
+The ledger allows only one transaction per id, so that transaction determines the payment's status.
+The gateway's database is not authoritative, because it may have been restored from a backup or have
+lost a message to an erasure. The gateway therefore does this lookup before it pays, rejects,
+cancels or reports a payment.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import date
+from typing import Final
+
+from tallystick.network.proofs.outcome_checks import moved_amount
+from tallystick.network.proofs.payment_details import extract_payment
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
+from tallystick.network.wire.transactions import Instruction, Seize
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.iso.messages.payment_status import (
+    DATE_WITHDRAWN,
+    PENDING,
+    QUEUED,
+    SETTLED,
+    Verdict,
+    bank_decline_status,
+    decode_missed_date,
+    decode_refusal_note,
+    expired_status,
+    ledger_rejection_status,
+    missed_date_id,
+    pending_status,
+)
+from tallystick.services.iso.payment.payment_lookup import find_outcome_for_used_id
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.marker_transactions import get_marker_note
+from tallystick.wallet.core.outcomes import Expired, Interim, ReceiptOutcome, Rejected, Settled
+from tallystick.wallet.errors import Unreachable, WalletError
+from tallystick.wallet.submission.used_ids import NoOutcome
+from tallystick.wallet.submission.used_ids_bulk import find_possibly_used
+
+LOOKUP_TIMEOUT_S: Final = 5.0
+"""Timeout for querying the nodes about one id."""
+CONCURRENT_LOOKUPS_MAX: Final = 16
+"""Maximum number of concurrent lookups, for ids that need an individual query."""
+
+_LEFT_QUEUE: Final = (RejectReason.REVOKED, RejectReason.NOT_FUNDED)
+_BOOKS_BEHIND: Final = Verdict(
+    PENDING,
+    None,
+    "The duplicate check is waiting for the bank's books service to catch up with the ledger.",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class EarlierTransaction:
+    """The status and details of the ledger transaction that has already used a payment id."""
+
+    verdict: Verdict
+    """The transaction's status. It is also PDNG if the lookup failed, in which case the other
+    fields are empty.
+    """
+    payee: bytes | None = None
+    asset: str | None = None
+    amount_minor: int | None = None
+    note: bytes = b""
+    """The note, if the transaction is a marker (`wallet.core.marker_transactions`)."""
+    interim: Interim | None = None
+    """The verified outcome, if the transaction is pending. It is needed to cancel it."""
+    has_left_queue: bool = False
+    """Whether it was revoked from the queue or expired in it."""
+    earliest_ms: int = 0
+    """The earliest time of a timed payment, if its receipt is available."""
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether the ledger lookup failed, so that it is unknown whether the payment id has been
+        used.
+        """
+        return not (self.verdict.is_final or self.verdict.is_waiting)
+
+
+class DuplicateCheck:
+    """Checks whether payment ids have already been used on the ledger. It queries the nodes with
+    the access token of the given wallet.
+    """
+
+    def __init__(self, wallet: Wallet, books: Books) -> None:
+        """Set up the check.
+
+        `books` is the bank's own books database. It is queried if the nodes have pruned their old
+        blocks and the network file lists no books service.
+        """
+        self._wallet = wallet
+        self._books = books
+
+    async def find_earlier_transactions(
+        self, ids: Sequence[bytes], account: AccountId | None = None
+    ) -> dict[bytes, EarlierTransaction]:
+        """Look up payment ids on the ledger, and return the earlier transaction for each id that
+        was used. An id whose lookup failed gets a result that is marked as unknown.
+
+        Ids that are missing from the result were never used. `account` defaults to the wallet's.
+        """
+        account = account or self._wallet.account
+        transactions = await self._look_up_ids(ids, account)
+        # A marker says if a payment left the queue because its date was withdrawn (`value_dates`).
+        payment_ids_by_marker = {
+            missed_date_id(payment_id): payment_id
+            for payment_id in transactions
+            if transactions[payment_id].has_left_queue
+        }
+        markers = await self._look_up_ids(list(payment_ids_by_marker), account)
+        for marker_id, marker in markers.items():
+            payment_id = payment_ids_by_marker[marker_id]
+            if marker.is_unknown:
+                transactions[payment_id] = marker
+            elif decode_missed_date(marker.note) is not None:
+                transactions[payment_id] = replace(transactions[payment_id], verdict=DATE_WITHDRAWN)
+        return transactions
+
+    async def fetch_missed_value_dates(self, ids: Sequence[bytes]) -> dict[bytes, date | None]:
+        """Return the value date that the ledger records as missed for each of these payments.
+
+        A payment without a record is omitted. Its date is None if the lookup failed.
+        """
+        payment_ids = {missed_date_id(payment_id): payment_id for payment_id in ids}
+        markers = await self._look_up_ids(list(payment_ids), self._wallet.account)
+        return {
+            payment_ids[payment_id]: decode_missed_date(marker.note)
+            for payment_id, marker in markers.items()
+        }
+
+    async def _look_up_ids(
+        self, ids: Sequence[bytes], account: AccountId
+    ) -> dict[bytes, EarlierTransaction]:
+        wallet = self._wallet
+        candidate_ids = sorted(
+            await find_possibly_used(wallet.endpoints, wallet.checker, account, ids)
+        )
+        transactions: dict[bytes, EarlierTransaction] = {}
+        for start in range(0, len(candidate_ids), CONCURRENT_LOOKUPS_MAX):
+            batch = candidate_ids[start : start + CONCURRENT_LOOKUPS_MAX]
+            results = await asyncio.gather(
+                *(self._look_up_id(account, payment_id) for payment_id in batch)
+            )
+            for payment_id, result in zip(batch, results, strict=True):
+                if isinstance(result, WalletError):
+                    transactions[payment_id] = unknown_result(result.sentence)
+                elif result is not None:
+                    transactions[payment_id] = result
+            outage = next((error for error in results if isinstance(error, Unreachable)), None)
+            if outage:
+                remaining_ids = candidate_ids[start + CONCURRENT_LOOKUPS_MAX :]
+                return transactions | dict.fromkeys(remaining_ids, unknown_result(outage.sentence))
+        return transactions
+
+    async def _look_up_id(
+        self, account: AccountId, payment_id: bytes
+    ) -> EarlierTransaction | WalletError | None:
+        try:
+            outcome = await self._wallet.used_ids.outcome_ever(
+                account, PaymentId(payment_id), LOOKUP_TIMEOUT_S
+            )
+        except WalletError as error:
+            return error
+        if not isinstance(outcome, NoOutcome):
+            earlier = to_earlier_transaction(outcome, self._wallet.now_ms())
+            decline = None if earlier.note else await self._wallet.explain_decline(outcome)
+            return replace(earlier, verdict=bank_decline_status(decline)) if decline else earlier
+        if outcome.ever:
+            return None
+        try:
+            return await self._books.run_query(self._find_in_books, account, payment_id)
+        except Refused:
+            return EarlierTransaction(_BOOKS_BEHIND)
+
+    def _find_in_books(
+        self, snapshot: ReadSnapshot, account: AccountId, payment_id: bytes
+    ) -> EarlierTransaction | None:
+        """Look up the transaction that used a payment id in the bank's own index of the ledger (the
+        books database).
+
+        The database may lag only by blocks so recent that the ledger still reserves their ids.
+        """
+        wallet = self._wallet
+        usage = find_outcome_for_used_id(snapshot, account, payment_id)
+        if usage is None:
+            behind_ms = wallet.now_ms() - snapshot.as_of.time_ms
+            is_behind = behind_ms > wallet.terms.max_validity_ms // 2
+            return EarlierTransaction(_BOOKS_BEHIND) if is_behind else None
+        note = (usage.request or b"") if usage.payee == account else b""
+        if usage.status == Status.SETTLED:
+            verdict = Verdict(
+                SETTLED, settled_ms=usage.time_ms, entry=str(decode_position(usage.position))
+            )
+        elif usage.status in (Status.HELD, Status.QUEUED):
+            verdict = pending_status(BY_NUMBER.get(usage.reason))
+        elif usage.status == Status.EXPIRED:
+            verdict = expired_status(BY_NUMBER[usage.reason])
+        else:
+            verdict = decode_refusal_note(note) or ledger_rejection_status(BY_NUMBER[usage.reason])
+        has_left_queue = BY_NUMBER.get(usage.reason) in _LEFT_QUEUE
+        return EarlierTransaction(
+            verdict,
+            usage.payee,
+            usage.asset,
+            usage.amount_minor,
+            note,
+            has_left_queue=has_left_queue,
+        )
+
+
+def unknown_result(reason: str) -> EarlierTransaction:
+    """Return the result for an id whose use could not be determined."""
+    return EarlierTransaction(Verdict(PENDING, None, reason))
+
+
+def to_earlier_transaction(outcome: ReceiptOutcome, now_ms: int) -> EarlierTransaction:
+    """Extract a transaction's status, payee and amount from its ledger receipt."""
+    receipt = require_present(outcome.receipt, "the outcome has no receipt")
+    transaction = decode(receipt.transaction)
+    note = get_marker_note(transaction)
+    verdict = decode_refusal_note(note) or status_for_outcome(outcome)
+    moved_minor = moved_amount(receipt.outcome) if isinstance(outcome, Settled) else None
+    payment = (
+        None if isinstance(transaction, Seize) else extract_payment(transaction, {}, moved_minor)
+    )
+    if payment is None:
+        return EarlierTransaction(verdict)
+    interim = outcome if isinstance(outcome, Interim) else None
+    earliest_ms = transaction.earliest_ms if isinstance(transaction, Instruction) else 0
+    if interim is not None and interim.is_queued and earliest_ms <= now_ms:
+        verdict = QUEUED
+    has_left_queue = isinstance(outcome, Rejected | Expired) and outcome.reason in _LEFT_QUEUE
+    return EarlierTransaction(
+        verdict,
+        payment.payee,
+        payment.asset,
+        payment.amount_minor,
+        note,
+        interim,
+        has_left_queue,
+        earliest_ms,
+    )
+
+
+def status_for_outcome(outcome: ReceiptOutcome) -> Verdict:
+    """Convert a ledger outcome to the ISO 20022 status to report to the sender."""
+    match outcome:
+        case Settled():
+            receipt = outcome.receipt
+            place = LedgerPosition(receipt.outcome.height, receipt.outcome.index)
+            return Verdict(SETTLED, settled_ms=receipt.block.header.time_ms, entry=str(place))
+        case Rejected():
+            return ledger_rejection_status(outcome.reason)
+        case Expired():
+            return expired_status(outcome.reason)
+        case Interim():
+            return pending_status(outcome.reason)

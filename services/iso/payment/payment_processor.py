@@ -1,0 +1,466 @@
+"""Executes ISO 20022 payment messages. It finds the payee's account and sends the message to the
+payee's bank, then signs, stores and submits the ledger payment.
+
+Every final status (`Verdict`) is read from the transaction that has the payment's id on the ledger:
+either the payment itself, or the marker with which the gateway rejected it (`refusal_markers`). The
+ledger allows one transaction per id, so no restart or database restore can produce a second,
+different status.
+
+A payment is signed only after the payee's bank has stored its message, and submitted only after its
+signed bytes are in the database.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, tzinfo
+from typing import Protocol
+
+from tallystick.network.iso20022.header_writer import RespondingBank
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Return
+from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.proofs.uetr_ids import list_attempt_ids
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment
+from tallystick.services.iso.messages.bank_codes import is_same_bank
+from tallystick.services.iso.messages.execution_dates import value_date
+from tallystick.services.iso.messages.message_ids import (
+    derive_conflict_key,
+    derive_message_key,
+    is_payment_message,
+)
+from tallystick.services.iso.messages.payment_status import (
+    BANK_UNREACHABLE,
+    PENDING,
+    Verdict,
+    gateway_rejection_status,
+)
+from tallystick.services.iso.messages.queue_terms import NOT_DUE
+from tallystick.services.iso.payment.amounts import get_currency
+from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
+from tallystick.services.iso.payment.duplicate_check import (
+    CONCURRENT_LOOKUPS_MAX,
+    DuplicateCheck,
+    EarlierTransaction,
+)
+from tallystick.services.iso.payment.file_claims import FileClaims
+from tallystick.services.iso.payment.ledger_status import LedgerStatus
+from tallystick.services.iso.payment.network_rules import QUEUES_LEVEL, NetworkRules
+from tallystick.services.iso.payment.pacs008_builder import build_pacs008
+from tallystick.services.iso.payment.payment_routes import (
+    PaymentWithRow,
+    Report,
+    Route,
+    Routing,
+    StatusesByMessage,
+)
+from tallystick.services.iso.payment.payment_signer import PaymentSigner, SigningTerms
+from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
+from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.payment.returns import ReturnReserver
+from tallystick.services.iso.payment.value_dates import ValueDates
+from tallystick.services.iso.screening.screener import MessageScreening
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.tables import State
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.keys.external import run_batch_signing
+
+
+@dataclass(frozen=True, slots=True)
+class RoutedPayment:
+    """A payment that is about to be signed."""
+
+    row: message_store.MessageRow
+    message: Message
+    amount: Amount
+    route: Route
+    terms: SigningTerms
+    root: bytes = ZERO
+
+
+class PaymentMessageSender(Protocol):
+    """Sends payment messages to other banks' gateways. See `InterbankSender.hand_over`."""
+
+    async def hand_over(
+        self, bank: int, payments: Sequence[OutboundPayment]
+    ) -> list[bytes | DeliveryFailure]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Ledger:
+    """The ledger operations that the payment processor depends on."""
+
+    wallet: Wallet
+    before: DuplicateCheck
+    refusals: RefusalRecorder
+    returns: ReturnReserver
+    signing: PaymentSigner
+    claims: FileClaims
+    rules: NetworkRules
+    restrictions: CustomerRestrictions
+
+
+class PaymentProcessor:
+    """Executes ISO 20022 payment messages as ledger payments from one account."""
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        database: Database,
+        routing: Routing,
+        sender: PaymentMessageSender | None,
+        bank: int,
+        writer: RespondingBank,
+        zone: tzinfo,
+        give_up_ms: int,
+        screening: MessageScreening,
+    ) -> None:
+        """Set up payment processing for one bank.
+
+        Args:
+            sender: None if messages are not sent to other banks.
+            bank: The bank's participant id.
+            writer: The identifiers of the bank in the messages that it writes.
+            zone: The time zone in which the network's days begin.
+            give_up_ms: The age at which a payment that has not reached the ledger is rejected.
+        """
+        self._ledger = ledger
+        self._wallet = ledger.wallet
+        self._database = database
+        self._statuses = LedgerStatus(ledger.wallet, ledger.before, database, routing)
+        self._submitter = PaymentSubmitter(
+            ledger.wallet, ledger.before, ledger.refusals, self._statuses, database, give_up_ms
+        )
+        self._value_dates = ValueDates(ledger.rules, ledger.refusals, zone)
+        self._sender = sender
+        self._own_bank = bank
+        self._writer = writer
+        self._zone = zone
+        self._screening = screening
+
+    async def pay(
+        self, payments: Sequence[PaymentWithRow]
+    ) -> AsyncGenerator[StatusesByMessage, None]:
+        """Submit new payments, resubmit those that were signed earlier, and yield their statuses as
+        they become known.
+
+        The caller must pass a payment again later unless it has received a final status for it.
+        """
+        # Deadlines count from before the lookup, so the ledger still reserves any id used since.
+        lookup_ms = self._wallet.now_ms()
+        used = await self._statuses.find_earlier_transactions(payments)
+        on_ledger, unsigned, signed = [], [], []
+        for row, message in payments:
+            earlier = used.get(row.key)
+            if earlier is not None and not (earlier.is_unknown and row.signed):
+                on_ledger.append((row, message))
+            elif row.signed is None:
+                unsigned.append((row, message))
+            elif earlier is None and not self._has_our_signature(row.signed):
+                await self._database.write_durably(
+                    message_store.discard_signed_transaction, row.number, row.signed, lookup_ms
+                )
+                unsigned.append((replace(row, signed=None), message))
+            else:
+                signed.append((row, message))
+        if on_ledger:
+            used |= await self._value_dates.revoke_for_withdrawn_dates(on_ledger, used, lookup_ms)
+            yield await self._resolve_used_id_statuses(on_ledger, used)
+        if blocked := await self._ledger.claims.claim_msg_ids(unsigned):
+            yield blocked
+        unsigned = [payment for payment in unsigned if payment[0].number not in blocked]
+        by_bank, refusals = await self._route_payments(unsigned, lookup_ms)
+        reports = asyncio.Queue[StatusesByMessage | None]()
+        report = reports.put_nowait
+        # Each bank's payments proceed on their own, so a slow bank delays no others.
+        jobs = [
+            self._send_payments_to_bank(bank, bank_payments, lookup_ms, report)
+            for bank, bank_payments in by_bank.items()
+        ]
+        jobs.append(self._report_unpaid(refusals, lookup_ms, report))
+        jobs.append(self._submitter.submit(signed, report, is_repeat=True))
+        task = asyncio.create_task(_run_concurrently(jobs))
+        task.add_done_callback(lambda _: reports.put_nowait(None))
+        try:
+            while (verdicts := await reports.get()) is not None:
+                yield verdicts
+            task.result()
+        finally:
+            task.cancel()
+
+    async def status(self, payment: PaymentWithRow) -> Verdict | None:
+        """Return a payment's status on the ledger, or None if its id is unused."""
+        row, _ = payment
+        used = await self._statuses.find_earlier_transactions([payment])
+        return (await self._resolve_used_id_statuses([payment], used))[row.number] if used else None
+
+    async def _resolve_used_id_statuses(
+        self, payments: Sequence[PaymentWithRow], used: Mapping[bytes, EarlierTransaction]
+    ) -> StatusesByMessage:
+        """Return the statuses of payments whose ids are used on the ledger."""
+        verdicts = await self._statuses.resolve_statuses(payments, used)
+        now_ms = self._wallet.now_ms()
+        return {
+            row.number: await self._value_dates.add_deadline_warning(
+                message, verdicts[row.number], now_ms
+            )
+            for row, message in payments
+        }
+
+    async def should_accept_early(self, message: Message) -> bool:
+        """Return whether to accept a future-dated message, instead of rejecting its file.
+
+        It is accepted if the ledger can queue it. It is also accepted if it may have been queued
+        before, because the rejection would tell the sender that nothing was paid.
+
+        Raises:
+            OperationalError: The nodes cannot be reached, so neither is known.
+        """
+        ledger = self._ledger
+        if (await ledger.rules.get_capabilities()).level < QUEUES_LEVEL:
+            return False
+        if not is_payment_message(message):  # the summary of orders that have been accepted
+            return True
+        now_ms = self._wallet.now_ms()
+        terms = await ledger.signing.compute_terms(message, get_currency(message), now_ms)
+        if terms is not NOT_DUE:
+            return True
+        return await self._may_be_duplicate(message)
+
+    async def _may_be_duplicate(self, message: Message) -> bool:
+        """Return whether a message is stored, or its attempt's id is stored or used.
+
+        Attempts that missed an earlier date are skipped, so that a later attempt's date is checked
+        like a first one's.
+        """
+        duplicate_check = self._ledger.before
+        first_id = derive_message_key(message)
+        if await self._database.read(
+            message_store.find_messages, [derive_conflict_key(first_id, message)]
+        ):
+            return True
+        for id_ in list_attempt_ids(first_id):
+            row = (await self._database.read(message_store.find_messages, [id_])).get(id_)
+            if row is not None and row.state is not State.ENDED:
+                return True
+            earlier = (await duplicate_check.find_earlier_transactions([id_])).get(id_)
+            if earlier is not None and earlier.is_unknown and row is None:
+                reason = earlier.verdict.text
+                raise OperationalError(f"cannot check a future-dated payment: {reason}")
+            if earlier is None or not earlier.verdict.has_missed_date:
+                return row is not None or earlier is not None
+            missed_date = (await duplicate_check.fetch_missed_value_dates([id_])).get(id_)
+            if missed_date is None or value_date(message) <= missed_date:
+                return True
+        return True
+
+    def _has_our_signature(self, raw: bytes) -> bool:
+        """Return whether a stored transaction was signed with the gateway's current key."""
+        signer = self._wallet.signer
+        return signer is not None and any(
+            witness.key == signer.key for witness in decode(raw).witnesses
+        )
+
+    async def _route_payments(
+        self, unsigned: Sequence[PaymentWithRow], lookup_ms: int
+    ) -> tuple[dict[int, list[RoutedPayment]], list[tuple[PaymentWithRow, Verdict]]]:
+        """Return the payable messages grouped by the payee's bank, and the statuses of the
+        others.
+        """
+        by_bank: dict[int, list[RoutedPayment]] = defaultdict(list)
+        unpayable = []
+        resolved = await self._statuses.resolve_payments(unsigned)
+        routes = (route for _, _, route, _ in resolved if isinstance(route, Route))
+        stopped = await self._ledger.restrictions.find_restricted_payers(
+            {route.customer for route in routes if route.customer}
+        )
+        for row, message, route, amount in resolved:
+            if not _is_instructing_agent(message, self._writer):
+                verdict = gateway_rejection_status(
+                    "AGNT",
+                    "InstgAgt is another bank. This gateway pays only its own bank's instructions.",
+                )
+            elif isinstance(route, Verdict):
+                verdict = route
+            elif isinstance(amount, Verdict):
+                verdict = amount
+            elif route.customer in stopped:
+                verdict = stopped[route.customer]
+            elif route.payee == self._wallet.account:
+                verdict = gateway_rejection_status("AC03", RejectReason.SAME_ACCOUNT.sentence)
+            else:
+                terms = await self._ledger.signing.compute_terms(
+                    message, amount.currency, lookup_ms
+                )
+                if isinstance(terms, SigningTerms):
+                    by_bank[route.bank].append(RoutedPayment(row, message, amount, route, terms))
+                    continue
+                verdict = terms
+            unpayable.append(((row, message), verdict))
+        return by_bank, unpayable
+
+    async def _report_unpaid(
+        self, stopped: Sequence[tuple[PaymentWithRow, Verdict]], lookup_ms: int, report: Report
+    ) -> None:
+        """Report why payments were not made. A final rejection is first recorded on the ledger."""
+        report({row.number: verdict for (row, _), verdict in stopped if not verdict.is_final})
+        final = [(payment, verdict) for payment, verdict in stopped if verdict.is_final]
+        used = await self._ledger.refusals.record(
+            {row.key: verdict for (row, _), verdict in final}, lookup_ms
+        )
+        report(await self._statuses.resolve_statuses([payment for payment, _ in final], used))
+
+    async def _send_payments_to_bank(
+        self, bank: int, routed: Sequence[RoutedPayment], lookup_ms: int, report: Report
+    ) -> None:
+        """Screen, send, sign, store and submit new payments to one bank."""
+        ready, stopped = await self._reserve_returns(routed)
+        until_ms = max(payment.terms.until_ms for payment in routed)
+        messages = [(payment.row, payment.message) for payment in ready]
+        await self._screening.screen_outgoing(self._wallet.account, messages, until_ms)
+        if self._sender is not None and bank != self._own_bank and ready:
+            roots = await self._deliver_messages(self._sender, bank, ready)
+            deliveries = list(zip(ready, roots, strict=True))
+            ready = [
+                replace(payment, root=root)
+                for payment, root in deliveries
+                if isinstance(root, bytes)
+            ]
+            stopped += [
+                (
+                    (payment.row, payment.message),
+                    self._status_for_delivery_failure(payment.row, failure),
+                )
+                for payment, failure in deliveries
+                if isinstance(failure, DeliveryFailure)
+            ]
+        raw_by_row = await run_batch_signing(self._wallet.signer, self._sign_payments, ready)
+        missing_rows: set[int] = set()
+        if raw_by_row:
+            missing_rows = await self._database.write_durably(
+                message_store.store_signed, raw_by_row
+            )
+        signed = [
+            (replace(payment.row, signed=raw_by_row[payment.row.number]), payment.message)
+            for payment in ready
+            if payment.row.number not in missing_rows
+        ]
+        await _run_concurrently(
+            [
+                self._report_unpaid(stopped, lookup_ms, report),
+                self._submitter.submit(signed, report),
+            ]
+        )
+
+    async def _reserve_returns(
+        self, routed: Sequence[RoutedPayment]
+    ) -> tuple[list[RoutedPayment], list[tuple[PaymentWithRow, Verdict]]]:
+        """Reserve the amount of each payment return (pacs.004) against its original payment. Return
+        the payments that may proceed, and the blocked returns with their statuses.
+        """
+        ready = [payment for payment in routed if payment.route.original is None]
+        returns = [
+            (payment, payment.route.original) for payment in routed if payment.route.original
+        ]
+        stopped = []
+        for start in range(0, len(returns), CONCURRENT_LOOKUPS_MAX):
+            batch = returns[start : start + CONCURRENT_LOOKUPS_MAX]
+            reserve = self._ledger.returns.reserve
+            results = await asyncio.gather(
+                *(reserve(item.row.key, original, item.amount) for item, original in batch)
+            )
+            for (payment, _), verdict in zip(batch, results, strict=True):
+                if verdict is None:
+                    ready.append(payment)
+                else:
+                    stopped.append(((payment.row, payment.message), verdict))
+        return ready, stopped
+
+    async def _deliver_messages(
+        self, sender: PaymentMessageSender, bank: int, routed: Sequence[RoutedPayment]
+    ) -> list[bytes | DeliveryFailure]:
+        """Send the payments' ISO 20022 messages to the payee's bank. For each, return the hash
+        commitment to include in the ledger payment, or why delivery failed.
+        """
+        messages = await asyncio.to_thread(self._build_interbank_messages, routed)
+        outbound = [
+            OutboundPayment(
+                payment.row.key,
+                self._wallet.account,
+                payment.route.payee,
+                payment.amount.currency,
+                payment.amount.minor,
+                payment.terms.until_ms,
+                message,
+            )
+            for payment, message in zip(routed, messages, strict=True)
+            if isinstance(message, Message)
+        ]
+        roots = iter(await sender.hand_over(bank, outbound))
+        return [
+            result if isinstance(result, DeliveryFailure) else next(roots) for result in messages
+        ]
+
+    def _build_interbank_messages(
+        self, routed: Sequence[RoutedPayment]
+    ) -> list[Message | DeliveryFailure]:
+        """Return the interbank message for each payment, converting customer orders to pacs.008."""
+        messages: list[Message | DeliveryFailure] = []
+        for payment in routed:
+            message: Message | DeliveryFailure = payment.message
+            if payment.message.order:
+                received_at = datetime.fromtimestamp(payment.row.came_ms / 1_000, self._zone)
+                agents = payment.route.instructed, payment.route.creditor_agent
+                message = build_pacs008(
+                    payment.message, self._writer, payment.row.key, received_at, *agents
+                )
+            messages.append(message)
+        return messages
+
+    def _status_for_delivery_failure(
+        self, row: message_store.MessageRow, failure: DeliveryFailure
+    ) -> Verdict:
+        """Return the status of a payment whose message was not delivered to the payee's bank."""
+        if failure.is_final:
+            return gateway_rejection_status(failure.code, failure.message)
+        if self._submitter.is_overdue(row):
+            return gateway_rejection_status(
+                BANK_UNREACHABLE, f"The payee's bank could not be reached: {failure.message}"
+            )
+        return Verdict(
+            PENDING, None, f"The payee's bank has not accepted the message yet: {failure.message}"
+        )
+
+    def _sign_payments(self, routed: Sequence[RoutedPayment]) -> dict[int, bytes]:
+        """Sign payments, and return their bytes by row number."""
+        sign = self._ledger.signing.sign
+        return {
+            payment.row.number: sign(
+                payment.row.key, payment.route.payee, payment.amount, payment.root, payment.terms
+            ).raw
+            for payment in routed
+        }
+
+
+async def _run_concurrently(jobs: Sequence[Coroutine[object, object, None]]) -> None:
+    """Run jobs concurrently until all finish, then raise the first error, if any."""
+    for result in await asyncio.gather(*jobs, return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result
+
+
+def _is_instructing_agent(message: Message, writer: RespondingBank) -> bool:
+    """Return whether this bank is the instructing agent, so that it never pays for another bank.
+
+    If the two have no identifier in common, the sender is trusted.
+    """
+    content = message.content
+    if not isinstance(content, CustomerTransfer | BankTransfer | Return):
+        return True
+    return is_same_bank(content.instructing, writer.agent) is not False

@@ -1,0 +1,44 @@
+"""The types that the stages of payment processing share."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import Agent
+from tallystick.network.wire.ids import AccountId
+from tallystick.services.iso.messages.payment_status import (
+    Verdict,
+)
+from tallystick.services.iso.payment.payment_lookup import SettledPayment
+from tallystick.services.iso.store import message_store
+
+PaymentWithRow = tuple[message_store.MessageRow, Message]
+StatusesByMessage = dict[int, Verdict]
+"""Payment statuses by row number."""
+Report = Callable[[StatusesByMessage], None]
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """The destination of a payment: a ledger account and its bank."""
+
+    payee: AccountId
+    bank: int
+    """The payee's bank, which is this bank for an internal payment."""
+    instructed: Agent | None = None
+    """For a customer's order, the bank that is paid."""
+    creditor_agent: Agent | None = None
+    """The payee's bank according to the directory, for a customer's order that does not name it."""
+    original: SettledPayment | None = None
+    """For a return, the payment that is returned."""
+    customer: AccountId | None = None
+    """The ordering customer's own ledger account at this bank, if the directory lists one."""
+
+
+class Routing(Protocol):
+    """Determines the destination of payments."""
+
+    async def resolve_routes(self, messages: Sequence[Message]) -> list[Route | Verdict]:
+        """Return each payment's route, or the status that explains why it has none."""
+        ...

@@ -1,0 +1,161 @@
+"""Builds and signs the ledger transaction for a payment.
+
+| Condition | Transaction |
+|---|---|
+| protocol level 6 and a settlement account | an `Instruction` that may be queued |
+| protocol level 7 and an account whose role cannot be read | the same, without an earliest time |
+| `may_wait` and protocol level 3 | a `Payment`, which may be held for review |
+| otherwise | a `Transfer` |
+
+All of them use the payment's id, so the ledger executes at most one of them.
+"""
+
+from dataclasses import dataclass, replace
+from datetime import datetime, tzinfo
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.proofs.business_calendar import NO_CALENDAR
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.transactions import Leg, Payment, Priority, Transfer
+from tallystick.network.wire.transactions.instructions import InstructionOption
+from tallystick.services.iso.messages.execution_dates import find_future_date_error
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.messages.queue_terms import (
+    NOT_DUE,
+    WAIT_MS_MAX,
+    QueueTerms,
+    compute_queue_terms,
+)
+from tallystick.services.iso.payment.network_rules import (
+    BINDING_DAY_LEVEL,
+    HOLDS_LEVEL,
+    NetworkRules,
+)
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.hold_builder import CLOCK_SKEW_MS
+from tallystick.wallet.core.instruction_builder import build_instruction
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.tx_builder import build_envelope
+
+
+def longest_hold_ms(max_validity_ms: int) -> int:
+    """Return the longest time for which a payment may be held on a network, allowing for clock
+    skew.
+    """
+    return min(WAIT_MS_MAX, max(max_validity_ms - CLOCK_SKEW_MS, max_validity_ms // 2))
+
+
+@dataclass(frozen=True, slots=True)
+class SigningTerms:
+    """How one payment will be signed. It is fixed before the payee's bank gets the deadline."""
+
+    now_ms: int
+    valid_for_ms: int
+    may_hold: bool
+    queue: QueueTerms | None = None
+
+    @property
+    def until_ms(self) -> int:
+        """The latest time at which the payment can settle."""
+        return max(self.now_ms + self.valid_for_ms, self.queue.settle_by_ms if self.queue else 0)
+
+
+@dataclass(frozen=True, slots=True)
+class PaymentSigner:
+    """Signs the payments of one account."""
+
+    wallet: Wallet
+    rules: NetworkRules
+    zone: tzinfo
+    """The time zone in which the network's days begin."""
+    valid_for_ms: int
+    hold_for_ms: int | None
+    """How long a payment may be held, or None to disable holds."""
+    queue_for_ms: int
+    """How long a payment may be queued. An instruction has only one deadline, so `hold_for_ms`
+    applies instead if it is set.
+    """
+    allow_past_dates: bool
+
+    async def compute_terms(
+        self, message: Message, asset: str, now_ms: int
+    ) -> SigningTerms | Verdict:
+        """Return how to sign a payment at `now_ms`, or why it cannot be signed.
+
+        Raises:
+            OperationalError: The protocol level or the calendar cannot be read.
+        """
+        rules = await self.rules.get_signing_capabilities(now_ms)
+        now = datetime.fromtimestamp(now_ms / 1_000, self.zone)
+        hold_ms = self.hold_for_ms if rules.level >= HOLDS_LEVEL else None
+        wait_ms = hold_ms or self.queue_for_ms
+        if rules.may_queue:
+            queue = await self._resolve_queue_terms(message, asset, now, wait_ms)
+        elif find_future_date_error(message, now):  # accepted while the account could still queue
+            return NOT_DUE
+        elif rules.is_role_unknown and rules.level >= BINDING_DAY_LEVEL:
+            # Any account may send an untimed instruction. Only a settlement account's is queued.
+            queue = compute_queue_terms(message, now, NO_CALENDAR, wait_ms)
+            queue = queue if isinstance(queue, Verdict) else replace(queue, earliest_ms=0)
+        else:
+            return SigningTerms(now_ms, hold_ms or self.valid_for_ms, hold_ms is not None)
+        if isinstance(queue, Verdict):
+            return queue
+        valid_for_ms = self.valid_for_ms
+        if queue.next_opening_ms is not None:
+            valid_for_ms = max(1, min(valid_for_ms, queue.next_opening_ms - now_ms - 1))
+        return SigningTerms(now_ms, valid_for_ms, hold_ms is not None, queue)
+
+    async def _resolve_queue_terms(
+        self, message: Message, asset: str, now: datetime, wait_ms: int
+    ) -> QueueTerms | Verdict:
+        """Return a payment's terms. A cached calendar can accept a payment, but not refuse it."""
+        for since_ms in (0, round(now.timestamp() * 1_000)):
+            # If the token may not read the calendar, the ledger still applies the cut-offs.
+            calendar = await self.rules.calendar(asset, since_ms=since_ms) or NO_CALENDAR
+            terms = compute_queue_terms(message, now, calendar, wait_ms, self.allow_past_dates)
+            if isinstance(terms, QueueTerms) or not terms.is_final:
+                break
+        return terms
+
+    def sign(
+        self, id_: bytes, payee: AccountId, amount: Amount, root: bytes, terms: SigningTerms
+    ) -> Signed:
+        """Build and sign a ledger payment that includes a hash commitment to its ISO 20022
+        message.
+        """
+        wallet = self.wallet
+        transfer_args = (payee, amount.currency, amount.minor)
+        if (queue := terms.queue) is not None:
+            options = InstructionOption.MAY_QUEUE
+            if queue.is_for_customer:
+                options |= InstructionOption.FOR_CUSTOMER
+            if terms.may_hold:
+                options |= InstructionOption.MAY_HOLD
+            draft = build_instruction(
+                wallet.terms,
+                [Leg(wallet.account, *transfer_args)],
+                account=wallet.account,
+                id=PaymentId(id_),
+                now_ms=terms.now_ms,
+                valid_for_ms=terms.valid_for_ms,
+                settle_by_ms=queue.settle_by_ms,
+                request=root,
+                options=options,
+                priority=queue.priority,
+                earliest_ms=queue.earliest_ms,
+            )
+            return wallet.sign(draft)
+        envelope_args = (
+            wallet.terms,
+            wallet.account,
+            PaymentId(id_),
+            terms.now_ms,
+            terms.valid_for_ms,
+        )
+        if not terms.may_hold:
+            return wallet.sign(Transfer(*build_envelope(*envelope_args, root), *transfer_args))
+        envelope = build_envelope(*envelope_args, ZERO)
+        return wallet.sign(Payment(*envelope, *transfer_args, int(Priority.NORMAL), request=root))

@@ -1,0 +1,151 @@
+"""Submits stored, signed payments to the nodes, and converts the results to payment statuses."""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.messages.payment_status import (
+    NEEDS_SECOND_SIGNATURE,
+    PENDING,
+    TOO_LATE,
+    Verdict,
+    bank_decline_status,
+    gateway_rejection_status,
+    pending_status,
+)
+from tallystick.services.iso.payment.duplicate_check import (
+    DuplicateCheck,
+    status_for_outcome,
+)
+from tallystick.services.iso.payment.ledger_status import LedgerStatus
+from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Report, StatusesByMessage
+from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.store import message_store
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.held_error import Held
+from tallystick.wallet.core.outcomes import Expired, ReceiptOutcome, Rejected
+from tallystick.wallet.core.signed_transaction import Signed, decode_signed
+from tallystick.wallet.errors import NotAccepted, WalletError
+
+SUBMIT_TIMEOUT_S: Final = 30.0
+"""How long one submission waits for outcomes. Payments without one are retried later."""
+REPORT_INTERVAL_S: Final = 0.5
+"""Interval at which known outcomes are reported while others are still pending."""
+
+_NOT_AUTHORISED: Final = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS)
+"""A transaction that is rejected for one of these reasons does not use its id."""
+
+
+@dataclass(frozen=True, slots=True)
+class PaymentSubmitter:
+    """Submits the payments of one account."""
+
+    wallet: Wallet
+    before: DuplicateCheck
+    refusals: RefusalRecorder
+    statuses: LedgerStatus
+    database: Database
+    give_up_ms: int
+    """The age at which a payment that has not reached the ledger is rejected."""
+
+    async def submit(
+        self, payments: Sequence[PaymentWithRow], report: Report, is_repeat: bool = False
+    ) -> None:
+        """Submit stored, signed payments, and report each outcome as soon as it is known."""
+        if not payments:
+            return
+        signed = await asyncio.to_thread(self._decode_signed_payments, payments)
+        outcomes: dict[int, ReceiptOutcome | WalletError] = {}
+        task = asyncio.create_task(
+            self.wallet.submit_many(
+                signed,
+                sent_before=frozenset(range(len(signed)) if is_repeat else ()),
+                timeout_s=SUBMIT_TIMEOUT_S,
+                ended=outcomes.__setitem__,
+                wait="ordered",
+            )
+        )
+        try:
+            while outcomes or not task.done():
+                await asyncio.wait([task], timeout=REPORT_INTERVAL_S)
+                batch = [(payments[position], outcome) for position, outcome in outcomes.items()]
+                outcomes.clear()
+                report(await self._resolve_statuses(batch))
+            task.result()
+        finally:
+            task.cancel()
+
+    def _decode_signed_payments(self, payments: Sequence[PaymentWithRow]) -> list[Signed]:
+        return [decode_signed(row.signed or b"", self.wallet.digester) for row, _ in payments]
+
+    async def _resolve_statuses(
+        self, outcomes: Sequence[tuple[PaymentWithRow, ReceiptOutcome | WalletError]]
+    ) -> StatusesByMessage:
+        """Convert the results of submitted transactions to payment statuses."""
+        verdicts: StatusesByMessage = {}
+        duplicates, abandoned = [], []
+        refusals: dict[bytes, Verdict] = {}
+        for payment, outcome in outcomes:
+            row, _ = payment
+            reason = outcome.reason if isinstance(outcome, Rejected) else None
+            is_void = reason in _NOT_AUTHORISED or (
+                isinstance(outcome, Expired) and not outcome.receipt
+            )
+            if isinstance(outcome, NotAccepted) and await self._needs_second_signature(
+                row, outcome
+            ):
+                abandoned.append(payment)
+                refusals[row.key] = NEEDS_SECOND_SIGNATURE
+            elif (is_void or isinstance(outcome, NotAccepted)) and self.is_overdue(row):
+                abandoned.append(payment)
+            elif isinstance(outcome, Held):
+                verdicts[row.number] = pending_status(outcome.outcome.reason)
+            elif isinstance(outcome, WalletError):
+                text = f"The outcome is not known yet: {outcome.sentence}"
+                verdicts[row.number] = Verdict(PENDING, None, text)
+            elif is_void:
+                now_ms = self.wallet.now_ms()
+                await self.database.write_durably(
+                    message_store.discard_signed_transaction, row.number, row.signed or b"", now_ms
+                )
+                text = (
+                    "The ledger did not execute the payment. It will be signed and submitted again."
+                )
+                verdicts[row.number] = Verdict(PENDING, None, text)
+            elif reason is RejectReason.ID_TAKEN:
+                duplicates.append(payment)
+            elif decline := await self.wallet.explain_decline(outcome):
+                verdicts[row.number] = bank_decline_status(decline)
+            else:
+                verdicts[row.number] = status_for_outcome(outcome)
+        too_late = gateway_rejection_status(
+            TOO_LATE, "The payment did not reach the ledger in time."
+        )
+        used = await self.refusals.reject_unused_ids(
+            {row.key: refusals.get(row.key, too_late) for row, _ in abandoned}
+        )
+        used |= await self.before.find_earlier_transactions([row.key for row, _ in duplicates])
+        on_ledger = [payment for payment in (*abandoned, *duplicates) if payment[0].key in used]
+        return verdicts | await self.statuses.resolve_statuses(on_ledger, used)
+
+    async def _needs_second_signature(
+        self, row: message_store.MessageRow, refusal: NotAccepted
+    ) -> bool:
+        """Return whether a payment was refused because it exceeds the account's signing limits.
+
+        A bulk response has only the reason code, which is the same after a change of keys.
+        """
+        if refusal.reason is not RejectReason.WRONG_KEYS:
+            return False
+        try:
+            return await self.wallet.signatures_required(decode(row.signed or b"")) > 1
+        except WalletError:
+            return False
+
+    def is_overdue(self, row: message_store.MessageRow) -> bool:
+        """Return whether a payment that cannot reach the ledger should now be rejected."""
+        return self.wallet.now_ms() - row.came_ms > self.give_up_ms

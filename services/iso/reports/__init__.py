@@ -1,0 +1,1 @@
+"""Builds account reports and notifications from the books database."""

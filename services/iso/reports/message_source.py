@@ -1,0 +1,138 @@
+"""Gives the books service's pages and API access to the gateway's stored payment messages."""
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Final
+
+from sqlalchemy import ColumnElement, Connection, Table, or_, select
+
+from tallystick.network.iso20022.entry_details import extract_details
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.status_writer import parse_status
+from tallystick.network.iso20022.values import Account, Agent, Party
+from tallystick.services.books.database.payment_messages import (
+    MessageMatch,
+    MessageParty,
+    PaymentKey,
+    PaymentMessage,
+)
+from tallystick.services.iso.messages.data_subjects import bank_identifier
+from tallystick.services.iso.messages.payment_status import REJECTED
+from tallystick.services.iso.reports.message_lookup import StoredMessages, instructed_amount
+from tallystick.services.iso.reports.report_entries import ReportedPayment
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.interbank_store import decode_key
+from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.search_tokens import (
+    compute_text_tokens,
+    end_to_end_id,
+    remittance_reference,
+)
+from tallystick.services.iso.store.store_ownership import owner
+from tallystick.services.iso.store.stored_messages import ANSWER_PURPOSE, decrypt_messages
+from tallystick.services.iso.store.tables import MESSAGES
+from tallystick.services.personal_data.vault import Vault
+
+MATCHES_MAX: Final = 200
+"""Maximum number of sent messages, and of received ones, that one search returns."""
+
+
+class GatewayMessages:
+    """Implements `MessageSource` on the gateway's tables."""
+
+    def read_messages(
+        self,
+        connection: Connection,
+        vault: Vault,
+        bank: int,
+        payments: Collection[PaymentKey],
+        rejections: Collection[PaymentKey],
+    ) -> Mapping[PaymentKey, PaymentMessage]:
+        """Return the readable messages of ledger payments, and of rejection markers."""
+        gateway = owner(connection)
+        if gateway is None or gateway.bank != bank:
+            return {}
+        stored = StoredMessages(vault, bank, gateway.account)
+        messages = stored.messages(connection, [ReportedPayment(*key) for key in payments])
+        summaries = {
+            PaymentKey(*payment): summary
+            for payment, (message, _) in messages.items()
+            if (summary := _summarize_message(message)) is not None
+        }
+        own_rejections = [key for key in rejections if key.payer == gateway.account]
+        return summaries | _read_rejected_messages(connection, vault, own_rejections)
+
+    def search(
+        self, connection: Connection, vault: Vault, bank: int, text: str
+    ) -> Collection[MessageMatch]:
+        """Return the messages whose end-to-end id or reference is `text`."""
+        gateway = owner(connection)
+        if gateway is None or gateway.bank != bank:
+            return ()
+        tokens = compute_text_tokens(vault, text)
+        sent_query = select(MESSAGES.c.key).where(_search_token_condition(MESSAGES, tokens))
+        sent_ids = connection.scalars(
+            sent_query.order_by(MESSAGES.c.came_ms.desc()).limit(MATCHES_MAX)
+        )
+        matches = [MessageMatch(payment_id, payer=gateway.account) for payment_id in sent_ids]
+        received_query = select(PASSED.c.key, PASSED.c.root).where(
+            _search_token_condition(PASSED, tokens)
+        )
+        return matches + [
+            MessageMatch(decode_key(key).id, commitment=root)
+            for key, root in connection.execute(received_query.limit(MATCHES_MAX))
+        ]
+
+
+def _search_token_condition(table: Table, tokens: tuple[bytes, ...]) -> ColumnElement[bool]:
+    return or_(table.c.end_to_end_token.in_(tokens), table.c.reference_token.in_(tokens))
+
+
+def _read_rejected_messages(
+    connection: Connection, vault: Vault, markers: Collection[PaymentKey]
+) -> dict[PaymentKey, PaymentMessage]:
+    """Return the message that each marker rejected, with the explanation that the sender got."""
+    rows = list(message_store.find_messages(connection, {marker.id for marker in markers}).values())
+    responses = message_store.read_responses(connection, [row.number for row in rows])
+    messages = decrypt_messages(vault, [(row.people, row.sealed) for row in rows])
+    summaries = {}
+    for row, message in zip(rows, messages, strict=True):
+        if message is None or (summary := _summarize_message(message)) is None:
+            continue
+        replies = [reply for reply in responses.get(row.number, ()) if reply.status == REJECTED]
+        document = None
+        if replies:
+            document = vault.open(replies[0].people, replies[0].sealed, ANSWER_PURPOSE)
+        status = None if document is None else parse_status(document)
+        summaries[row.key] = replace(summary, explanation=None if status is None else status.text)
+    return {marker: summaries[marker.id] for marker in markers if marker.id in summaries}
+
+
+def _summarize_message(message: Message) -> PaymentMessage | None:
+    """Return the fields of a payment message, or None for any other message."""
+    amount = instructed_amount(message)
+    if amount is None:
+        return None
+    details = extract_details(message)
+    return PaymentMessage(
+        name=message.name,
+        message_id=details.message_id,
+        end_to_end_id=end_to_end_id(details),
+        reference=remittance_reference(details),
+        asset=amount.currency,
+        amount_minor=amount.minor,
+        debtor=_describe_party(details.debtor, details.debtor_account, details.debtor_agent),
+        creditor=_describe_party(
+            details.creditor, details.creditor_account, details.creditor_agent
+        ),
+        document=message.canonical,
+    )
+
+
+def _describe_party(
+    party: Agent | Party | None, account: Account | None, agent: Agent | None
+) -> MessageParty:
+    name = None if party is None else party.name or party.bic
+    number = None if account is None else account.iban or account.number or account.alias
+    bank = None if agent is None else bank_identifier(agent) or agent.name
+    return MessageParty(name or "", number or "", bank or "")

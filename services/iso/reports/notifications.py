@@ -1,0 +1,165 @@
+"""Sends the payment hub one camt.054 per booked entry, exactly once and in ledger order.
+
+File names and contents are derived from the ledger position, so a regenerated notification is
+identical. `outbox` publishes the files and tracks progress.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import Final, Protocol
+
+import structlog
+
+from tallystick.network.iso20022.camt_writer import NOTIFICATION, Money, Report, build_report_file
+from tallystick.network.wire.genesis import genesis_hash
+from tallystick.services.books.app.reader import retry_until_success, sleep_unless_stopped
+from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Line
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.books.queries.payments import list_entries
+from tallystick.services.iso.reports.account_reports import (
+    Reporter,
+    ReportFile,
+    is_reportable_asset,
+)
+from tallystick.services.iso.reports.report_entries import build_booked_entries
+
+POLL_INTERVAL_S: Final = 0.2
+"""Interval between polls of the books database when there is nothing new."""
+BATCH_PAUSE_S: Final = 1.0
+"""Pause after a batch that reached the latest block, so that the next blocks share their queries
+and disk syncs.
+"""
+ENTRIES_PER_BATCH: Final = 1_000
+"""Number of entries per batch. A batch is synced to disk together."""
+RETRY_S: Final = 1.0
+"""Delay before retrying after an error."""
+
+log = structlog.get_logger("iso")
+
+
+class Outbox(Protocol):
+    """A destination for notifications. It raises `OperationalError` for errors that can be
+    retried.
+    """
+
+    async def position(self) -> LedgerPosition | None:
+        """Return the ledger position up to which all notifications have been published, or None if
+        the outbox has never been used.
+        """
+        ...
+
+    async def publish(self, files: Sequence[ReportFile], until: LedgerPosition) -> None:
+        """Publish each file exactly once and save the position, atomically even if the process
+        crashes.
+        """
+        ...
+
+
+@dataclass(slots=True)
+class Notifier:
+    """Follows the books database and writes a camt.054 for each entry in one bank's accounts."""
+
+    reporter: Reporter
+    outbox: Outbox
+    accounts: frozenset[bytes] | None = None
+    """The accounts whose entries are reported, or None for all of the bank's accounts."""
+    begin: LedgerPosition | None = None
+    """The position after which a new outbox starts, or None to start at the latest block."""
+    ending: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set this event to stop after the current batch."""
+    _blocked_reason: str = ""
+    _is_caught_up: bool = False
+
+    async def run(self, once: bool = False) -> None:
+        """Write notifications until `ending` is set or, with `once`, until there are no new
+        entries.
+        """
+        while not self.ending.is_set():
+            progressed = await retry_until_success(
+                self.step, self._log_blocked, RETRY_S, self.ending
+            )
+            self._blocked_reason = ""
+            if not progressed:
+                if once:
+                    return
+                await sleep_unless_stopped(POLL_INTERVAL_S, self.ending)
+            elif self._is_caught_up and not once:
+                await sleep_unless_stopped(BATCH_PAUSE_S, self.ending)
+
+    def _log_blocked(self, reason: str) -> None:
+        """Log why notifications are blocked, once per reason."""
+        if reason != self._blocked_reason:
+            log.warning("notifications are blocked; will retry", why=reason)
+        self._blocked_reason = reason
+
+    async def start(self) -> LedgerPosition:
+        """Initialize the outbox if it is new, and return the position that it has reached.
+
+        Raises:
+            Refused: NOT_READY if the books database has not been initialized yet.
+        """
+        position = await self.outbox.position()
+        if position is None:
+            latest: LedgerPosition = await self.reporter.books.run_query(_latest_position)
+            position = self.begin or latest
+            await self.outbox.publish((), position)
+        return position
+
+    async def step(self) -> bool:
+        """Publish the next batch of notifications, or return False if there is no new block."""
+        position = await self.start()
+        files, until = await self.reporter.books.run_query(self._build_next_batch, position)
+        if until <= position:
+            return False
+        await self.outbox.publish(files, until)
+        return True
+
+    def _build_next_batch(
+        self, snapshot: ReadSnapshot, position: LedgerPosition
+    ) -> tuple[list[ReportFile], LedgerPosition]:
+        """Build the next batch of camt.054 notifications after a ledger position, and return it
+        with the position to continue from.
+        """
+        latest_position = _latest_position(snapshot)
+        if latest_position <= position:
+            return [], position
+        reporter = self.reporter
+        lines: list[Line] = []
+        query: PaymentQuery | None = PaymentQuery(
+            after=position, newest_first=False, limit=LIMIT_MAX
+        )
+        while query is not None and len(lines) < ENTRIES_PER_BATCH:
+            page = list_entries(snapshot, reporter.viewer, query)
+            lines += page.lines
+            query = query.next(page)
+        self._is_caught_up = query is None
+        if self.accounts is not None:
+            lines = [line for line in lines if line.account in self.accounts]
+        network_hash = genesis_hash(snapshot.genesis)
+        files = []
+        for booked in build_booked_entries(snapshot, reporter.known, lines, reporter.zone):
+            line, entry = booked.line, booked.entry
+            if not is_reportable_asset(line.asset):
+                continue
+            account_tag = sha256(network_hash + line.account).hexdigest()[:6]
+            message_id = f"054-{entry.reference}-{account_tag}"
+            report = Report(
+                NOTIFICATION,
+                message_id,
+                message_id,
+                entry.booked,
+                booked.own.account_with_currency(line.asset.code),
+                Money(line.asset.code, line.asset.exponent),
+                (entry,),
+            )
+            files.append(ReportFile(message_id, build_report_file(reporter.by.agent, report)))
+        cursor = None if query is None else query.after
+        return files, cursor or latest_position
+
+
+def _latest_position(snapshot: ReadSnapshot) -> LedgerPosition:
+    return LedgerPosition(snapshot.as_of.height, INDEX_MAX)

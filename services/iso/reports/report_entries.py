@@ -1,0 +1,285 @@
+"""Converts lines of an account's history to report entries, with details from stored messages.
+
+The messages come from an implementation of `ReportDataSource`. A payment without a message is
+described with ledger data only: the accounts, the banks, the payer's reference, and the UETR if the
+id was derived from one.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import date, datetime
+from typing import Final, NamedTuple, Protocol
+from zoneinfo import ZoneInfo
+
+from sqlalchemy import Connection, select
+
+from tallystick.network.iso20022.camt_writer import Entry
+from tallystick.network.iso20022.entry_details import Details, extract_details
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import Account, Agent, PaymentIds, Remittance
+from tallystick.network.proofs.receipts import Cause
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Line
+from tallystick.services.books.index.projection.decoded_transactions import (
+    INSTRUCTION,
+    REDEEM,
+    SEIZE,
+)
+from tallystick.services.books.queries.business_dates import (
+    find_assets_with_calendar,
+    get_business_date,
+)
+from tallystick.services.books.queries.name_lookup import bank_name
+from tallystick.services.iso.reports.account_ids import short_account_number
+from tallystick.services.iso.reports.booked_balances import booked_balance_change_minor
+
+_NOTES: Final[dict[int | None, str]] = {SEIZE: "Seizure", REDEEM: "Redemption"}
+
+
+class ReportedPayment(NamedTuple):
+    """The payment behind an entry."""
+
+    id: bytes
+    """The 32-byte payment id, which is unique per payer account."""
+    payer: bytes
+    """The payer's ledger account."""
+    payer_bank: int | None
+    payee: bytes
+    payee_bank: int | None
+    asset: str
+    amount_minor: int
+
+
+class ReportDataSource(Protocol):
+    """A source of off-ledger data for reports. Each method is called once per page."""
+
+    def messages(
+        self, connection: Connection, payments: Collection[ReportedPayment]
+    ) -> Mapping[ReportedPayment, tuple[Message, int]]:
+        """Return the sent or received message for each payment, and the payment's 1-based index in
+        it.
+
+        Payments without a message are omitted.
+        """
+        ...
+
+    def accounts(
+        self, connection: Connection, accounts: Collection[bytes]
+    ) -> Mapping[bytes, Account]:
+        """Return the IBAN or account number of each of these ledger accounts that has one."""
+        ...
+
+    def account(self, connection: Connection, account: Account) -> bytes | None:
+        """Return the ledger account with this IBAN or account number, or None if it is unknown."""
+        ...
+
+
+class NoReportData:
+    """A `ReportDataSource` with no messages or account numbers, for reports based on the ledger
+    alone.
+    """
+
+    def messages(
+        self, connection: Connection, payments: Collection[ReportedPayment]
+    ) -> Mapping[ReportedPayment, tuple[Message, int]]:
+        return {}
+
+    def accounts(
+        self, connection: Connection, accounts: Collection[bytes]
+    ) -> Mapping[bytes, Account]:
+        return {}
+
+    def account(self, connection: Connection, account: Account) -> bytes | None:
+        return None
+
+
+def ledger_time_to_datetime(time_ms: int, zone: ZoneInfo) -> datetime:
+    """Convert a ledger timestamp in milliseconds to a datetime in `zone`."""
+    seconds = datetime.fromtimestamp(time_ms // 1000, zone)
+    return seconds.replace(microsecond=time_ms % 1000 * 1000)
+
+
+@dataclass(frozen=True, slots=True)
+class AccountSide:
+    """A ledger account and its bank, as identified in messages."""
+
+    account: Account
+    participant: int | None
+    bank: Agent
+
+    def account_with_currency(self, code: str) -> Account:
+        """Return the account with its currency set to `code`."""
+        return replace(self.account, currency=code)
+
+
+@dataclass(frozen=True, slots=True)
+class BookedEntry:
+    """An ISO 20022 report entry, with the account and the line of its payment history that the
+    entry was built from.
+    """
+
+    line: Line
+    own: AccountSide
+    entry: Entry
+
+
+def read_report_account_details(
+    snapshot: ReadSnapshot, data_source: ReportDataSource, account_ids: Collection[bytes]
+) -> Mapping[bytes, AccountSide]:
+    """Return how each ledger account is identified in reports.
+
+    The IBAN or the bank's own account number is preferred, otherwise a short number such as `2-17`
+    is used. The 40-digit hex account id is given as the alias.
+    """
+    table = snapshot.tables.accounts.c
+    rows = snapshot.connection.execute(
+        select(table.account, table.participant, table.serial).where(
+            table.account.in_(set(account_ids))
+        )
+    )
+    account_numbers = data_source.accounts(snapshot.connection, account_ids)
+    sides = {}
+    for account, participant, serial in rows:
+        number = None if participant is None else short_account_number(participant, serial)
+        identifier = account_numbers.get(account) or Account(None, number or "NOTPROVIDED", None)
+        bank = Agent(None, None, None, None, bank_name(snapshot, participant) or None)
+        sides[account] = AccountSide(replace(identifier, alias=account.hex()), participant, bank)
+    return sides
+
+
+def build_booked_entries(
+    snapshot: ReadSnapshot,
+    data_source: ReportDataSource,
+    lines: Sequence[Line],
+    zone: ZoneInfo,
+    day: date | None = None,
+) -> list[BookedEntry]:
+    """Convert history lines to entries, in order, skipping lines that change no booked balance.
+
+    `day` is the business date of all the lines, if the caller knows it.
+    """
+    booked = [
+        (line, amount_minor)
+        for line in lines
+        if (amount_minor := booked_balance_change_minor(line))
+    ]
+    calendar_assets = find_assets_with_calendar(snapshot) if booked and day is None else frozenset()
+    blocks = {
+        (history_line.asset.code, history_line.place.height)
+        for history_line, _ in booked
+        if history_line.asset.code in calendar_assets
+    }
+    dates = {block: get_business_date(snapshot, *block, zone) for block in blocks}
+    entries = []
+    for item in build_entries(snapshot, data_source, booked, zone):
+        entry_date = day or dates.get((item.line.asset.code, item.line.place.height))
+        if entry_date is None:
+            entries.append(item)
+        else:
+            entries.append(replace(item, entry=replace(item.entry, business_date=entry_date)))
+    return entries
+
+
+def build_entries(
+    snapshot: ReadSnapshot,
+    data_source: ReportDataSource,
+    amounts: Sequence[tuple[Line, int]],
+    zone: ZoneInfo,
+) -> list[BookedEntry]:
+    """Return an entry for each line and its signed amount, with the details of its payment."""
+    account_ids = {line.account for line, _ in amounts}
+    counterparty_ids = {line.other.account for line, _ in amounts if line.other}
+    sides = read_report_account_details(snapshot, data_source, account_ids | counterparty_ids)
+    payments = {
+        payment
+        for line, amount_minor in amounts
+        if (payment := _to_reported_payment(line, amount_minor, sides)) is not None
+    }
+    messages = data_source.messages(snapshot.connection, payments)
+    entries = []
+    for line, amount_minor in amounts:
+        details = _build_ledger_details(line, amount_minor, sides)
+        payment = _to_reported_payment(line, amount_minor, sides)
+        stored_message = None if payment is None else messages.get(payment)
+        if stored_message is not None:
+            details = _fill_missing_details(extract_details(*stored_message), details)
+        booked_at = ledger_time_to_datetime(line.time_ms, zone)
+        entry = Entry(
+            _format_entry_reference(line),
+            amount_minor,
+            booked_at,
+            details,
+            note=_get_entry_note(line),
+        )
+        entries.append(BookedEntry(line, sides[line.account], entry))
+    return entries
+
+
+def _format_entry_reference(line: Line) -> str:
+    """Return an entry's reference. The legs of a payment share one ledger position."""
+    leg = 0 if line.detail is None else line.detail.leg
+    return f"{line.place}-{leg}" if leg else str(line.place)
+
+
+def _get_transaction_kind(line: Line) -> int | None:
+    return None if line.detail is None else line.detail.kind
+
+
+def _get_entry_note(line: Line) -> str | None:
+    if _get_transaction_kind(line) == INSTRUCTION and line.cause == Cause.POSTED:
+        return "Capture of an authorization"
+    return _NOTES.get(_get_transaction_kind(line))
+
+
+def _to_reported_payment(
+    line: Line, amount_minor: int, sides: Mapping[bytes, AccountSide]
+) -> ReportedPayment | None:
+    """Return the payment behind an entry, or None for an issuance, redemption or seizure."""
+    if line.other is None or _get_transaction_kind(line) == SEIZE:
+        return None
+    own = line.account, sides[line.account].participant
+    other = line.other.account, line.other.participant
+    payer, payee = (own, other) if amount_minor < 0 else (other, own)
+    return ReportedPayment(line.id, *payer, *payee, line.asset.code, abs(amount_minor))
+
+
+def _build_ledger_details(
+    line: Line, amount_minor: int, sides: Mapping[bytes, AccountSide]
+) -> Details:
+    own_side = sides[line.account]
+    other_side = None if line.other is None else sides.get(line.other.account)
+    debtor, creditor = (own_side, other_side) if amount_minor < 0 else (other_side, own_side)
+    is_seizure = _get_transaction_kind(line) == SEIZE
+    if other_side is None or is_seizure:
+        family = "OTHR"
+    elif line.refunds is not None:
+        family = "RRTN"
+    else:
+        family = "BOOK" if own_side.participant == other_side.participant else "DMCT"
+    reference = line.reference or ""
+    fits_id_field = len(reference) <= 35
+    # This links the legs of a split, and an authorization with its capture.
+    shared_id = line.id[16:].hex() if _get_transaction_kind(line) == INSTRUCTION else None
+    parsed_id = None if is_seizure else parse_uetr_id(line.id)
+    uetr = None if parsed_id is None else parsed_id.uetr
+    return Details(
+        PaymentIds(None, reference if fits_id_field else None, shared_id, uetr),
+        debtor_account=None if debtor is None else debtor.account,
+        debtor_agent=None if debtor is None else debtor.bank,
+        creditor_account=None if creditor is None else creditor.account,
+        creditor_agent=None if creditor is None else creditor.bank,
+        remittance=None if fits_id_field else Remittance((reference,), (), ()),
+        family=family,
+    )
+
+
+def _fill_missing_details(from_message: Details, from_ledger: Details) -> Details:
+    """Fill in missing accounts and banks in a message's payment details, using data from the
+    ledger.
+    """
+    names = ("debtor_account", "debtor_agent", "creditor_account", "creditor_agent")
+    return replace(
+        from_message,
+        **{name: getattr(from_message, name) or getattr(from_ledger, name) for name in names},
+    )

@@ -1,0 +1,1 @@
+"""Passes the parties that a payment message names to sanctions screening."""

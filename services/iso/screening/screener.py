@@ -1,0 +1,113 @@
+"""Passes the names in payment messages to the fraud service, if the bank has sanctions lists.
+
+The gateway never learns a result. The fraud service attests it to the ledger, which rejects a hit.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from sqlalchemy import Connection
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.services.books.compliance.screening.lists import (
+    SILENT_MS,
+    list_versions,
+    load_progress,
+)
+from tallystick.services.books.compliance.screening.requests import (
+    ScreeningRequest,
+    add_requests,
+    count_unscreened,
+    outgoing_request_key,
+)
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.screening.named_parties import extract_parties
+from tallystick.services.iso.store.message_store import MessageRow
+from tallystick.services.iso.store.stored_messages import split_subject_ids
+from tallystick.services.personal_data.vault import PersonId, Vault
+
+POLL_S: Final = 0.15
+UNWAITED_MAX: Final = 100
+"""Up to this many payments are submitted at once. The service screens them when a node asks."""
+STALL_S: Final = 10.0
+"""Payments stop waiting to be screened if none of them has been screened for this long."""
+
+
+class MessageToScreen(NamedTuple):
+    """A payment's message. The other fields are those of `ScreeningRequest`."""
+
+    canonical: bytes
+    people: tuple[PersonId, ...]
+    key: bytes
+    account: bytes
+    position: int | None = None
+    until_ms: int = 0
+
+
+class MessageScreening:
+    """Requests the screening of one bank's messages."""
+
+    def __init__(
+        self, database: Database, vault: Vault, bank: int, now_ms: Callable[[], int]
+    ) -> None:
+        self._database = database
+        self._vault = vault
+        self._bank = bank
+        self._now_ms = now_ms
+
+    async def screen_outgoing(
+        self, payer: bytes, payments: Sequence[tuple[MessageRow, Message]], until_ms: int
+    ) -> None:
+        """Have the names in these payments screened. Call this before signing them, so that a
+        resubmitted payment has a stored request too.
+        """
+        messages = []
+        for row, message in payments:
+            people = split_subject_ids(row.people)
+            key = outgoing_request_key(payer, row.key)
+            messages.append(MessageToScreen(message.canonical, people, key, payer, None, until_ms))
+        keys = await self.request(messages)
+        if len(keys) > UNWAITED_MAX:
+            await self._wait_until_screened(keys)
+
+    async def request(self, messages: Sequence[MessageToScreen]) -> list[bytes]:
+        """Durably store the messages' parties. Return the keys of the stored requests."""
+        if not messages or not await self._database.read(list_versions, self._bank):
+            return []
+        requests = await asyncio.to_thread(list, map(self._build_request, messages))
+        await self._database.write_durably(add_requests, self._vault, requests)
+        return [message.key for message in messages]
+
+    async def _wait_until_screened(self, keys: Sequence[bytes]) -> None:
+        """Wait until the fraud service has screened these requests, unless it is down.
+
+        This fills the service's cache, so that a large file does not delay the bank's other
+        payments in the nodes' queues.
+        """
+        pending_count = len(keys)
+        deadline_s = time.monotonic() + STALL_S
+        while pending_count and time.monotonic() < deadline_s:
+            await asyncio.sleep(POLL_S)
+            previous_count = pending_count
+            pending_count = await self._database.read(self._count_pending, keys)
+            if pending_count < previous_count:
+                deadline_s = time.monotonic() + STALL_S
+
+    def _count_pending(self, connection: Connection, keys: Sequence[bytes]) -> int:
+        progress = load_progress(connection, self._bank)
+        is_running = progress is not None and self._now_ms() - progress.reported_ms < SILENT_MS
+        return count_unscreened(connection, keys) if is_running else 0
+
+    def _build_request(self, message: MessageToScreen) -> ScreeningRequest:
+        parties = extract_parties(message.canonical)
+        return ScreeningRequest(
+            message.key,
+            self._bank,
+            message.account,
+            message.position,
+            message.until_ms,
+            message.people,
+            parties,
+        )

@@ -1,0 +1,352 @@
+"""Stores interbank messages in the bank's store, encrypted under their data subjects' keys.
+
+Database functions take a connection as their first argument. Sent and received messages use the
+same row format, so both banks build proofs in the same way.
+"""
+
+from collections.abc import Iterator, Sequence
+from enum import IntEnum
+from typing import Any, Final, NamedTuple
+
+from msgspec import msgpack
+from sqlalchemy import Connection, delete, insert, select, update
+from sqlalchemy import Row as SqlRow
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import Content
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.digest import ZERO
+from tallystick.services.iso.interbank import bounds
+from tallystick.services.iso.interbank.envelope import (
+    AnnouncedPayment,
+    MessageAcknowledgement,
+    Notice,
+)
+from tallystick.services.iso.messages.data_subjects import SubjectsByUetr, resolve_data_subjects
+from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.search_tokens import (
+    NO_TOKENS,
+    SearchTokens,
+    compute_search_tokens,
+)
+from tallystick.services.iso.store.stored_messages import decode_content
+from tallystick.services.personal_data.tables import link_records, unlink_records
+from tallystick.services.personal_data.vault import PersonId, Vault
+
+PURPOSE: Final = "passed message"
+KIND: Final = "passed"
+"""The record kind of the links between these messages and their data subjects."""
+PERSON_BYTES: Final = 16
+KEYS_PER_QUERY_MAX: Final = 500
+"""Maximum number of keys in one SQL condition."""
+
+_PAYMENT: Final = Codec(AnnouncedPayment, bounds.ENVELOPE_BYTES_MAX)
+_NOTICE: Final = Codec(Notice, bounds.ENVELOPE_BYTES_MAX)
+_ACKNOWLEDGEMENT: Final = Codec(MessageAcknowledgement, 256)
+_PLAINTEXT: Final = msgpack.Decoder(tuple[bytes, bytes])
+"""Decodes a row's plaintext: the message in wire format and, for a received payment, its packed
+content, which avoids parsing the XML again.
+"""
+
+
+class Side(IntEnum):
+    """The direction of an interbank message: sent (`GIVEN`) or received (`GOT`)."""
+
+    GIVEN = 0
+    GOT = 1
+
+
+class State(IntEnum):
+    """The delivery state of an interbank message. The values are stored and must not change."""
+
+    WAITS = 0
+    """Its payment has not settled yet."""
+    READY = 1
+    """Its file is staged and about to be published."""
+    ENDED = 2
+    """It was sent, or it was received and delivered to the bank's payment hub."""
+    DISPUTED = 3
+    """A settled payment carries its commitment but does not match it. The right one may still
+    settle.
+    """
+
+
+class Key(NamedTuple):
+    """Identifies an interbank message by direction, other bank and id."""
+
+    side: Side
+    bank: int
+    """The other bank's participant id."""
+    id: bytes
+    """The 32-byte id of the payment or notice."""
+
+    @property
+    def raw(self) -> bytes:
+        """The 37-byte primary key, which sorts the messages of one bank together."""
+        return bytes([self.side]) + self.bank.to_bytes(4, "big") + self.id
+
+
+def decode_key(raw: bytes) -> Key:
+    """Decode a row's primary key."""
+    return Key(Side(raw[0]), int.from_bytes(raw[1:5], "big"), raw[5:])
+
+
+class Row(NamedTuple):
+    """A stored, encrypted interbank message."""
+
+    key: Key
+    root: bytes
+    people: tuple[PersonId, ...]
+    sealed: bytes
+    word: MessageAcknowledgement
+    until_ms: int | None
+    state: State
+    tokens: SearchTokens = SearchTokens()
+    """Set only in a row that is about to be inserted."""
+
+
+class NewMessage(NamedTuple):
+    """An interbank message that has yet to be encrypted and stored."""
+
+    key: Key
+    root: bytes
+    content: Content
+    """The parsed message, from which its data subjects are determined."""
+    message: AnnouncedPayment | Notice
+    word: MessageAcknowledgement
+    until_ms: int | None
+    state: State
+
+
+def encrypt_messages(
+    vault: Vault, messages: Sequence[NewMessage], originals: SubjectsByUetr
+) -> list[Row]:
+    """Encrypt messages into rows. This reads and writes keys, so call it outside the
+    transaction.
+    """
+    subjects = resolve_data_subjects(
+        vault, [(message.content, message.message.document) for message in messages], originals
+    )
+    sealed = vault.encrypt_many(
+        (subject_ids, _pack_message(message), PURPOSE)
+        for subject_ids, message in zip(subjects, messages, strict=True)
+    )
+    return [
+        Row(
+            message.key,
+            message.root,
+            subject_ids,
+            data,
+            message.word,
+            message.until_ms,
+            message.state,
+            _build_search_tokens(vault, message),
+        )
+        for message, subject_ids, data in zip(messages, subjects, sealed, strict=True)
+    ]
+
+
+def _build_search_tokens(vault: Vault, message: NewMessage) -> SearchTokens:
+    """Return the tokens of a received payment. A sent one is found by its original instruction."""
+    payment = message.message
+    if message.key.side is Side.GIVEN or isinstance(payment, Notice):
+        return NO_TOKENS
+    return compute_search_tokens(
+        vault, Message(payment.name, 0, None, message.content, payment.document)
+    )
+
+
+def insert_rows(connection: Connection, rows: Sequence[Row]) -> dict[Key, Row]:
+    """Insert the rows whose keys are new, and return the existing rows of the other keys."""
+    existing = fetch_rows(connection, [row.key for row in rows])
+    new_rows = [row for row in rows if row.key not in existing]
+    if not new_rows:
+        return existing
+    values = [
+        {
+            "key": row.key.raw,
+            "root": row.root,
+            "people": b"".join(row.people),
+            "sealed": row.sealed,
+            "word": _ACKNOWLEDGEMENT.encode(row.word),
+            "until_ms": row.until_ms,
+            "state": int(row.state),
+            **row.tokens._asdict(),
+        }
+        for row in new_rows
+    ]
+    connection.execute(insert(PASSED), values)
+    link_records(
+        connection, KIND, [(person, row.key.raw) for row in new_rows for person in row.people]
+    )
+    return existing
+
+
+def upsert_rows(connection: Connection, rows: Sequence[Row]) -> None:
+    """Insert interbank messages, replacing any stored copy that has a different hash commitment.
+
+    The commitment changes if the other bank deleted the message and then received it again.
+    """
+    existing = insert_rows(connection, rows)
+    changed_rows = [
+        row for row in rows if row.key in existing and existing[row.key].root != row.root
+    ]
+    delete_rows(connection, [row.key.raw for row in changed_rows])
+    insert_rows(connection, changed_rows)
+
+
+def fetch_rows(connection: Connection, keys: Sequence[Key]) -> dict[Key, Row]:
+    """Return the existing rows for these keys."""
+    rows = {}
+    for chunk in _chunk_keys(keys):
+        for db_row in connection.execute(select(PASSED).where(PASSED.c.key.in_(chunk))):
+            row = decode_row(db_row)
+            rows[row.key] = row
+    return rows
+
+
+def existing_keys(connection: Connection, keys: Sequence[Key]) -> set[Key]:
+    """Return those of these keys that have a row."""
+    return {
+        decode_key(raw)
+        for chunk in _chunk_keys(keys)
+        for raw in connection.scalars(select(PASSED.c.key).where(PASSED.c.key.in_(chunk)))
+    }
+
+
+def decode_row(row: SqlRow[Any]) -> Row:
+    """Convert a database row to a `Row`."""
+    people = row.people
+    ids = [people[offset : offset + PERSON_BYTES] for offset in range(0, len(people), PERSON_BYTES)]
+    return Row(
+        decode_key(row.key),
+        row.root,
+        tuple(map(PersonId, ids)),
+        row.sealed,
+        _ACKNOWLEDGEMENT.decode_trusted(row.word),
+        row.until_ms,
+        State(row.state),
+    )
+
+
+def decrypt_messages(vault: Vault, rows: Sequence[Row]) -> list[AnnouncedPayment | Notice | None]:
+    """Decrypt the messages of these rows, giving None where a data subject has been erased."""
+    return [None if entry is None else entry[0] for entry in _decrypt_rows(vault, rows)]
+
+
+def decrypt_payments(
+    vault: Vault, rows: Sequence[Row]
+) -> list[tuple[AnnouncedPayment, Message] | None]:
+    """Decrypt rows into (payment, parsed message) pairs, giving None for notices and erased
+    messages.
+    """
+    payments: list[tuple[AnnouncedPayment, Message] | None] = []
+    for entry in _decrypt_rows(vault, rows):
+        payment, packed = entry or (None, b"")
+        if isinstance(payment, AnnouncedPayment):
+            content = decode_content(payment.name, packed, payment.document)
+            payments.append((payment, Message(payment.name, 0, None, content, payment.document)))
+        else:
+            payments.append(None)
+    return payments
+
+
+def _decrypt_rows(
+    vault: Vault, rows: Sequence[Row]
+) -> Iterator[tuple[AnnouncedPayment | Notice, bytes] | None]:
+    plaintexts = vault.decrypt_many((row.people, row.sealed, PURPOSE) for row in rows)
+    for row, data in zip(rows, plaintexts, strict=True):
+        if data is None:
+            yield None
+            continue
+        message, packed = _PLAINTEXT.decode(data)
+        yield (_NOTICE if row.root == ZERO else _PAYMENT).decode_trusted(message), packed
+
+
+def extend_deadlines(connection: Connection, rows: Sequence[Row]) -> None:
+    """Extend the settlement deadline of each stored message if the given copy has a later one."""
+    for row in rows:
+        conditions = PASSED.c.key == row.key.raw, PASSED.c.until_ms < row.until_ms
+        connection.execute(update(PASSED).where(*conditions).values(until_ms=row.until_ms))
+
+
+def extend_deadlines_to(connection: Connection, keys: Sequence[Key], until_ms: int) -> None:
+    """Move the deadlines of these messages to `until_ms`, unless they are later or have ended."""
+    for chunk in _chunk_keys(keys):
+        conditions = PASSED.c.key.in_(chunk), PASSED.c.until_ms < until_ms
+        connection.execute(update(PASSED).where(*conditions).values(until_ms=until_ms))
+
+
+def mark_ready(connection: Connection, keys: Sequence[Key]) -> None:
+    """Record that these messages have been written to the staging folder and are ready for
+    delivery.
+    """
+    _update_rows(connection, keys, state=int(State.READY))
+
+
+def mark_delivered(connection: Connection, keys: Sequence[Key]) -> None:
+    """Record that these messages have been delivered to the bank's payment hub."""
+    _update_rows(connection, keys, state=int(State.ENDED), until_ms=None)
+
+
+def mark_disputed(connection: Connection, keys: Sequence[Key]) -> None:
+    """Mark these messages as disputed: the payment that settled differs from the one that the
+    message describes.
+    """
+    _update_rows(connection, keys, state=int(State.DISPUTED))
+
+
+def _update_rows(connection: Connection, keys: Sequence[Key], **values: int | None) -> None:
+    for chunk in _chunk_keys(keys):
+        connection.execute(update(PASSED).where(PASSED.c.key.in_(chunk)).values(**values))
+
+
+def is_backlog_full(connection: Connection, bank: int) -> bool:
+    """Return whether more than `bounds.WAITING_MAX` messages from a bank await their payments."""
+    first_key = Key(Side.GOT, bank, b"").raw
+    last_key = Key(Side.GOT, bank, b"\xff" * 33).raw
+    waiting = select(PASSED.c.key).where(
+        PASSED.c.until_ms.is_not(None), PASSED.c.key.between(first_key, last_key)
+    )
+    overflow = waiting.order_by(PASSED.c.key).offset(bounds.WAITING_MAX).limit(1)
+    return connection.execute(overflow).first() is not None
+
+
+def delete_expired(connection: Connection, before_ms: int) -> int:
+    """Delete up to `KEYS_PER_QUERY_MAX` messages whose payments expired unsettled, and return the
+    count.
+
+    Only deadlines before `before_ms` count. Disputed messages are kept as evidence.
+    """
+    is_expired = PASSED.c.until_ms < before_ms, PASSED.c.state == int(State.WAITS)
+    keys = list(
+        connection.scalars(select(PASSED.c.key).where(*is_expired).limit(KEYS_PER_QUERY_MAX))
+    )
+    delete_rows(connection, keys)
+    return len(keys)
+
+
+def delete_rows(connection: Connection, keys: Sequence[bytes]) -> None:
+    """Delete the rows with these primary keys, and their links to data subjects."""
+    for offset in range(0, len(keys), KEYS_PER_QUERY_MAX):
+        chunk = keys[offset : offset + KEYS_PER_QUERY_MAX]
+        connection.execute(delete(PASSED).where(PASSED.c.key.in_(chunk)))
+    unlink_records(connection, KIND, keys)
+
+
+def _pack_message(record: NewMessage) -> bytes:
+    """Serialize an interbank message for encryption.
+
+    The parsed content of an outgoing payment is omitted, because it is stored with the original
+    instruction.
+    """
+    if isinstance(record.message, Notice):
+        return msgpack.encode((_NOTICE.encode(record.message), b""))
+    packed_content = msgpack.encode(record.content) if record.key.side is Side.GOT else b""
+    return msgpack.encode((_PAYMENT.encode(record.message), packed_content))
+
+
+def _chunk_keys(keys: Sequence[Key]) -> Iterator[list[bytes]]:
+    """Split primary keys into chunks that fit in one SQL condition."""
+    for offset in range(0, len(keys), KEYS_PER_QUERY_MAX):
+        yield [key.raw for key in keys[offset : offset + KEYS_PER_QUERY_MAX]]

@@ -1,0 +1,56 @@
+"""The tables for interbank messages and gateway descriptors in the bank's store.
+
+Any change requires a migration in `services/books/database/store/migrations/versions`.
+"""
+
+from typing import Final
+
+from sqlalchemy import Column, Index, LargeBinary, SmallInteger, String, Table
+
+from tallystick.services.iso.store.search_tokens import SearchTokens, token_columns
+from tallystick.services.personal_data.tables import NUMBER, STORE
+
+PASSED: Final = Table(
+    "passed_messages",
+    STORE,
+    Column("key", LargeBinary, primary_key=True),
+    Column("root", LargeBinary, nullable=False),
+    Column("people", LargeBinary, nullable=False),
+    Column("sealed", LargeBinary, nullable=False),
+    Column("word", LargeBinary, nullable=False),
+    Column("until_ms", NUMBER),
+    Column("state", SmallInteger, nullable=False),
+    *token_columns(),
+)
+"""Messages that were sent to or received from other gateways.
+
+- `key`, `state`: see `store.Key` and `store.State`.
+- `root`: the commitment that the payment carries on the ledger.
+- `people`: the ids of the data subjects, 16 bytes each.
+- `word`: the receiver's signed acknowledgement.
+- `until_ms`: the payment's deadline, or NULL once the message is no longer pending.
+"""
+for _name in SearchTokens._fields:
+    Index(f"passed_messages_{_name}", PASSED.c[_name])
+_OPEN: Final = PASSED.c.until_ms.is_not(None)
+Index(
+    "passed_messages_open", PASSED.c.key, PASSED.c.root, sqlite_where=_OPEN, postgresql_where=_OPEN
+)
+Index("passed_messages_until", PASSED.c.until_ms, sqlite_where=_OPEN, postgresql_where=_OPEN)
+
+CHECKED_POSITION: Final = Table(
+    "passed_position", STORE, Column("position", NUMBER, primary_key=True, autoincrement=False)
+)
+"""One row: the ledger position up to which lost messages were searched for (`lost_messages`)."""
+
+HUB_CARDS: Final = Table(
+    "hub_cards",
+    STORE,
+    Column("bank", NUMBER, primary_key=True, autoincrement=False),
+    Column("made_ms", NUMBER, nullable=False),
+    Column("card", LargeBinary, nullable=False),
+    Column("url", String(200), nullable=False),
+)
+"""The newest gateway descriptor of each other bank. `url` is the address that an operator has
+approved, or empty.
+"""

@@ -1,0 +1,118 @@
+"""Writes the search tokens of messages that are already stored: those of earlier releases, and all
+of them after the token secret has been replaced.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+from sqlalchemy import ColumnElement, Connection, Table, bindparam, select, true, update
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.search_tokens import SearchTokens, compute_search_tokens
+from tallystick.services.iso.store.stored_messages import decrypt_messages
+from tallystick.services.iso.store.tables import MESSAGES
+from tallystick.services.personal_data.record_kinds import SAMPLE_SIZE, After
+from tallystick.services.personal_data.vault import Vault
+
+BATCH_ROWS: Final = 500
+"""Number of messages indexed per database transaction."""
+CHECK_INTERVAL_S: Final = 60.0
+"""How often the gateway looks for messages without tokens."""
+_TABLES: Final = (MESSAGES, PASSED)
+
+log = structlog.get_logger("iso")
+
+
+@dataclass(frozen=True, slots=True)
+class MessageIndexer:
+    """Indexes messages that have no tokens in the background, so that payments do not wait."""
+
+    database: Database
+    vault: Vault
+
+    async def run(self) -> None:
+        """Index messages until cancelled."""
+        while True:
+            try:
+                await self.index_missing()
+            except OperationalError as error:
+                log.warning("cannot index stored messages for the search", why=str(error))
+            await asyncio.sleep(CHECK_INTERVAL_S)
+
+    async def index_missing(self) -> None:
+        """Index every message that has no tokens. Each batch is committed separately."""
+        for table in _TABLES:
+            is_unindexed = table.c.end_to_end_token.is_(None)
+            while await self.database.read(_has_rows, table, is_unindexed):
+                await self.database.write(_index_batch, self.vault, table, is_unindexed)
+
+
+def recompute_search_tokens(
+    connection: Connection, vault: Vault, after: After | None
+) -> After | None:
+    """Recompute the tokens of one batch of messages (`RecordKind.renew` for both tables)."""
+    table_name, last_key = after or (MESSAGES.name, b"")
+    table = MESSAGES if table_name == MESSAGES.name else PASSED
+    keys = _index_batch(connection, vault, table, table.c.key > last_key, table.c.key)
+    if keys:
+        return table.name, keys[-1]
+    return (PASSED.name, b"") if table is MESSAGES else None
+
+
+def has_stale_tokens(connection: Connection, vault: Vault) -> bool:
+    """Return whether a sample of messages has tokens that the newest secret does not produce."""
+    for table in _TABLES:
+        for order in (table.c.key, table.c.key.desc()):
+            query = select(table.c.key, table.c.end_to_end_token)
+            query = query.where(table.c.end_to_end_token > b"").order_by(order).limit(SAMPLE_SIZE)
+            stored = dict(connection.execute(query).tuples().all())
+            current = _compute_tokens(connection, vault, table, list(stored))
+            if any(current[key].end_to_end_token not in (b"", stored[key]) for key in current):
+                return True
+    return False
+
+
+def _has_rows(connection: Connection, table: Table, condition: ColumnElement[bool]) -> bool:
+    return (
+        connection.scalar(select(true()).select_from(table).where(condition).limit(1)) is not None
+    )
+
+
+def _index_batch(
+    connection: Connection,
+    vault: Vault,
+    table: Table,
+    condition: ColumnElement[bool],
+    order: ColumnElement[bytes] | None = None,
+) -> list[bytes]:
+    """Write the tokens of up to `BATCH_ROWS` matching messages, and return their keys."""
+    query = select(table.c.key).where(condition).order_by(order).limit(BATCH_ROWS)
+    keys = list(connection.scalars(query))
+    tokens = _compute_tokens(connection, vault, table, keys)
+    if tokens:
+        values = [{"row_key": key, **pair._asdict()} for key, pair in tokens.items()]
+        connection.execute(update(table).where(table.c.key == bindparam("row_key")), values)
+    return keys
+
+
+def _compute_tokens(
+    connection: Connection, vault: Vault, table: Table, keys: list[bytes]
+) -> Mapping[bytes, SearchTokens]:
+    rows = connection.execute(select(table).where(table.c.key.in_(keys))).all()
+    messages: Mapping[bytes, Message | None]
+    if table is MESSAGES:
+        decrypted = decrypt_messages(vault, [(row.people, row.sealed) for row in rows])
+        messages = {row.key: message for row, message in zip(rows, decrypted, strict=True)}
+    else:
+        interbank_rows = map(interbank_store.decode_row, rows)
+        received = [row for row in interbank_rows if row.key.side is interbank_store.Side.GOT]
+        payments = zip(received, interbank_store.decrypt_payments(vault, received), strict=True)
+        messages = {row.key.raw: payment[1] for row, payment in payments if payment is not None}
+    return {row.key: compute_search_tokens(vault, messages.get(row.key)) for row in rows}

@@ -1,0 +1,400 @@
+"""Database operations on the gateway's messages and responses, from intake to publication.
+
+Functions take a connection as their first argument. Recovery depends on the last step before a
+crash:
+
+- After `add`, the messages are CHECKED and `delete_partial_file_messages` deletes them. Their file
+is still in
+  its folder, or its sender has had no response.
+- After `release`, they are RELEASED and are paid. The file is read again, and each message still
+  gets only one response.
+- After `sign`, they are SIGNED, and the stored bytes are submitted again.
+- After staging the responses, they are still SIGNED. The outcomes are looked up again, and the same
+  files are written again.
+- After `end`, they are ENDED, and the responses that are marked `staged` are published.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from heapq import nsmallest
+from itertools import islice
+from typing import Any, Final, TypeVar
+
+from sqlalchemy import ColumnElement, Connection, bindparam, delete, func, insert, select, update
+
+from tallystick.services.iso.store.stored_messages import NewMessage, split_subject_ids
+from tallystick.services.iso.store.tables import ANSWERS, MESSAGES, State
+from tallystick.services.personal_data.tables import link_records, relink_record, unlink_records
+from tallystick.services.personal_data.vault import PersonId
+
+T = TypeVar("T")
+
+KIND: Final = "iso"
+"""The record kind of the links between these messages and their data subjects."""
+INTERIM_STATUSES: Final = ("PDNG", "PDCR")
+"""The statuses of interim responses, which are followed by a final one."""
+KEYS_PER_QUERY_MAX: Final = 500
+"""Maximum number of keys in one SQL condition."""
+
+
+@dataclass(frozen=True, slots=True)
+class MessageRow:
+    """A stored, encrypted message and its processing state."""
+
+    number: int
+    key: bytes
+    name: str
+    state: State
+    people: bytes
+    sealed: bytes
+    signed: bytes | None
+    came_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """An encrypted response to a message, ready to be stored."""
+
+    id: str
+    """The response's message id, which is also its file name."""
+    message: int
+    status: str
+    sealed: bytes
+    made_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class EncryptedResponse:
+    """A stored response, with the data subjects whose keys encrypt it."""
+
+    id: str
+    message: int
+    status: str
+    people: tuple[PersonId, ...]
+    sealed: bytes
+
+
+def find_messages(connection: Connection, keys: Iterable[bytes]) -> dict[bytes, MessageRow]:
+    """Return the stored messages that have these keys."""
+    rows: dict[bytes, MessageRow] = {}
+    for chunk in _iter_chunks(keys):
+        for row in connection.execute(_BY_KEYS, {"keys": chunk}).all():
+            rows[row.key] = _to_message_row(row)
+    return rows
+
+
+def add_messages(
+    connection: Connection, file: int, messages: Sequence[NewMessage], now_ms: int
+) -> None:
+    """Insert messages, in state CHECKED, from a file that is still being read."""
+    rows = [
+        {
+            "key": message.key,
+            "file": file,
+            "name": message.name,
+            "state": State.CHECKED,
+            "people": b"".join(message.people),
+            "sealed": message.sealed,
+            "came_ms": now_ms,
+            **message.tokens._asdict(),
+        }
+        for message in messages
+    ]
+    if rows:
+        connection.execute(insert(MESSAGES), rows)
+        link_records(
+            connection,
+            KIND,
+            ((person, message.key) for message in messages for person in message.people),
+        )
+
+
+def release_file(connection: Connection, file: int, now_ms: int) -> int:
+    """Queue the messages of a fully validated file for processing, and return their count."""
+    statement = update(MESSAGES).where(*_unreleased_conditions(file))
+    return connection.execute(statement.values(state=State.RELEASED, due_ms=now_ms)).rowcount
+
+
+def drop_file(connection: Connection, file: int) -> None:
+    """Delete the unreleased messages of a rejected file."""
+    _delete_unreleased(connection, MESSAGES.c.file == file)
+
+
+def delete_partial_file_messages(connection: Connection) -> None:
+    """Delete the messages of all files that a previous process did not finish reading."""
+    _delete_unreleased(connection)
+
+
+def delete_messages(connection: Connection, keys: Sequence[bytes]) -> None:
+    """Delete messages and their responses, for example because a data subject is being erased."""
+    for chunk in _iter_chunks(keys):
+        message_numbers = select(MESSAGES.c.number).where(MESSAGES.c.key.in_(chunk))
+        connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(message_numbers)))
+        connection.execute(delete(MESSAGES).where(MESSAGES.c.key.in_(chunk)))
+    unlink_records(connection, KIND, keys)
+
+
+def read_due_messages(
+    connection: Connection, now_ms: int, count: int, busy: Iterable[int] = ()
+) -> list[MessageRow]:
+    """Return the oldest messages that are due for processing, skipping those already in progress.
+
+    `count` limits the result, and `busy` lists the numbers of the messages to skip.
+    """
+    query = select(*_COLUMNS).where(
+        MESSAGES.c.due_ms <= now_ms, MESSAGES.c.number.not_in(list(busy))
+    )
+    rows = connection.execute(query.order_by(MESSAGES.c.due_ms, MESSAGES.c.number).limit(count))
+    return [_to_message_row(row) for row in rows]
+
+
+def store_signed(connection: Connection, signed: Mapping[int, bytes]) -> set[int]:
+    """Store the signed bytes of payments. This must happen before they are submitted.
+
+    Returns the numbers of the messages that have been completed or erased in the meantime, which
+    must not be submitted.
+    """
+    unsigned = _lock_rows_in_state(connection, list(signed), State.RELEASED)
+    rows = [{"of": number, "bytes": signed[number]} for number in unsigned]
+    if rows:
+        values = {"signed": bindparam("bytes"), "state": State.SIGNED}
+        connection.execute(_BY_NUMBER.values(**values), rows)
+    return signed.keys() - unsigned
+
+
+def discard_signed_transaction(
+    connection: Connection, number: int, signed: bytes, now_ms: int
+) -> None:
+    """Discard a payment's signed transaction once it provably cannot settle, so that the payment is
+    signed again.
+
+    Does nothing if the payment has a different signed transaction by now or is complete.
+    """
+    conditions = MESSAGES.c.state == State.SIGNED, MESSAGES.c.signed == signed
+    statement = update(MESSAGES).where(MESSAGES.c.number == number, *conditions)
+    connection.execute(statement.values(signed=None, state=State.RELEASED, due_ms=now_ms))
+
+
+def change_key(connection: Connection, row: MessageRow, key: bytes) -> MessageRow | None:
+    """Move an unanswered message to another key, unless that key is taken. Return the message that
+    then has the key.
+
+    Its signed transaction is discarded, so the ledger must have rejected the old id.
+    """
+    if not find_messages(connection, [key]):
+        is_open = MESSAGES.c.key == row.key, MESSAGES.c.state != State.ENDED
+        move = update(MESSAGES).where(MESSAGES.c.number == row.number, *is_open)
+        if connection.execute(move.values(key=key, signed=None, state=State.RELEASED)).rowcount:
+            people = select(MESSAGES.c.people).where(MESSAGES.c.key == key)
+            unlink_records(connection, KIND, [row.key])
+            relink_record(
+                connection, KIND, key, split_subject_ids(connection.scalars(people).one())
+            )
+    return find_messages(connection, [key]).get(key)
+
+
+def reschedule(connection: Connection, numbers: Sequence[int], due_ms: int) -> None:
+    """Schedule these messages for processing at `due_ms`, unless they are complete."""
+    for chunk in _iter_chunks(numbers):
+        conditions = MESSAGES.c.number.in_(chunk), MESSAGES.c.state != State.ENDED
+        connection.execute(update(MESSAGES).where(*conditions).values(due_ms=due_ms))
+
+
+def add_final_responses(connection: Connection, answers: Sequence[Answer]) -> list[Answer]:
+    """Store final responses and mark their messages as complete. Return the responses that were
+    newly stored.
+
+    The response files must already be in the staging folder. A message that is already complete
+    gets no second response.
+    """
+    numbers = list({answer.message for answer in answers})
+    open_numbers = _lock_rows_in_state(connection, numbers, State.RELEASED, State.SIGNED)
+    added = [answer for answer in answers if answer.message in open_numbers]
+    if added:
+        connection.execute(insert(ANSWERS), [_to_response_row(answer) for answer in added])
+        mark_complete(connection, list(open_numbers))
+    return added
+
+
+def mark_complete(connection: Connection, numbers: Sequence[int]) -> None:
+    """Mark these messages as complete."""
+    for chunk in _iter_chunks(numbers):
+        statement = update(MESSAGES).where(MESSAGES.c.number.in_(chunk))
+        connection.execute(statement.values(state=State.ENDED, due_ms=None))
+
+
+def add_interim_responses(
+    connection: Connection, answers: Sequence[Answer], supersede: bool = False
+) -> list[Answer]:
+    """Store interim responses for messages that have no response yet, and return those stored.
+
+    With `supersede`, a response that is not stored yet replaces its message's earlier one.
+    """
+    numbers = list({answer.message for answer in answers})
+    unanswered_numbers = _lock_rows_in_state(connection, numbers, State.RELEASED, State.SIGNED)
+    if not supersede:
+        unanswered_numbers -= read_responses(connection, numbers).keys()
+    # An id can also belong to a message that has since moved to another key (`change_key`).
+    stored_ids: set[str] = set()
+    for ids in _iter_chunks(answer.id for answer in answers):
+        stored_ids.update(connection.scalars(select(ANSWERS.c.id).where(ANSWERS.c.id.in_(ids))))
+    added = [
+        answer
+        for answer in answers
+        if answer.message in unanswered_numbers and answer.id not in stored_ids
+    ]
+    if supersede:
+        for superseded in _iter_chunks(answer.message for answer in added):
+            connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(superseded)))
+    if added:
+        connection.execute(insert(ANSWERS), [_to_response_row(answer) for answer in added])
+    return added
+
+
+def read_staged_responses(connection: Connection) -> list[tuple[str, int, str]]:
+    """Return (id, message number, status) for each response that may not be published yet."""
+    query = select(ANSWERS.c.id, ANSWERS.c.message, ANSWERS.c.status).where(ANSWERS.c.staged == 1)
+    return [(id_, message, status) for id_, message, status in connection.execute(query)]
+
+
+def mark_published(connection: Connection, ids: Sequence[str]) -> None:
+    """Record that the files of these responses have been published."""
+    for chunk in _iter_chunks(ids):
+        connection.execute(update(ANSWERS).where(ANSWERS.c.id.in_(chunk)).values(staged=0))
+
+
+def read_responses(
+    connection: Connection, numbers: Sequence[int]
+) -> dict[int, list[EncryptedResponse]]:
+    """Return each message's final responses, or its interim ones if there is no final one."""
+    by_message: dict[int, list[EncryptedResponse]] = defaultdict(list)
+    for group in _iter_chunks(numbers):
+        query = (
+            select(
+                ANSWERS.c.id,
+                ANSWERS.c.message,
+                ANSWERS.c.status,
+                MESSAGES.c.people,
+                ANSWERS.c.sealed,
+            )
+            .join(MESSAGES, MESSAGES.c.number == ANSWERS.c.message)
+            .where(ANSWERS.c.message.in_(group))
+            .order_by(ANSWERS.c.made_ms, ANSWERS.c.id)
+        )
+        for row in connection.execute(query):
+            by_message[row.message].append(
+                EncryptedResponse(
+                    row.id, row.message, row.status, split_subject_ids(row.people), row.sealed
+                )
+            )
+    return {
+        number: [answer for answer in group if answer.status not in INTERIM_STATUSES] or group
+        for number, group in by_message.items()
+    }
+
+
+def read_file_row_numbers(connection: Connection, file: int) -> list[int]:
+    """Return, in order, the row numbers of the messages from a file that has not been queued for
+    processing yet.
+    """
+    query = select(MESSAGES.c.number).where(*_unreleased_conditions(file))
+    return list(connection.scalars(query.order_by(MESSAGES.c.number)))
+
+
+def read_open_messages(connection: Connection, numbers: Sequence[int]) -> list[MessageRow]:
+    """Return those of these messages that have no final response yet."""
+    rows: list[MessageRow] = []
+    for chunk in _iter_chunks(numbers):
+        query = select(*_COLUMNS).where(
+            MESSAGES.c.number.in_(chunk), MESSAGES.c.state != State.ENDED
+        )
+        rows += [_to_message_row(row) for row in connection.execute(query)]
+    return rows
+
+
+def open_keys(connection: Connection, names: Iterable[str]) -> list[bytes]:
+    """Return the keys of the messages of these types that have no final response yet."""
+    is_open = MESSAGES.c.due_ms.is_not(None), MESSAGES.c.name.in_(list(names))
+    return list(connection.scalars(select(MESSAGES.c.key).where(*is_open)))
+
+
+def read_unanswered_messages(
+    connection: Connection, came_before_ms: int, after: int
+) -> list[MessageRow]:
+    """Return the next page of unfinished messages that arrived before a given time and have had no
+    response yet.
+
+    `after` is the last message number of the previous page.
+    """
+    has_response = select(ANSWERS.c.id).where(ANSWERS.c.message == MESSAGES.c.number).exists()
+    query = select(MESSAGES.c.number).where(
+        MESSAGES.c.due_ms > 0, MESSAGES.c.came_ms < came_before_ms, ~has_response
+    )
+    # Sort in Python, so that the database uses the index of open messages instead of a full scan.
+    page = nsmallest(
+        KEYS_PER_QUERY_MAX, (number for number in connection.scalars(query) if number > after)
+    )
+    return read_open_messages(connection, page)
+
+
+def read_backlog(connection: Connection) -> tuple[int, int | None]:
+    """Return the number of messages without a final response, and when the oldest was received."""
+    query = select(func.count(), func.min(MESSAGES.c.came_ms)).where(MESSAGES.c.due_ms.is_not(None))
+    row = connection.execute(query).one()
+    return row[0], row[1]
+
+
+_COLUMNS: Final = [
+    MESSAGES.c[name]
+    for name in ("number", "key", "name", "state", "people", "sealed", "signed", "came_ms")
+]
+_BY_KEYS: Final = select(*_COLUMNS).where(MESSAGES.c.key.in_(bindparam("keys", expanding=True)))
+_BY_NUMBER: Final = update(MESSAGES).where(MESSAGES.c.number == bindparam("of"))
+
+
+def _lock_rows_in_state(connection: Connection, numbers: Sequence[int], *states: State) -> set[int]:
+    """Return those of these messages that are in one of `states`, locking their rows."""
+    locked: set[int] = set()
+    for chunk in _iter_chunks(numbers):
+        query = select(MESSAGES.c.number).where(
+            MESSAGES.c.number.in_(chunk), MESSAGES.c.state.in_(states)
+        )
+        locked.update(connection.scalars(query.with_for_update()))
+    return locked
+
+
+def _to_message_row(row: Sequence[Any]) -> MessageRow:
+    number, key, name, state, people, ciphertext, signed, received_ms = row
+    return MessageRow(number, key, name, State(state), people, ciphertext, signed, received_ms)
+
+
+def _to_response_row(answer: Answer) -> dict[str, object]:
+    return {
+        "id": answer.id,
+        "message": answer.message,
+        "status": answer.status,
+        "sealed": answer.sealed,
+        "made_ms": answer.made_ms,
+        "staged": 1,
+    }
+
+
+def _unreleased_conditions(file: int) -> tuple[ColumnElement[bool], ...]:
+    return MESSAGES.c.file == file, MESSAGES.c.state == State.CHECKED
+
+
+def _delete_unreleased(connection: Connection, *conditions: ColumnElement[bool]) -> None:
+    while True:
+        query = select(MESSAGES.c.key).where(MESSAGES.c.state == State.CHECKED, *conditions)
+        keys = list(connection.scalars(query.limit(KEYS_PER_QUERY_MAX)))
+        if not keys:
+            return
+        unlink_records(connection, KIND, keys)
+        connection.execute(delete(MESSAGES).where(MESSAGES.c.key.in_(keys)))
+
+
+def _iter_chunks(values: Iterable[T]) -> Iterator[list[T]]:
+    iterator = iter(values)
+    while chunk := list(islice(iterator, KEYS_PER_QUERY_MAX)):
+        yield chunk

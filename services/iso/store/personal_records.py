@@ -1,0 +1,89 @@
+"""Handles personal data in the gateway's stored messages: lists or erases a person's messages, and
+reassigns messages that were attributed to the wrong person.
+
+The ledger and the books service keep payment ids permanently, so erasing a message cannot cause its
+payment to be made again.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from sqlalchemy import Connection, select, update
+
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.message_index import has_stale_tokens, recompute_search_tokens
+from tallystick.services.iso.store.stored_messages import (
+    ANSWER_PURPOSE,
+    PURPOSE,
+    decrypt_messages,
+    split_subject_ids,
+)
+from tallystick.services.iso.store.subject_reassignment import find_new_subjects
+from tallystick.services.iso.store.tables import ANSWERS, MESSAGES
+from tallystick.services.personal_data.record_kinds import (
+    DataSubject,
+    Record,
+    RecordKind,
+    Separation,
+)
+from tallystick.services.personal_data.tables import find_linked_records, relink_record
+from tallystick.services.personal_data.vault import Vault
+
+
+def _list_subject_records(
+    connection: Connection, vault: Vault, subject: DataSubject
+) -> Iterator[Record]:
+    rows = message_store.find_messages(
+        connection, find_linked_records(connection, message_store.KIND, subject.ids)
+    ).values()
+    ordered = sorted(rows, key=lambda row: row.number)
+    messages = decrypt_messages(vault, ((row.people, row.sealed) for row in ordered))
+    for row, message in zip(ordered, messages, strict=True):
+        if message is not None:
+            fields = {"message": message.name, "payment": row.key.hex()}
+            yield Record(row.came_ms, fields | {"document": message.canonical.decode()})
+
+
+def _erase_subject_messages(connection: Connection, subject: DataSubject) -> int:
+    keys = find_linked_records(connection, message_store.KIND, subject.ids)
+    message_store.delete_messages(connection, keys)
+    return len(keys)
+
+
+def _reassign_messages(connection: Connection, vault: Vault, separation: Separation) -> None:
+    rows = message_store.find_messages(
+        connection, find_linked_records(connection, message_store.KIND, list(separation.ids))
+    )
+    messages = decrypt_messages(vault, ((row.people, row.sealed) for row in rows.values()))
+    documents = {
+        key: (split_subject_ids(row.people), message.canonical)
+        for (key, row), message in zip(rows.items(), messages, strict=True)
+        if message is not None
+    }
+    for key, new_subjects in find_new_subjects(separation, documents).items():
+        row = rows[key]
+        old_subjects, _ = documents[key]
+        sealed = vault.reencrypt(old_subjects, new_subjects, row.sealed, PURPOSE)
+        connection.execute(
+            update(MESSAGES)
+            .where(MESSAGES.c.key == key)
+            .values(people=b"".join(new_subjects), sealed=sealed)
+        )
+        responses_query = select(ANSWERS).where(ANSWERS.c.message == row.number)
+        for response in connection.execute(responses_query).all():
+            sealed = vault.reencrypt(old_subjects, new_subjects, response.sealed, ANSWER_PURPOSE)
+            connection.execute(
+                update(ANSWERS).where(ANSWERS.c.id == response.id).values(sealed=sealed)
+            )
+        relink_record(connection, message_store.KIND, key, new_subjects)
+
+
+GATEWAY_RECORDS: Final = RecordKind(
+    "messages to the hub",
+    _list_subject_records,
+    _erase_subject_messages,
+    recompute_search_tokens,
+    reassign=_reassign_messages,
+    is_stale=has_stale_tokens,
+)
+"""Also maintains the search tokens of interbank messages."""

@@ -1,0 +1,62 @@
+"""Computes the search tokens (blind indexes) by which a stored payment message is found.
+
+They are columns of the message's own row, so erasing the message also removes them.
+"""
+
+from typing import Final, NamedTuple
+
+from sqlalchemy import Column, LargeBinary
+
+from tallystick.network.iso20022.entry_details import Details, extract_details
+from tallystick.network.iso20022.messages import Message
+from tallystick.services.iso.messages.message_ids import is_payment_message
+from tallystick.services.personal_data.identifiers import fold_text
+from tallystick.services.personal_data.vault import Vault
+
+_PURPOSE: Final = "payment message"
+_NOT_PROVIDED: Final = "NOTPROVIDED"
+"""What ISO 20022 prescribes as the end-to-end id of a payment that has none."""
+
+
+class SearchTokens(NamedTuple):
+    """The token columns of a message. A token is empty if the message has no such text, and None
+    if the message has not been indexed yet.
+    """
+
+    end_to_end_token: bytes | None = None
+    reference_token: bytes | None = None
+
+
+NO_TOKENS: Final = SearchTokens(b"", b"")
+
+
+def token_columns() -> list[Column[bytes]]:
+    """Define the columns of `SearchTokens` for a table of messages."""
+    return [Column(name, LargeBinary) for name in SearchTokens._fields]
+
+
+def compute_search_tokens(vault: Vault, message: Message | None) -> SearchTokens:
+    """Return the tokens to store with a message. Only a readable payment has any."""
+    if message is None or not is_payment_message(message):
+        return NO_TOKENS
+    details = extract_details(message)
+    texts = end_to_end_id(details), remittance_reference(details)
+    return SearchTokens(*(compute_text_tokens(vault, text)[0] if text else b"" for text in texts))
+
+
+def compute_text_tokens(vault: Vault, text: str) -> tuple[bytes, ...]:
+    """Return the tokens that a text can have in the store, ignoring case and spacing."""
+    return vault.search_tokens(fold_text(text), _PURPOSE)
+
+
+def end_to_end_id(details: Details) -> str | None:
+    """Return a payment's end-to-end id, or None if the sender provided none."""
+    return None if details.ids.end_to_end == _NOT_PROVIDED else details.ids.end_to_end
+
+
+def remittance_reference(details: Details) -> str | None:
+    """Return a payment's first creditor reference, invoice number or remittance text."""
+    remittance = details.remittance
+    if remittance is None:
+        return None
+    return next(iter((*remittance.references, *remittance.documents, *remittance.texts)), None)

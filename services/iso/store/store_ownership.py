@@ -1,0 +1,106 @@
+"""Assigns a database to one gateway, so that two gateways never process each other's messages.
+
+A database belongs permanently to the bank whose gateway first used it. Within that bank, one
+process at a time holds a lease on it. Functions take a connection first.
+"""
+
+from collections.abc import Collection
+from typing import Final
+
+from sqlalchemy import Connection, insert, select, update
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.iso.identity import Identity
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.tables import GATEWAY, MESSAGES
+
+LEASE_MS: Final = 30_000
+"""How long a lease lasts after renewal. Until then, it excludes gateways on other hosts or
+folders.
+"""
+PAYMENTS_INSPECTED: Final = 1_000
+"""How many recent payments identify the owner of a store from an earlier release."""
+
+_SEPARATE_STORE_HINT: Final = "give this gateway a books.toml with a separate database"
+
+
+def owner(connection: Connection) -> Identity | None:
+    """Return the gateway that the store belongs to, if any."""
+    row = connection.execute(select(GATEWAY.c.bank, GATEWAY.c.account)).one_or_none()
+    return None if row is None else Identity(row.bank, AccountId(row.account))
+
+
+def acquire(
+    connection: Connection,
+    identity: Identity,
+    other_banks: Collection[bytes],
+    holder: bytes,
+    now_ms: int,
+) -> None:
+    """Bind the store to this gateway and take the lease.
+
+    Args:
+        other_banks: The root accounts of all other banks.
+        holder: Identifies the host and folder. The folder's lock excludes a second process with
+            the same value, so a restarted gateway need not wait for its own lease to expire.
+
+    Raises:
+        OperationalError: The store belongs to another gateway.
+    """
+    values = {**identity._asdict(), "holder": holder, "renewed_ms": now_ms}
+    row = connection.execute(select(GATEWAY).with_for_update()).one_or_none()
+    if row is None:
+        _check_no_foreign_payments(connection, identity, other_banks)
+        connection.execute(insert(GATEWAY), {"number": 1, **values})
+        return
+    if row.bank != identity.bank:
+        raise OperationalError(
+            f"this database belongs to the gateway of bank {row.bank}: {_SEPARATE_STORE_HINT}"
+        )
+    if row.holder != holder and now_ms - row.renewed_ms < LEASE_MS:
+        raise OperationalError(
+            "another gateway is using the store (this gateway's database): stop the other "
+            f"gateway first, or if it has crashed, try again in {LEASE_MS // 1_000} seconds"
+        )
+    if row.account != identity.account and message_store.read_backlog(connection)[0]:
+        raise OperationalError(_format_unfinished_error(row.account))
+    connection.execute(update(GATEWAY).values(**values))
+
+
+def renew(connection: Connection, holder: bytes, now_ms: int) -> bool:
+    """Extend the lease, or return False if another gateway has taken it."""
+    statement = update(GATEWAY).where(GATEWAY.c.holder == holder)
+    return connection.execute(statement.values(renewed_ms=now_ms)).rowcount == 1
+
+
+def release(connection: Connection, holder: bytes) -> None:
+    """Give up the lease, so that another gateway of the same bank can start immediately."""
+    renew(connection, holder, 0)
+
+
+def _check_no_foreign_payments(
+    connection: Connection, identity: Identity, other_banks: Collection[bytes]
+) -> None:
+    """Raise `OperationalError` if a database from an earlier software version contains payments
+    that another gateway signed.
+    """
+    query = select(MESSAGES.c.signed).where(MESSAGES.c.signed.is_not(None))
+    query = query.order_by(MESSAGES.c.number.desc()).limit(PAYMENTS_INSPECTED)
+    accounts = {decode(raw).account for raw in connection.scalars(query)}
+    other_accounts = sorted(accounts - {identity.account})
+    has_other_bank = any(account in other_banks for account in other_accounts)
+    if identity.account not in accounts and has_other_bank:
+        raise OperationalError(
+            f"this database holds payments of another bank's gateway: {_SEPARATE_STORE_HINT}"
+        )
+    if other_accounts and message_store.read_backlog(connection)[0]:
+        raise OperationalError(_format_unfinished_error(other_accounts[0]))
+
+
+def _format_unfinished_error(account: bytes) -> str:
+    return (
+        f"the store has unfinished messages from the gateway of account {account.hex()}: let "
+        f"that gateway finish them, or {_SEPARATE_STORE_HINT}"
+    )

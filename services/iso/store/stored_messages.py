@@ -1,0 +1,131 @@
+"""Encrypts messages for the store under their data subjects' keys, and decrypts them again.
+
+A payment's parsed content is stored with it, so its XML is not parsed a second time.
+"""
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from tallystick.network.iso20022.messages import Message, read
+from tallystick.network.iso20022.values import Content, Header
+from tallystick.services.iso.messages.data_subjects import SubjectsByUetr, resolve_data_subjects
+from tallystick.services.iso.messages.message_ids import (
+    PAYMENT_CONTENT_TYPES,
+    derive_message_key,
+    is_payment_message,
+)
+from tallystick.services.iso.store.search_tokens import SearchTokens, compute_search_tokens
+from tallystick.services.personal_data.vault import PersonId, Vault
+
+PURPOSE: Final = "iso message"
+ANSWER_PURPOSE: Final = "iso answer"
+PERSON_BYTES: Final = 16
+
+
+class _StoredMessage(msgspec.Struct, array_like=True, frozen=True):
+    """The plaintext of a stored message. New fields must be added at the end."""
+
+    name: str
+    order: int
+    header: Header | None
+    reference: str | None
+    canonical: bytes
+    hash: bytes
+    """The content hash of a message that was read in parts."""
+    content: bytes
+    """A payment's packed content, which avoids parsing its XML again. Empty for other messages."""
+
+
+@dataclass(frozen=True, slots=True)
+class NewMessage:
+    """An encrypted message that is ready to be stored."""
+
+    key: bytes
+    name: str
+    people: tuple[PersonId, ...]
+    sealed: bytes
+    tokens: SearchTokens
+
+
+def encrypt_messages(
+    vault: Vault, messages: Sequence[Message], originals: SubjectsByUetr
+) -> list[NewMessage]:
+    """Encrypt messages for storage, registering any new data subjects."""
+    contents = [(item.content, item.canonical) for item in messages if item.content is not None]
+    subjects = resolve_data_subjects(vault, contents, originals)
+    sealed = vault.encrypt_many(
+        (subject_ids, _pack_message(item), PURPOSE)
+        for subject_ids, item in zip(subjects, messages, strict=True)
+    )
+    return [
+        NewMessage(
+            derive_message_key(message),
+            message.name,
+            subject_ids,
+            data,
+            compute_search_tokens(vault, message),
+        )
+        for message, subject_ids, data in zip(messages, subjects, sealed, strict=True)
+    ]
+
+
+def decrypt_messages(vault: Vault, rows: Iterable[tuple[bytes, bytes]]) -> list[Message | None]:
+    """Decrypt (data subject ids, ciphertext) pairs into messages, giving None for erased ones."""
+    decrypted = vault.decrypt_many(
+        (split_subject_ids(people), sealed, PURPOSE) for people, sealed in rows
+    )
+    return [None if plaintext is None else _unpack_message(plaintext) for plaintext in decrypted]
+
+
+def split_subject_ids(joined: bytes) -> tuple[PersonId, ...]:
+    """Split a row's `people` column into data subject ids."""
+    return tuple(
+        PersonId(joined[start : start + PERSON_BYTES])
+        for start in range(0, len(joined), PERSON_BYTES)
+    )
+
+
+def _pack_message(message: Message) -> bytes:
+    """Serialize a message for encryption. For the summary of a whole pain.001 file, only its id and
+    hash are included, and no names.
+    """
+    stored = _StoredMessage(
+        message.name,
+        message.order,
+        message.header if message.canonical else None,
+        message.reference,
+        message.canonical,
+        message.hash_of_parts,
+        msgspec.msgpack.encode(message.content) if is_payment_message(message) else b"",
+    )
+    return msgspec.msgpack.encode(stored)
+
+
+def decode_content(name: str, packed: bytes, canonical: bytes) -> Content | None:
+    """Decode a stored message's content, falling back to parsing its XML. Return None if neither
+    form is available.
+    """
+    if packed:
+        # Another release may have packed different fields, so fall back to the XML.
+        with suppress(msgspec.ValidationError):
+            content: Content = msgspec.msgpack.decode(packed, type=PAYMENT_CONTENT_TYPES[name])
+            return content
+    return read([canonical])[0].content if canonical else None
+
+
+def _unpack_message(data: bytes) -> Message:
+    stored = msgspec.msgpack.decode(data, type=_StoredMessage)
+    return Message(
+        stored.name,
+        0,
+        stored.header,
+        decode_content(stored.name, stored.content, stored.canonical),
+        stored.canonical,
+        order=stored.order,
+        hash_of_parts=stored.hash,
+        reference=stored.reference,
+    )

@@ -1,0 +1,101 @@
+"""The gateway's tables in the bank's store.
+
+Any change requires a migration in `services/books/database/store/migrations/versions`.
+"""
+
+from enum import IntEnum
+from typing import Final
+
+from sqlalchemy import Column, Index, Integer, LargeBinary, SmallInteger, String, Table
+
+from tallystick.services.iso.store.search_tokens import SearchTokens, token_columns
+from tallystick.services.personal_data.tables import NUMBER, STORE
+
+
+class State(IntEnum):
+    """The processing state of a message. The values are stored and must not change."""
+
+    CHECKED = 0
+    """The message is stored, but the rest of its file may still turn out to be invalid."""
+    RELEASED = 1
+    """The whole file is valid, so the message will be processed and answered."""
+    SIGNED = 2
+    """The signed transaction is stored, so the payment may have settled."""
+    ENDED = 3
+    """The final response has been created."""
+
+
+MESSAGES: Final = Table(
+    "iso_messages",
+    STORE,
+    Column("number", Integer, primary_key=True),
+    Column("key", LargeBinary, nullable=False, unique=True),
+    Column("file", NUMBER, nullable=False),
+    Column("name", String(24), nullable=False),
+    Column("state", SmallInteger, nullable=False),
+    Column("people", LargeBinary, nullable=False),
+    Column("sealed", LargeBinary, nullable=False),
+    Column("signed", LargeBinary),
+    Column("came_ms", NUMBER, nullable=False),
+    Column("due_ms", NUMBER),
+    *token_columns(),
+)
+"""Received messages, in order of arrival.
+
+- `key`: see `message_ids.derive_message_key`.
+- `people`: the ids of the data subjects, 16 bytes each.
+- `signed`: the signed transaction, exactly as first submitted.
+- `due_ms`: when to process the message next, or NULL if nothing is scheduled.
+"""
+for _name in SearchTokens._fields:
+    Index(f"iso_messages_{_name}", MESSAGES.c[_name])
+_OPEN: Final = MESSAGES.c.due_ms.is_not(None)
+Index("iso_messages_due", MESSAGES.c.due_ms, sqlite_where=_OPEN, postgresql_where=_OPEN)
+_CHECKED: Final = MESSAGES.c.state == int(State.CHECKED)
+Index("iso_messages_checked", MESSAGES.c.file, sqlite_where=_CHECKED, postgresql_where=_CHECKED)
+
+ANSWERS: Final = Table(
+    "iso_answers",
+    STORE,
+    Column("id", String(35), primary_key=True),
+    Column("message", Integer, nullable=False),
+    Column("status", String(4), nullable=False),
+    Column("sealed", LargeBinary, nullable=False),
+    Column("made_ms", NUMBER, nullable=False),
+    Column("staged", SmallInteger, nullable=False),
+)
+"""Responses to messages.
+
+- `id`: the response's message id and file name.
+- `sealed`: its content, encrypted for the same data subjects as the message.
+- `staged`: 1 until its file has been published.
+"""
+Index("iso_answers_of", ANSWERS.c.message)
+_STAGED: Final = ANSWERS.c.staged == 1
+Index("iso_answers_staged", ANSWERS.c.id, sqlite_where=_STAGED, postgresql_where=_STAGED)
+
+LEGACY_ORDERS: Final = Table(
+    "iso_legacy_orders",
+    STORE,
+    Column("key", LargeBinary, primary_key=True),
+    Column("file_key", LargeBinary),
+    Column("position", Integer),
+)
+"""Customer orders that an earlier release stored (`legacy_orders`). Rows outlive an erasure.
+
+- `key`: the order's key in `MESSAGES`, which is its id on the ledger.
+- `file_key`: a hash of the debited account and the `MsgId`, or NULL until the order is indexed.
+- `position`: the order's 1-based position in its pain.001.
+"""
+Index("iso_legacy_orders_file", LEGACY_ORDERS.c.file_key, LEGACY_ORDERS.c.position)
+
+GATEWAY: Final = Table(
+    "iso_gateway",
+    STORE,
+    Column("number", Integer, primary_key=True, autoincrement=False),
+    Column("bank", NUMBER, nullable=False),
+    Column("account", LargeBinary, nullable=False),
+    Column("holder", LargeBinary, nullable=False),
+    Column("renewed_ms", NUMBER, nullable=False),
+)
+"""One row: the gateway that this store belongs to, and its lease (see `store_ownership`)."""

@@ -1,0 +1,80 @@
+"""The payee's gateway recovers the messages that a restore of its store has lost."""
+
+import pytest
+from sqlalchemy import select
+
+from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.services.iso.delivery import lost_messages
+from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.interbank_tables import PASSED
+from tests.books.ledgers import ALDER, BIRCH
+from tests.unit.network.iso20022.samples import UETR
+from tests.unit.services.iso.delivery.hubs import make_outbound_payment, open_gateways
+
+
+async def lose_messages(hub) -> None:
+    keys = await hub.database.read(
+        lambda connection: list(connection.scalars(select(PASSED.c.key)))
+    )
+    await hub.database.write_durably(interbank_store.delete_rows, keys)
+
+
+async def announce_and_settle(town, alder, attempt: int = 1) -> None:
+    payer, payee, id_ = (
+        town.get_root_holder(ALDER),
+        town.get_root_holder(BIRCH),
+        derive_payment_id("pacs.008", UETR, attempt),
+    )
+    (root,) = await alder.sender.hand_over(
+        BIRCH, [make_outbound_payment(town, payer, payee, payment=id_)]
+    )
+    town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root))
+
+
+@pytest.mark.parametrize("sharded", [False, True])
+async def test_lost_messages_are_delivered_once(town, tmp_path, monkeypatch, sharded):
+    monkeypatch.setattr(lost_messages, "PAGE_MAX", 1)
+    async with open_gateways(tmp_path, town, ALDER, BIRCH, sharded=sharded) as (alder, birch):
+        for attempt in (1, 2):
+            await announce_and_settle(town, alder, attempt)
+        await lose_messages(birch)
+        assert await birch.index_and_deliver() == 0
+        await birch.lost_messages.recover()
+        assert await birch.index_and_deliver() == 2
+        town.now_ms += lost_messages.RETRY_MS
+        await birch.lost_messages.recover()
+        assert await birch.index_and_deliver() == 0
+
+
+async def test_request_survives_an_outage_and_a_restart(town, tmp_path):
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+        await announce_and_settle(town, alder)
+        await lose_messages(birch)
+        await birch.index_and_deliver()
+        receiver, alder.receiver = alder.receiver, None  # the payer's gateway answers with an error
+        await birch.lost_messages.recover()
+        assert await birch.index_and_deliver() == 0
+        alder.receiver = receiver
+        await birch.sender.close()
+        birch.start()
+        await birch.lost_messages.recover()
+        assert await birch.index_and_deliver() == 1
+
+
+async def test_erased_message_is_not_requested_again(town, tmp_path):
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+        await announce_and_settle(town, alder)
+        assert await birch.index_and_deliver() == 1
+        await birch.lost_messages.recover()
+        await lose_messages(birch)
+        birch.start()
+        await birch.lost_messages.recover()
+        assert await birch.index_and_deliver() == 0
+
+
+async def test_request_for_message_that_payer_lacks_is_refused_permanently(town, tmp_path):
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+        await announce_and_settle(town, alder)
+        await lose_messages(alder)
+        (reply,) = await birch.sender.request_resend(ALDER, [derive_payment_id("pacs.008", UETR)])
+        assert reply.code == "NOOR"

@@ -1,0 +1,66 @@
+"""The payee's bank declines a recall, and the payer's bank learns of it."""
+
+from dataclasses import replace
+
+from tallystick.network.iso20022.values import Case
+from tallystick.services.iso.delivery.sender import OutboundNotice
+from tallystick.services.iso.inquiries.recall_responses import (
+    build_response_notices,
+    find_recall_refusal,
+)
+from tallystick.services.iso.messages.message_ids import derive_message_key
+from tests.books.ledgers import ALDER, BIRCH, CEDAR
+from tests.unit.network.iso20022.samples import agent_xml, parse_single_message
+from tests.unit.services.iso.delivery.hubs import (
+    make_outbound_payment,
+    open_gateways,
+    sample_message,
+)
+
+ID = derive_message_key(sample_message())
+CASE = f"<RslvdCase><Id>C-1</Id><Cretr>{agent_xml('Agt', 'BANKDEFF')}</Cretr></RslvdCase><Sts>"
+RECALL = sample_message("camt.056.001.08").content
+(RECALLED,) = RECALL.payments
+
+
+def make_recall_response(status: str):
+    return sample_message("camt.029.001.09", RJCR=status, **{"<Sts>": CASE, "M-1": status})
+
+
+async def test_only_payee_bank_can_decline_matching_recall(town, tmp_path):
+    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, town, ALDER, BIRCH, CEDAR) as (alder, birch, cedar):
+
+        async def build_notices(sent):
+            return await birch.books.run_query(
+                build_response_notices, BIRCH, derive_message_key(sent), sent, sent.content
+            )
+
+        async def find_refusal(recalled=RECALLED, later_ms=0):
+            since_ms = town.now_ms + later_ms
+            return await find_recall_refusal(
+                alder.database, alder.vault, BIRCH, ID, recalled, since_ms
+            )
+
+        assert "No payment with the UETR" in await build_notices(make_recall_response("RJCR"))
+        (root,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(town, payer, payee, payment=ID)]
+        )
+        town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", ID, payload_root=root))
+        await birch.index_and_deliver()
+
+        (third_party_result,) = await cedar.sender.tell(
+            ALDER, [OutboundNotice(b"\7" * 32, ID, make_recall_response("RJCR"))]
+        )
+        assert third_party_result.is_final
+        assert await birch.sender.tell(*await build_notices(make_recall_response("PDCR"))) == [None]
+        assert await find_refusal() is None
+
+        assert await birch.sender.tell(*await build_notices(make_recall_response("RJCR"))) == [None]
+        assert (await find_refusal()).code == "CUST"
+        assert await find_refusal(later_ms=1) is None
+        assert await find_refusal(replace(RECALLED, case=Case("C-2", RECALL.assigner))) is None
+        await alder.index_and_deliver()
+        assert [parse_single_message(file).name for file in alder.received_files()] == [
+            "camt.029.001.09"
+        ] * 2

@@ -1,0 +1,75 @@
+"""A gateway that does not respond holds up neither the caller nor messages to other banks."""
+
+import asyncio
+
+import pytest
+
+from tallystick.services.iso.delivery import handovers
+from tallystick.services.iso.delivery.handovers import TimeLimitedSender
+from tallystick.services.iso.delivery.sender import (
+    DeliveryFailure,
+    OutboundNotice,
+    OutboundPayment,
+)
+
+SLOW, QUICK = 2, 3
+
+
+class FakeSender:
+    """A fake for `InterbankSender`. The bank `SLOW` responds only after `responds` is set."""
+
+    def __init__(self) -> None:
+        self.responds = asyncio.Event()
+        self.called: list[int] = []
+
+    async def hand_over(self, bank, messages):
+        self.called.append(bank)
+        if bank == SLOW:
+            await self.responds.wait()
+        return [b"root"] * len(messages)
+
+    tell = hand_over
+
+
+@pytest.fixture(autouse=True)
+def _no_waiting(monkeypatch):
+    monkeypatch.setattr(handovers, "WAIT_PER_MESSAGE_S", 0)
+
+
+def make_payments(id_: bytes, payee: bytes = b"payee") -> list[OutboundPayment]:
+    return [OutboundPayment(id_, b"payer", payee, "EUR", 1, 0, None)]
+
+
+def is_postponed(results) -> bool:
+    (result,) = results
+    return isinstance(result, DeliveryFailure) and not result.is_final
+
+
+async def test_slow_call_continues_and_result_is_reused():
+    sender = FakeSender()
+    background = TimeLimitedSender(sender, wait_s=0)
+    assert is_postponed(await background.hand_over(SLOW, make_payments(b"1")))
+    assert is_postponed(await background.hand_over(SLOW, make_payments(b"2")))
+    assert await background.hand_over(QUICK, make_payments(b"3")) == [b"root"]
+    sender.responds.set()
+    await asyncio.wait(background._payments.running)
+    assert await background.hand_over(SLOW, make_payments(b"1")) == [b"root"]
+    assert sender.called == [SLOW, QUICK]
+
+
+async def test_result_is_not_reused_for_other_payee():
+    sender = FakeSender()
+    background = TimeLimitedSender(sender, wait_s=0)
+    await background.hand_over(SLOW, make_payments(b"1"))
+    sender.responds.set()
+    await asyncio.wait(background._payments.running)
+    await background.hand_over(SLOW, make_payments(b"1", payee=b"another"))
+    assert sender.called == [SLOW, SLOW]
+
+
+async def test_slow_recall_is_postponed_and_cancelled_on_close():
+    background = TimeLimitedSender(FakeSender(), wait_s=0)
+    assert is_postponed(await background.tell(SLOW, [OutboundNotice(b"1", b"about", None)]))
+    (task,) = background._notices.running
+    await background.close()
+    assert task.cancelled()

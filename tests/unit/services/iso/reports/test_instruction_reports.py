@@ -1,0 +1,125 @@
+"""Reports and notifications show splits, authorizations, deals, seizures and redemptions."""
+
+from pathlib import Path
+
+from lxml import etree
+
+from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT, NOTIFICATION
+from tallystick.services.books.database.cursor import LedgerPosition
+from tallystick.services.iso.payment.payment_lookup import find_settled_payments
+from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
+from tallystick.services.iso.reports.notifications import Notifier
+from tallystick.services.iso.reports.outbox import FolderOutbox
+from tests.books.ledgers import ALDER, CENTRAL, AccountHolder, FakeLedger
+from tests.books.settlement import shared_settlement_scenario
+from tests.unit.network.iso20022.test_status_writer import find_texts, judged
+from tests.unit.services.books.queries.conftest import PopulatedBooks
+from tests.unit.services.iso.statements import (
+    WRITER,
+    ZONE,
+    StatementPage,
+    fetch_pages,
+    parse_page,
+    signed_amount_minor,
+)
+
+__all__ = ["judged"]
+
+
+def town() -> FakeLedger:
+    return shared_settlement_scenario().town
+
+
+def usd_pages(
+    filled: PopulatedBooks, holder: AccountHolder, name: str = INTRADAY_REPORT, **options: int
+) -> list[StatementPage]:
+    return [
+        page
+        for page in fetch_pages(filled, holder, None, name, **options)
+        if page.currency == "USD"
+    ]
+
+
+def entry_notes(page: StatementPage) -> list[tuple[str, int]]:
+    entries = page.root.findall(".//{*}Ntry")
+    return [
+        (note, signed_amount_minor(entry))
+        for entry in entries
+        if (note := entry.findtext("{*}AddtlNtryInf"))
+    ]
+
+
+def test_entries_add_up_to_ledger_balance(filled, judged):
+    scenario = shared_settlement_scenario()
+    for holder in (*scenario.people, town().get_root_holder(CENTRAL)):
+        for page in fetch_pages(filled, holder, None, INTRADAY_REPORT):
+            judged(etree.tostring(page.root))
+            assert page.balances["OPBD"] + sum(page.moved) == page.balances["ITBD"]
+            assert page.balances["ITAV"] == town().balance(holder, page.currency)
+            references = find_texts(page.root, "NtryRef")
+            assert len(set(references)) == len(references)
+
+
+def test_authorization_is_pending_until_captured(filled):
+    scenario = shared_settlement_scenario()
+    (payer,), (payee,) = usd_pages(filled, scenario.alice), usd_pages(filled, scenario.shop)
+    assert entry_notes(payer) == [
+        ("Capture of an authorization", -95_00),
+        ("Seizure", -100_00),
+        ("Authorization awaiting capture", -33_00),
+    ]
+    # The split that is held for review reserves 800.00, and is shown to neither side.
+    assert payer.balances["ITBD"] - payer.balances["ITAV"] == 33_00 + 800_00
+    assert (payee.moved, payee.pending) == ([10_00, 1, 95_00], [33_00])
+    assert usd_pages(filled, scenario.alice, NOTIFICATION)[0].pending == []
+
+
+def test_deal_is_booked_in_both_currencies_and_unmatched_side_is_pending(filled):
+    euro, dollar = fetch_pages(filled, shared_settlement_scenario().carol, None, INTRADAY_REPORT)
+    assert (euro.moved[-1], euro.pending) == (-50_00, [-50_00])
+    assert (dollar.moved[-2:], dollar.pending) == ([55_00, 100_00], [])
+
+
+def test_redemption_is_reported_as_debit(filled):
+    assert entry_notes(*usd_pages(filled, town().get_root_holder(CENTRAL))) == [
+        ("Redemption", -500_00)
+    ]
+
+
+def test_pending_entries_continue_on_further_pages(filled):
+    alice = shared_settlement_scenario().alice
+    (single_page,), paged = usd_pages(filled, alice), usd_pages(filled, alice, entries_max=1)
+    assert [amount for page in paged for amount in page.moved] == single_page.moved
+    assert [amount for page in paged for amount in page.pending] == single_page.pending
+    assert paged[-1].balances["ITBD"] == single_page.balances["ITBD"]
+
+
+def test_each_split_leg_has_own_notification(filled, tmp_path: Path):
+    alice = shared_settlement_scenario().alice
+    reporter = Reporter(filled.books, ALDER, WRITER, ZONE)
+    notifier = Notifier(
+        reporter, FolderOutbox(tmp_path / "out"), frozenset({alice.account}), LedgerPosition(0, 0)
+    )
+    filled.run(notifier.run(once=True))
+    files = [
+        parse_page(ReportFile("", path.read_bytes())) for path in (tmp_path / "out").glob("*.xml")
+    ]
+    notified = [minor for page in files if page.currency == "USD" for minor in page.moved]
+    assert sorted(notified) == sorted(usd_pages(filled, alice)[0].moved)
+    assert {-90_00, -10_00} < set(notified)
+
+
+def test_seizure_is_not_confused_with_payment_of_same_id(filled):
+    scenario = shared_settlement_scenario()
+    (page,) = usd_pages(filled, scenario.alice)
+    assert str(scenario.places["seized"]) in find_texts(page.root, "NtryRef")
+
+    def read_seizure_id(snapshot):
+        payments = snapshot.tables.payments
+        rows = payments.select().where(payments.c.position == scenario.places["seized"].position)
+        return snapshot.connection.execute(rows).first().id
+
+    assert (
+        filled.ask(find_settled_payments, [filled.ask(read_seizure_id)], scenario.alice.account)
+        == []
+    )

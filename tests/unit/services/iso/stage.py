@@ -1,0 +1,162 @@
+"""A gateway without a network: a real store, keys, directories and responses, with scripted payment
+outcomes.
+
+`start` creates all in-memory state, so a test can stop the gateway at any point and restart it.
+"""
+
+import asyncio
+import uuid
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from datetime import UTC, date, tzinfo
+from pathlib import Path
+from types import SimpleNamespace
+
+from prometheus_client import CollectorRegistry
+
+from tallystick.network.iso20022.header_writer import RespondingBank
+from tallystick.network.iso20022.messages import Message, read
+from tallystick.network.iso20022.values import StatusReport
+from tallystick.services.books.database.store.migration_runner import migrate
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
+from tallystick.services.iso.delivery.responses import GatewayResponses
+from tallystick.services.iso.inquiries.responder import InquiryResults
+from tallystick.services.iso.intake.file_intake import Intake
+from tallystick.services.iso.intake.inbox import Inbox
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.metrics import GatewayMetrics
+from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
+from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
+from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.worker import GatewayWorker, WorkerDependencies
+from tallystick.services.personal_data.tables import pair_with_key_database
+from tallystick.services.personal_data.vault import open_vault
+from tests.unit.network.iso20022.samples import UETR, sample_document
+
+SETTLED = Verdict("ACSC")
+
+
+class Killed(BaseException):
+    """Raised to simulate the death of the gateway process."""
+
+
+class FakePaymentProcessor:
+    """A fake for `PaymentProcessor` that records payments and takes their outcomes from
+    `verdict`.
+    """
+
+    def __init__(self) -> None:
+        self.paid: list[bytes] = []
+        self.verdict: Callable[[message_store.MessageRow, Message], Verdict] = lambda row, message: (
+            SETTLED
+        )
+
+    async def pay(self, payments: Sequence[PaymentWithRow]) -> AsyncIterator[StatusesByMessage]:
+        self.paid += [row.key for row, _ in payments if row.key not in self.paid]
+        yield {row.number: self.verdict(row, message) for row, message in payments}
+
+
+class UnusedIds:
+    """A fake for `DuplicateCheck` and `RefusalRecorder`, for a ledger with no used ids."""
+
+    async def find_earlier_transactions(
+        self, ids: Sequence[bytes]
+    ) -> dict[bytes, EarlierTransaction]:
+        return {}
+
+    async def record_missed_dates(self, dates: Mapping[bytes, date]) -> dict[bytes, date]:
+        return dict(dates)
+
+    async def reject_unused_ids(
+        self, refusals: Mapping[bytes, Verdict]
+    ) -> dict[bytes, EarlierTransaction]:
+        return {id_: EarlierTransaction(verdict) for id_, verdict in refusals.items()}
+
+
+class GatewayHarness:
+    """A gateway on one store. `start` simulates a new process."""
+
+    def __init__(self, folder: Path, database: Database, zone: tzinfo = UTC) -> None:
+        self.folder, self.database = folder, database
+        self.payments = FakePaymentProcessor()
+        self.inquiries: list[Message] = []
+        self.now_ms = 1_798_000_000_000
+        self.zone = zone
+        self.out = folder / "out"
+
+    async def start(self) -> None:
+        settings = SimpleNamespace(
+            people_keys="sqlite:///people-keys.sqlite", database="sqlite:///books.sqlite"
+        )
+        self.vault = open_vault(settings, self.folder / "books.toml")
+        await self.database.write_durably(migrate)
+        await self.database.write_durably(pair_with_key_database, self.vault)
+        clock = lambda: self.now_ms  # noqa: E731
+        self.metrics = GatewayMetrics(CollectorRegistry(), self.database, clock)
+        writer = RespondingBank("BANKDEFF", None, None, None)
+        self.answers = GatewayResponses(
+            self.database, self.vault, writer, AtomicFolder(self.out), self.metrics, clock
+        )
+        self.intake = Intake(self.database, self.vault, clock, self.zone)
+        attempts = PaymentAttempts(UnusedIds(), UnusedIds(), self.database, self.vault)
+        parts = WorkerDependencies(
+            self.database, self.vault, self.payments, attempts, self.answers, self, clock
+        )
+        self.worker = GatewayWorker(parts, open_after_ms=30_000)
+        self.inbox = Inbox(self.folder / "in", self.intake, self.answers, self.worker.wake)
+        await self.intake.begin()
+        await self.answers.begin()
+
+    async def answer(self, inquiries: Sequence[PaymentWithRow]) -> InquiryResults:
+        """Record the messages and leave them unanswered, in place of `InquiryHandler`."""
+        self.inquiries += [message for _, message in inquiries]
+        return InquiryResults(silent=[row.number for row, _ in inquiries])
+
+    async def take(self, *texts: str) -> object:
+        """Submit one file that contains these messages."""
+        return await self.intake.ingest_file(
+            ["<All>", *texts, "</All>"][index].encode() for index in range(len(texts) + 2)
+        )
+
+    async def look(self) -> None:
+        """Process the inbox. A file is picked up only when it is unchanged between two scans."""
+        await self.inbox.process_ready_files()
+        await self.inbox.process_ready_files()
+
+    async def process_due(self) -> None:
+        """Process messages until none is due."""
+        while rows := await self.database.read(message_store.read_due_messages, self.now_ms, 500):
+            await self.worker._process_batch(rows)
+
+    def read_statuses(self) -> dict[str, str]:
+        """Map each UETR to its status in the response files."""
+        statuses = {}
+        for file in self.out.glob("*.xml"):
+            (message,) = read([file.read_bytes()])
+            assert isinstance(message.content, StatusReport)
+            (payment,) = message.content.payments
+            statuses[payment.original.ids.uetr] = payment.status
+        return statuses
+
+
+def payment_xml(uetr: str, amount: str = "12.50") -> str:
+    return sample_document().replace(UETR, uetr).replace("1250.75", amount)
+
+
+def make_uetrs(count: int) -> list[str]:
+    return [str(uuid.UUID(int=number, version=4)) for number in range(count)]
+
+
+@asynccontextmanager
+async def running_gateway(
+    folder: Path, database: Database, zone: tzinfo = UTC
+) -> AsyncIterator[GatewayHarness]:
+    harness = GatewayHarness(folder, database, zone)
+    await harness.start()
+    try:
+        yield harness
+    finally:
+        harness.vault.close()
+        await asyncio.sleep(0)

@@ -1,0 +1,132 @@
+"""After a person named in messages is erased, a store backup and the current keys reveal nothing
+that names them.
+"""
+
+import sqlite3
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+
+from tallystick.services.books.people.erasure import erase_subject
+from tallystick.services.db.connections import open_database
+from tallystick.services.iso.delivery.responses import Reply
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
+from tallystick.services.iso.store.stored_messages import ANSWER_PURPOSE, PURPOSE, split_subject_ids
+from tallystick.services.personal_data.record_kinds import DataSubject
+from tests.unit.network.iso20022.samples import IBAN, UETR, account_xml, party_xml, sample_document
+from tests.unit.services.iso.stage import make_uetrs, payment_xml, running_gateway
+
+NAME = "Erika Mustermann"
+SUBJECT_PAYMENT = sample_document().replace("Müller &amp; Söhne", NAME)
+ORIGINAL_REFERENCE = f"<OrgnlTxRef><Dbtr><Pty><Nm>{NAME}</Nm></Pty></Dbtr>{account_xml('DbtrAcct')}</OrgnlTxRef></TxInf>"
+REASON_WITH_NAME = f"</Rsn><AddtlInf>{NAME} asks for it</AddtlInf>"
+FILES = {
+    "her payment": [SUBJECT_PAYMENT],
+    "her orders": [sample_document("pain.001.001.09").replace("Müller", NAME)],
+    "a return that names her": [
+        SUBJECT_PAYMENT,
+        sample_document("pacs.004.001.09").replace("</Rsn>", REASON_WITH_NAME),
+    ],
+    "a recall that names her": [
+        SUBJECT_PAYMENT,
+        sample_document("camt.056.001.08").replace("</Rsn>", REASON_WITH_NAME),
+    ],
+    "a question about a payment that is not here": [
+        sample_document("pacs.028.001.03").replace("</TxInf>", ORIGINAL_REFERENCE)
+    ],
+    "a report": [SUBJECT_PAYMENT, sample_document("camt.060.001.05")],
+}
+
+
+@pytest.fixture
+async def gateway(tmp_path):
+    database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
+    async with running_gateway(tmp_path, database) as harness:
+        yield harness
+    await database.close()
+
+
+def read_encrypted_records(gateway):
+    """Return all encrypted records in the store."""
+    with closing(sqlite3.connect(gateway.folder / "books.sqlite")) as connection:
+        messages = connection.execute("SELECT people, sealed, ? FROM iso_messages", [PURPOSE])
+        responses = connection.execute(
+            "SELECT people, a.sealed, ? FROM iso_answers a JOIN iso_messages ON number = message",
+            [ANSWER_PURPOSE],
+        )
+        return [(split_subject_ids(people), *rest) for people, *rest in [*messages, *responses]]
+
+
+def decrypt_records(gateway, records) -> bytes:
+    return b"".join(filter(None, gateway.vault.decrypt_many(records)))
+
+
+async def forget(gateway, identifier: str) -> None:
+    (person,) = gateway.vault.search_persons(identifier)
+    books = SimpleNamespace(keys=gateway.vault, database=gateway.database)
+    await erase_subject(
+        books,
+        [GATEWAY_RECORDS],
+        DataSubject(*gateway.vault.get_ids_and_identifiers(person)),
+        wait_s=0,
+    )
+
+
+@pytest.mark.control(
+    "GDPR 17",
+    "after erasure, no ISO 20022 message, response or report that names the data subject can be decrypted",
+)
+@pytest.mark.parametrize("files", FILES.values(), ids=FILES)
+async def test_erased_subject_cannot_be_decrypted_from_backup(gateway, files):
+    await gateway.take(payment_xml(*make_uetrs(1)).replace(IBAN, "DE02120300000000202051"))
+    for text in files:
+        assert (await gateway.take(text)).new
+    for row in await gateway.database.read(message_store.read_due_messages, gateway.now_ms, 500):
+        if row.name.startswith("camt.060"):
+            await gateway.answers.send_final_replies(
+                [Reply(row, "RPRT", "report", f"<Nm>{NAME}</Nm>".encode())]
+            )
+    await gateway.process_due()
+    for file in gateway.out.glob("*.xml"):
+        file.unlink()  # collected by the bank's system
+    old_records = read_encrypted_records(gateway)
+    assert NAME.encode() in decrypt_records(gateway, old_records)
+
+    await forget(gateway, NAME)
+    assert NAME.encode() not in decrypt_records(gateway, old_records)
+    assert "Müller".encode() in decrypt_records(gateway, old_records), (
+        "another customer's payment stays"
+    )
+    assert None not in gateway.vault.decrypt_many(read_encrypted_records(gateway)), (
+        "her rows are deleted"
+    )
+    assert gateway.vault.search_persons(NAME) == gateway.vault.search_persons(IBAN) == []
+
+
+async def test_ultimate_debtor_is_not_merged_with_person_of_same_name(gateway):
+    on_behalf = (
+        sample_document().replace(UETR, *make_uetrs(1)).replace(IBAN, "DE02120300000000202051")
+    )
+    await gateway.take(
+        SUBJECT_PAYMENT, on_behalf.replace("<Dbtr>", party_xml("UltmtDbtr", NAME) + "<Dbtr>")
+    )
+    assert len(gateway.vault.search_persons(NAME)) == 2
+    await forget(gateway, f"name:{NAME}")
+    assert gateway.vault.search_persons(NAME) == gateway.vault.search_persons(IBAN) != []
+    assert b"UltmtDbtr" not in decrypt_records(gateway, read_encrypted_records(gateway))
+
+
+async def test_people_with_same_name_are_distinguished_by_non_iban_accounts(gateway):
+    member = (
+        "<ClrSysMmbId><ClrSysId><Cd>USABA</Cd></ClrSysId><MmbId>011000015</MmbId></ClrSysMmbId>"
+    )
+    text = SUBJECT_PAYMENT.replace(
+        "<DbtrAgt><FinInstnId><BICFI>BANKDEFF</BICFI>", f"<DbtrAgt><FinInstnId>{member}"
+    )
+    for number, uetr in enumerate(make_uetrs(2)):
+        account_xml = f"<Othr><Id>471{number}</Id></Othr>"
+        await gateway.take(text.replace(UETR, uetr).replace(f"<IBAN>{IBAN}</IBAN>", account_xml))
+    assert len(gateway.vault.search_persons(NAME)) == 2
+    assert len(gateway.vault.search_persons("4711")) == 1

@@ -1,0 +1,195 @@
+"""If the disk, the store or a file fails while the gateway runs, each message still gets one
+correct final response.
+"""
+
+import errno
+import os
+from contextlib import contextmanager
+
+import pytest
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.db.connections import open_database
+from tallystick.services.iso import worker
+from tallystick.services.iso.delivery import atomic_folder
+from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
+from tallystick.services.iso.intake import inbox
+from tallystick.services.iso.messages.payment_status import gateway_rejection_status
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.stored_messages import decrypt_messages
+from tests.unit.services.iso.stage import SETTLED, make_uetrs, payment_xml, running_gateway
+
+
+@pytest.fixture
+async def bank(tmp_path, monkeypatch):
+    monkeypatch.setattr(worker, "ERROR_PAUSE_S", 0)
+    database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
+    async with running_gateway(tmp_path, database) as gateway:
+        yield gateway
+    await database.close()
+
+
+@contextmanager
+def simulate_full_disk(*steps: str):
+    """Make these store and directory operations fail as on a full disk."""
+
+    def raise_no_space(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    def raise_store_error(*_):
+        raise OperationalError("the disk is full")
+
+    with pytest.MonkeyPatch.context() as patch:
+        for step in steps:
+            is_store_step = hasattr(message_store, step)
+            patch.setattr(
+                message_store if is_store_step else AtomicFolder,
+                step,
+                raise_store_error if is_store_step else raise_no_space,
+            )
+        yield
+
+
+def write_input_file(bank, name, ids):
+    (bank.folder / "in" / name).write_text("<All>" + "".join(map(payment_xml, ids)) + "</All>")
+
+
+async def read_due_rows(bank):
+    return await bank.database.read(message_store.read_due_messages, bank.now_ms, 500)
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        "add_messages",
+        "release_file",
+        "release_file drop_file",
+        "stage",
+        "add_final_responses",
+        "publish",
+        "mark_published",
+    ],
+)
+@pytest.mark.parametrize("is_large", [False, True], ids=["small", "large"])
+async def test_temporary_full_disk_loses_no_payment_or_response(bank, monkeypatch, steps, is_large):
+    if is_large:
+        monkeypatch.setattr(inbox, "SMALL_FILE_BYTES_MAX", 0)
+    write_input_file(bank, "day.xml", make_uetrs(3))
+    with simulate_full_disk(*steps.split()):
+        await bank.look()
+        await bank.worker._process_batch(await read_due_rows(bank))
+        assert (
+            "disk is full" in (problem := bank.inbox.problem + bank.worker.blocking_error)
+            or "space" in problem
+        )
+    await bank.look()
+    await bank.process_due()
+    await bank.worker.report_overdue()
+    assert bank.read_statuses() == dict.fromkeys(make_uetrs(3), "ACSC")
+    assert len(list(bank.out.glob("*.xml"))) == len(bank.payments.paid) == 3
+    assert await bank.database.read(message_store.read_staged_responses) == []
+    assert not list((bank.folder / "in").iterdir())
+
+
+@pytest.fixture
+async def gateway_per_database(tmp_path, database):
+    async with running_gateway(tmp_path, database) as gateway:
+        yield gateway
+
+
+async def test_unprocessed_payments_are_reported_pending_once(gateway_per_database):
+    gateway = gateway_per_database
+    await gateway.take(*map(payment_xml, make_uetrs(3)))
+    await gateway.worker.report_overdue()
+    assert gateway.read_statuses() == {}
+    gateway.now_ms += 60_000
+    await gateway.worker.report_overdue()
+    assert gateway.read_statuses() == dict.fromkeys(make_uetrs(3), "PDNG")
+    for file in gateway.out.glob("*.xml"):
+        file.unlink()
+    await gateway.worker.report_overdue()
+    await gateway.start()
+    assert gateway.read_statuses() == {}
+    await gateway.process_due()
+    assert gateway.read_statuses() == dict.fromkeys(make_uetrs(3), "ACSC")
+
+
+async def test_late_rejection_is_never_published(bank):
+    """The payment's final response is already staged."""
+    await bank.take(payment_xml(*make_uetrs(1)))
+    (row,) = await read_due_rows(bank)
+    (message,) = decrypt_messages(bank.vault, [(row.people, row.sealed)])
+    await bank.database.write_durably(message_store.store_signed, {row.number: b"signed"})
+    rejection = [(row, message, gateway_rejection_status("DS02", "Taken back."))]
+    with simulate_full_disk("publish"), pytest.raises(OSError, match="space"):
+        await bank.answers.send_final_statuses([(row, message, SETTLED)])
+    assert not await bank.answers.send_final_statuses(rejection)
+    await bank.answers.catch_up()
+    assert bank.read_statuses() == dict.fromkeys(make_uetrs(1), "ACSC")
+    assert not list((bank.out / ".staged").iterdir())
+
+
+async def test_late_processing_does_not_reopen_finished_payment(gateway_per_database):
+    gateway = gateway_per_database
+    await gateway.take(payment_xml(*make_uetrs(1)))
+    (row,) = await read_due_rows(gateway)
+    await gateway.database.write_durably(message_store.store_signed, {row.number: b"newer"})
+    await gateway.database.write_durably(
+        message_store.discard_signed_transaction, row.number, b"older", gateway.now_ms
+    )
+    assert [due_row.signed for due_row in await read_due_rows(gateway)] == [b"newer"]
+    await gateway.process_due()
+    await gateway.database.write_durably(
+        message_store.discard_signed_transaction, row.number, b"newer", gateway.now_ms
+    )
+    await gateway.database.write_durably(message_store.reschedule, [row.number], gateway.now_ms)
+    assert await gateway.database.read(message_store.read_backlog) == (0, None)
+
+
+async def test_message_with_lost_keys_is_accepted_again(bank):
+    """The key database was restored from a backup that is older than the store."""
+    await bank.take(payment_xml(*make_uetrs(1)))
+    await bank.process_due()
+    bank.vault.erase(*bank.vault.search_persons("Boulangerie Petit"))
+    await bank.take(payment_xml(*make_uetrs(1)))
+    await bank.process_due()
+    assert [b"ACSC" in file.read_bytes() for file in bank.out.glob("*.xml")] == [True]
+
+
+@pytest.mark.parametrize("error", [PermissionError(errno.EACCES, "Permission denied"), KeyError()])
+async def test_unreadable_file_does_not_block_others(bank, monkeypatch, error):
+    first, second = make_uetrs(2)
+    write_input_file(bank, "1.xml", [first])
+    write_input_file(bank, "2.xml", [second])
+    original_reader = inbox._read_chunks
+
+    def read_or_fail(file):
+        if file.name == "1.xml":
+            raise error
+        yield from original_reader(file)
+
+    monkeypatch.setattr(inbox, "_read_chunks", read_or_fail)
+    await bank.look()
+    await bank.process_due()
+    assert bank.read_statuses() == {second: "ACSC"}
+    assert "cannot process a file in" in bank.inbox.problem
+    (bank.folder / "in" / "1.xml").unlink()
+    await bank.look()
+    assert bank.inbox.problem == ""
+
+
+async def test_non_utf8_file_name_is_answered_and_not_logged(bank, capfd):
+    (bank.folder / "in" / os.fsdecode(b"Mustermann-\xdcberweisung.xml")).write_text("no XML")
+    await bank.look()
+    (response_file,) = bank.out.glob("*.xml")
+    assert "<Ref>Mustermann-\ufffdberweisung.xml</Ref>" in response_file.read_text()
+    assert "Mustermann" not in "".join(capfd.readouterr())
+
+
+def test_many_responses_use_few_open_files(tmp_path, monkeypatch):
+    monkeypatch.setattr(atomic_folder, "OPEN_FILES_MAX", 3)
+    handles = set()
+    monkeypatch.setattr(os, "fsync", handles.add)
+    AtomicFolder(tmp_path).write_and_publish({f"{number}.xml": b"x" for number in range(20)})
+    assert len(list(tmp_path.glob("*.xml"))) == 20
+    assert len(handles) < 10

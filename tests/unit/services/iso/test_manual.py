@@ -1,0 +1,51 @@
+"""The gateway guide's settings and commands match the implementation."""
+
+import re
+import shlex
+from dataclasses import fields
+from pathlib import Path
+
+from typer.main import get_command
+
+from tallystick import __main__ as command
+from tallystick.services.iso.config import IsoConfig, load_config
+
+PAGE = (Path(__file__).parents[4] / "docs/guides/iso20022-gateway.md").read_text()
+
+
+def find_code_block(kind: str) -> str:
+    return re.search(rf"```{kind}\n(.*?)```", PAGE, re.DOTALL)[1]
+
+
+def test_example_config_loads(tmp_path):
+    (tmp_path / "iso.toml").write_text(find_code_block("toml"))
+    config = load_config(tmp_path / "iso.toml")
+    assert (config.bic, config.hand_over) == ("BANKDEFF", True)
+    assert config.folder == tmp_path / "messages"
+
+
+def test_settings_table_matches_config_fields():
+    table = PAGE.partition("## Settings")[2].partition("## Monitoring")[0]
+    listed = {
+        name
+        for row in re.findall(r"^\| (`.*?`) \|", table, re.MULTILINE)
+        for name in re.findall(r"`(\w+)`", row)
+    }
+    mentioned = set(re.findall(r"`(\w+)`", table))
+    config_fields = {field.name for field in fields(IsoConfig)}
+    assert listed <= config_fields
+    assert config_fields <= mentioned
+
+
+def test_documented_commands_and_options_exist():
+    if not command.app.registered_groups:
+        command.register_commands(command.app)
+        command._register_node_commands()
+    root = get_command(command.app)
+    for line in re.findall(r"tallystick [a-z][^`\n]*", PAGE):
+        subcommand, args = root, shlex.split(line)[1:]
+        while args and args[0] in getattr(subcommand, "commands", {}):
+            subcommand = subcommand.commands[args.pop(0)]
+        options = {name for param in subcommand.params for name in param.opts}
+        assert not hasattr(subcommand, "commands"), line
+        assert {arg for arg in args if arg.startswith("--")} <= options, line
