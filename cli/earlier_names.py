@@ -1,8 +1,8 @@
 """Keeps the earlier spelling of a renamed flag working, without showing it in `--help`.
 
 Declare the option as `typer.Option("--current", "--earlier")`, and register its command with
-`cls=CommandWithEarlierFlags`. A renamed command needs only a second registration with
-`hidden=True`. GLOSSARY.md lists the earlier names.
+`cls=CommandWithEarlierFlags`, as `command_groups` does for the commands in the table. A renamed
+command needs only a second, hidden registration. GLOSSARY.md lists the earlier names.
 """
 
 from copy import copy

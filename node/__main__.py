@@ -2,7 +2,7 @@
 rest of the CLI.
 """
 
-from tallystick.cli.operator_commands import node_app
+from tallystick.cli.node.commands import node_app
 
 if __name__ == "__main__":
     node_app()

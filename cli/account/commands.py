@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Amount, Holder, Json
 from tallystick.cli.wallet_support.output import (
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.outcomes import Outcome
     from tallystick.wallet.reads.node_reader import Balance
 
-app = typer.Typer(no_args_is_help=True, help="Open, inspect and manage ledger accounts.")
+app = top_level_group("account")
 
 AccountArgument = Annotated[
     str,

@@ -19,6 +19,7 @@ from tallystick.cli.change.replay import (
     build_replay_document,
     format_replay_lines,
 )
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.level.outdated_clients import warn_of_outdated_clients
 from tallystick.cli.level.upgrade import report_next_steps, send_approved_upgrades
 from tallystick.cli.level.upgrade_approvals import encode_approvals, read_approvals, show_upgrades
@@ -64,9 +65,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.outcomes import Outcome
     from tallystick.wallet.submission.retry import Wait
 
-app = typer.Typer(
-    no_args_is_help=True, help="Approve or decline transactions that need several signatures."
-)
+app = top_level_group("approval")
 app.command("list")(listed.list_approvals)
 app.command("status")(listed.show_status)
 app.command("approve")(listed.approve)

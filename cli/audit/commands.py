@@ -14,16 +14,12 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.audit.extra import require_module
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.ledger.commands import KeyOption
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, format_error
 
-audit_app = typer.Typer(no_args_is_help=True, help="Re-execute, export and verify the history.")
-
-
-@audit_app.callback()
-def _audit_group() -> None:
-    pass
+audit_app = top_level_group("audit")
 
 
 @audit_app.command("replay")

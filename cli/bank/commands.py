@@ -8,6 +8,7 @@ import typer
 from tallystick.cli.bank import recovery
 from tallystick.cli.bank.output import BankName, build_bank_document, show_bank, summarize_recovery
 from tallystick.cli.change.commands import confirm_signing
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import (
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.outcomes import Outcome
 
-app = typer.Typer(no_args_is_help=True, help="List, admit, suspend and retire member banks.")
+app = top_level_group("bank")
 app.add_typer(recovery.app, name="recovery")
 
 

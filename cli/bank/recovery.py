@@ -6,6 +6,7 @@ import typer
 
 from tallystick.cli.account.commands import parse_public_key
 from tallystick.cli.bank.output import BankName, build_bank_document, show_bank
+from tallystick.cli.command_groups import command_group
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import report_errors, show_json
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
 
 ACCOUNT_DIGITS = 40
 
-app = typer.Typer(no_args_is_help=True, help="Recover a bank's lost root keys, or object to that.")
+app = command_group("Recover a bank's lost root keys, or object to that.")
 
 Keys = Annotated[
     list[str], typer.Option("--key", help="New public root key, in hex. Repeat for each key.")

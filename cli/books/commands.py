@@ -8,13 +8,13 @@ from typing import Annotated
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.books_session import (
     CommandError,
     exit_on_expected_errors,
     read_erased_key_ids,
 )
 from tallystick.cli.operator_support.output import fail, format_error, print_result
-from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.node.storage.folder_contents import is_folder_unused
 
@@ -29,32 +29,11 @@ _SCREENING_RESTORED = (
     " `tallystick fraud screening payments`."
 )
 
-books_app = typer.Typer(
-    no_args_is_help=True,
-    help="Run the books service (the indexer): history, statements, streams and web pages.",
-)
-
-
-def books_install_hint() -> str:
-    """Return installation instructions for the books service's optional dependencies."""
-    return f"""\
-This command requires the books service's database library. Install it with:
-    {pip_install_command("books")}\
-"""
+books_app = top_level_group("books")
 
 
 Config = Annotated[Path, typer.Option("--config", help="Path to books.toml.")]
 Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
-
-
-@books_app.callback()
-def require_books() -> None:
-    """Exit with installation instructions if the `books` extra is not installed."""
-    try:
-        import sqlalchemy  # noqa: F401  # the import is the check
-    except ModuleNotFoundError:
-        typer.echo(books_install_hint(), err=True)
-        raise typer.Exit(1) from None
 
 
 @books_app.command("run")

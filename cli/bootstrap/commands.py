@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.options import VoteKey
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
@@ -33,10 +34,7 @@ if TYPE_CHECKING:
     from tallystick.cli.bootstrap.network_init import CreatedNetwork, NetworkPlan
     from tallystick.cli.bootstrap.network_runner import NetworkRunner
 
-network_app = typer.Typer(
-    no_args_is_help=True,
-    help="Found or run a network, upgrade its protocol level, and generate deployment files.",
-)
+network_app = top_level_group("network")
 
 NAME_LENGTH_MAX = 64
 """Maximum length of a network name, in characters."""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple
 import typer
 
 from tallystick.cli.change.commands import confirm_signing
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.option_groups import Group, expand_option_groups
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import report_errors, show_json
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.outcomes import Outcome
 
-app = typer.Typer(no_args_is_help=True, help="Show, set and extend an asset's business days.")
+app = top_level_group("calendar")
 
 HOLIDAYS_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of a holiday file. Decades of holidays take a few kilobytes."""

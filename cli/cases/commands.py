@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.books.commands import Config, Json, require_books
+from tallystick.cli.books.commands import Config, Json
+from tallystick.cli.command_groups import top_level_group
+from tallystick.cli.extras import BOOKS
 from tallystick.cli.operator_support.books_session import (
     CommandError,
     exit_on_expected_errors,
@@ -24,9 +26,7 @@ if TYPE_CHECKING:
     from tallystick.services.books.config import BooksConfig
     from tallystick.services.books.database.read_snapshot import Books
 
-cases_app = typer.Typer(
-    no_args_is_help=True, help="Verify exported compliance cases, and read the access log."
-)
+cases_app = top_level_group("cases")
 
 Institution = Annotated[
     str, typer.Argument(help="Whose log: a bank's number or name, supervisor, or operator.")
@@ -91,7 +91,7 @@ def access_log(
     as_json: Json = False,
 ) -> None:
     """Show the newest entries of an access log. Requires access to the books database."""
-    require_books()
+    BOOKS.require()
     from tallystick.common.clock import unix_ms
     from tallystick.services.books.compliance.cases.access_log_queries import (
         AccessQuery,
@@ -137,7 +137,7 @@ def verify_access_log(
 
     Only --head detects that the whole log was rewritten or restored from an older backup.
     """
-    require_books()
+    BOOKS.require()
     from tallystick.services.books.compliance.cases.access_log_queries import (
         verify_access_log_chain,
     )

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.options import DEFAULT_GENESIS_FILE, GenesisFile, Json
 from tallystick.cli.wallet_support.output import (
     exit_with_error,
@@ -25,9 +26,7 @@ if TYPE_CHECKING:
     from tallystick.network.proofs.verification_result import Check
     from tallystick.network.wire.genesis import Genesis
 
-app = typer.Typer(
-    no_args_is_help=True, help="Show and verify quorum-signed checkpoints of the ledger history."
-)
+app = top_level_group("checkpoint")
 
 
 @app.command()

@@ -6,7 +6,8 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.fraud.commands import _require_libraries
+from tallystick.cli.command_groups import top_level_group
+from tallystick.cli.fraud.commands import check_model_library
 from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, Json
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
@@ -14,10 +15,8 @@ from tallystick.cli.wallet_support.options import Holder
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.wallet.errors import WalletError
 
-compliance_app = typer.Typer(
-    no_args_is_help=True, help="Set up a bank's screening and monitoring, and check them."
-)
-compliance_app.callback()(_require_libraries)
+compliance_app = top_level_group("compliance")
+compliance_app.callback()(check_model_library)
 
 
 class IfMissing(StrEnum):

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.controls import reports as control_reports
 from tallystick.cli.wallet_support.option_groups import Group, expand_option_groups
 from tallystick.cli.wallet_support.options import Amount, Json
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.outcomes import Outcome
 
-app = typer.Typer(no_args_is_help=True, help="Restrict accounts, link customers and seize money.")
+app = top_level_group("controls")
 
 Target = Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")]
 Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]

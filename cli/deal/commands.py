@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.request.commands import read_text_or_file
 from tallystick.cli.wallet_support.instruction_output import build_leg_document, format_leg
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.outcomes import Outcome
     from tallystick.wallet.core.tx_builder import Terms
 
-app = typer.Typer(no_args_is_help=True, help="Exchange assets so that all legs settle or none.")
+app = top_level_group("deal")
 
 EXIT_CODES: Final = {"settled": EXIT_OK, "cancelled": EXIT_REJECTED, "expired": EXIT_REJECTED}
 

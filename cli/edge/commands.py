@@ -6,15 +6,13 @@ from typing import Annotated
 
 import typer
 
+from tallystick.cli.command_groups import command_group
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
 
-edge_app = typer.Typer(
-    no_args_is_help=True,
-    help="Generate load balancer and reverse proxy configurations for a network.",
-)
+edge_app = command_group("Generate load balancer and reverse proxy configurations for a network.")
 
 Network = Annotated[
     Path, typer.Option("--network", metavar="DIR", help="Path to network.json, or its directory.")

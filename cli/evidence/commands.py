@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.options import DEFAULT_GENESIS_FILE, GenesisFile, Json
 from tallystick.cli.wallet_support.output import (
     escape_controls,
@@ -16,9 +17,7 @@ from tallystick.cli.wallet_support.output import (
 )
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
 
-app = typer.Typer(
-    no_args_is_help=True, help="List and verify evidence of double-signing by validators."
-)
+app = top_level_group("evidence")
 
 
 @app.callback()

@@ -3,12 +3,12 @@
 import json
 import time
 from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.fraud import history_options as files
 from tallystick.cli.fraud.support import (
@@ -22,7 +22,6 @@ from tallystick.cli.fraud.support import (
     query_books,
 )
 from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
-from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.errors import OperationalError
 
 if TYPE_CHECKING:
@@ -33,18 +32,7 @@ if TYPE_CHECKING:
     from tallystick.services.fraud.training_examples import Example
 
 
-fraud_app = typer.Typer(
-    no_args_is_help=True,
-    help="Score payments for fraud, and train, evaluate and approve the models.",
-)
-
-
-def fraud_install_hint() -> str:
-    """Return installation instructions for the fraud service's optional dependencies."""
-    return f"""\
-This command requires the fraud model libraries. Install them with:
-    {pip_install_command("books", "fraud")}\
-"""
+fraud_app = top_level_group("fraud")
 
 
 As = Annotated[str, typer.Option("--as", help="Your name, as listed under `people` in fraud.toml.")]
@@ -73,12 +61,7 @@ Features = Annotated[
 
 
 @fraud_app.callback()
-def _require_libraries(context: typer.Context) -> None:
-    if any(
-        find_spec(module) is None for module in ("sqlalchemy", "lightgbm", "river", "rapidfuzz")
-    ):
-        typer.echo(fraud_install_hint(), err=True)
-        raise typer.Exit(1)
+def check_model_library(context: typer.Context) -> None:
     if context.invoked_subcommand not in ("install", "models", "rules", "screening", "status"):
         _require_lightgbm()
 

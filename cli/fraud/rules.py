@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tallystick.cli.command_groups import command_group
 from tallystick.cli.fraud import history_options as fraud_history
 from tallystick.cli.fraud.support import (
     DEFAULT_CONFIG,
@@ -25,9 +26,7 @@ if TYPE_CHECKING:
     from tallystick.services.fraud.monitoring.rule_store import RuleStore
     from tallystick.services.fraud.monitoring.workspace import Workspace
 
-monitoring_app = typer.Typer(
-    no_args_is_help=True, help="Write, backtest and activate a bank's own monitoring rules."
-)
+monitoring_app = command_group("Write, backtest and activate a bank's own monitoring rules.")
 
 RuleFile = Annotated[Path, typer.Argument(help="The rule file.")]
 Officer = Annotated[

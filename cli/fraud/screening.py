@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
+from tallystick.cli.command_groups import command_group
 from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, Json, load_settings, query_books
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
@@ -24,9 +25,7 @@ T = TypeVar("T")
 EXIT_HIT = 3
 """Exit code of `check` for a name that matches. Errors exit with 1, and usage errors with 2."""
 
-screening_app = typer.Typer(
-    no_args_is_help=True, help="Import sanctions lists, and check names against them."
-)
+screening_app = command_group("Import sanctions lists, and check names against them.")
 
 Bank = Annotated[str, typer.Option(help="Your bank's name or number on the network.")]
 Threshold = Annotated[

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import (
@@ -39,7 +40,7 @@ _CONSEQUENCES: Final = {
     "already blocked can now be seized",
 }
 
-app = typer.Typer(no_args_is_help=True, help="Review, clear and confirm sanctions screening hits.")
+app = top_level_group("hits")
 
 Case = Annotated[int, typer.Argument(min=1, max=999_999_999, help="The case's number.")]
 Hit = Annotated[str, typer.Argument(help="The hit's id, as shown by `tallystick hits list`.")]

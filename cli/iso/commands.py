@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.options import Json
 from tallystick.cli.wallet_support.output import (
     EXIT_REJECTED,
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
 CHUNK_BYTES = 1024 * 1024
 
-app = typer.Typer(no_args_is_help=True, help="Validate ISO 20022 messages and run the gateway.")
+app = top_level_group("iso")
 
 
 @app.callback()

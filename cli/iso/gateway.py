@@ -2,13 +2,12 @@
 submit messages to it.
 """
 
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
-from tallystick.cli.books.commands import books_install_hint
+from tallystick.cli.extras import BOOKS
 from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
 from tallystick.network.wire.errors import OperationalError
 
@@ -24,7 +23,7 @@ def run_iso(config: Config, as_json: Json = False) -> None:
     """Run the ISO 20022 gateway until SIGTERM: accept messages, make the payments and send
     responses. Logs JSON lines to standard error.
     """
-    _require_books_extra()
+    BOOKS.require()
     from tallystick.services.iso.config import load_config
     from tallystick.services.iso.service import run_gateway
 
@@ -55,7 +54,7 @@ def send_messages(
     Exit codes: 0 if the payment settled or the query was answered, 1 if the message was rejected or
     not accepted, 3 if it is still pending. To check a pending message, submit the file again.
     """
-    _require_books_extra()
+    BOOKS.require()
     from tallystick.services.iso.config import load_config
     from tallystick.services.iso.http_client import submit_file
 
@@ -68,9 +67,3 @@ def send_messages(
         raise typer.Exit(EXIT_REJECTED)
     if "PDNG" in response.statuses:
         raise typer.Exit(EXIT_PENDING)
-
-
-def _require_books_extra() -> None:
-    if find_spec("sqlalchemy") is None:
-        typer.echo(books_install_hint(), err=True)
-        raise typer.Exit(1)

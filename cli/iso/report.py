@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.books.commands import books_install_hint
+from tallystick.cli.extras import BOOKS
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.network.wire.errors import OperationalError, Refused
 
@@ -50,10 +50,8 @@ def report(
     """
     import asyncio
 
-    try:
-        import sqlalchemy  # noqa: F401  # the import is the check
-    except ModuleNotFoundError:
-        fail(as_json, books_install_hint())
+    if not BOOKS.is_installed():
+        fail(as_json, BOOKS.install_hint())
     from tallystick.network.iso20022.field_formats import FORMATS
     from tallystick.network.iso20022.identifier_codes import find_bic_error, parse_free_form_bic
     from tallystick.services.iso.reports.report_files import write_reports

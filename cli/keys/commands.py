@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.options import Force, Json, PasswordFile
 from tallystick.cli.wallet_support.output import report_errors, show_json, show_pairs, show_table
 from tallystick.cli.wallet_support.wallet_factory import read_key_secret, read_password
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.keys.external import ExternalSigner
     from tallystick.wallet.keys.signers import LocalSigner
 
-app = typer.Typer(no_args_is_help=True, help="Manage keys in keystore files and PKCS#11 tokens.")
+app = top_level_group("keys")
 
 
 @app.command()

@@ -12,12 +12,11 @@ from typing import Annotated
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.operator_support.output import fail, format_error
 
-ledger_app = typer.Typer(
-    no_args_is_help=True, help="Verify, repair, back up, restore and compare a node's ledger."
-)
+ledger_app = top_level_group("ledger")
 
 Config = Annotated[Path, typer.Option("--config", help="Path to node.toml.")]
 KeyOption = Annotated[

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from tallystick.cli.command_groups import command_group
 from tallystick.cli.level.outdated_clients import (
     build_clients_document,
     describe_clients,
@@ -48,10 +49,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.reads.outdated_clients import OutdatedClients
     from tallystick.wallet.reads.protocol_level import NetworkLevel, NodeLevel
 
-app = typer.Typer(
-    no_args_is_help=True,
-    help="Show and upgrade the network's protocol level.",
-)
+app = command_group("Show and upgrade the network's protocol level.")
 
 FIRST_RELEASE_WITH_VERSION = "0.2.0"
 """The first release whose nodes report their version."""

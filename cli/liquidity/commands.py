@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.fraud.history_options import parse_column_options
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.atomic_files import check_writable, write_output
@@ -40,14 +41,7 @@ Levels = Annotated[
     typer.Option(help="Liquidity levels in percent, from the net outflow (0) to no delay (100)."),
 ]
 
-liquidity_app = typer.Typer(
-    no_args_is_help=True, help="Estimate the liquidity that a day of payments needs."
-)
-
-
-@liquidity_app.callback()
-def _liquidity_group() -> None:
-    """Do nothing. This callback makes Typer keep `simulate` as a subcommand."""
+liquidity_app = top_level_group("liquidity")
 
 
 @liquidity_app.command("simulate")

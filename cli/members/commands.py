@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.output import is_interactive
 from tallystick.cli.wallet_support.submission import Sending
@@ -29,7 +30,7 @@ _LIFT_LIMIT_WARNING = (
     "verification needs trust.json. `tallystick network level clients` lists outdated clients."
 )
 
-app = typer.Typer(no_args_is_help=True, help="Add, remove or replace validators.")
+app = top_level_group("members")
 
 
 @app.command("activate-spare")

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.node_request import (
     exit_with_node_error,
     query_node,
@@ -25,8 +26,8 @@ from tallystick.node.config import NodeConfig
 if TYPE_CHECKING:
     from tallystick.node.composition import Composed
 
-node_app = typer.Typer(no_args_is_help=True, help="Run and manage a validator node.")
-observer_app = typer.Typer(no_args_is_help=True)
+node_app = top_level_group("node")
+observer_app = top_level_group("observer")
 
 Join = Annotated[
     bool,
@@ -163,11 +164,6 @@ def make_keys(
         f"{member_keys.tls_key_hash.hex()}"
     )
     print_result(as_json, document, instructions)
-
-
-@observer_app.callback()
-def _observer_group() -> None:
-    """Run an observer: a read-only node that verifies every block."""
 
 
 @observer_app.command("run")

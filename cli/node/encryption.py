@@ -9,7 +9,6 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.node.commands import node_app
 from tallystick.cli.operator_support.options import Config, Json, load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
@@ -30,7 +29,6 @@ Wait = Annotated[
 ]
 
 
-@node_app.command("rekey")
 def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
     """Rotate the storage key to the `new_key` set in node.toml. If `new_key` is not set, rotate
     only the data keys, which encrypt the stored rows.
@@ -126,8 +124,6 @@ def _rekey_running_node(folder: Path, pid: int, key_id: str, wait: bool, as_json
         time.sleep(_POLL_SECONDS)
 
 
-@node_app.command("encrypt")
-@node_app.command("seal", hidden=True)
 def encrypt(config: Config, as_json: Json = False) -> None:
     """Encrypt a stopped node's plaintext data with the storage key set in node.toml.
 
@@ -155,7 +151,6 @@ def encrypt(config: Config, as_json: Json = False) -> None:
     )
 
 
-@node_app.command("encrypt-keys")
 def encrypt_keys(
     config: Config,
     tls: Annotated[
@@ -187,7 +182,6 @@ def encrypt_keys(
     )
 
 
-@node_app.command("decrypt-keys")
 def decrypt_keys(config: Config, as_json: Json = False) -> None:
     """Store a node's keys as plaintext files, as older releases and other tools require."""
     from tallystick.node.node_keys import KeyFiles, list_key_files

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import (
@@ -37,7 +38,7 @@ SHOWN_MAX: Final = 50
 """Maximum number of errors printed to a terminal. --json lists all of them."""
 _COLUMNS: Final = ("name", "IBAN or number", "bank", "account", "since", "by")
 
-app = typer.Typer(no_args_is_help=True, help="Manage your bank's payee directory.")
+app = top_level_group("payees")
 
 Text = Annotated[
     str, typer.Argument(help="Name, IBAN, or BIC and account number, such as 'DEUTDEFF 1234567'.")

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.books.commands import Config, Json, require_books
+from tallystick.cli.books.commands import Config, Json
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.books_session import (
     CommandError,
     read_erased_key_ids,
@@ -29,10 +30,7 @@ if TYPE_CHECKING:
     from tallystick.services.books.database.read_snapshot import Books
     from tallystick.services.personal_data.vault import PersonId
 
-people_app = typer.Typer(
-    no_args_is_help=True,
-    help="Show, export and erase the personal data stored about a person.",
-)
+people_app = top_level_group("personal-data")
 
 Person = Annotated[
     str,
@@ -40,9 +38,6 @@ Person = Annotated[
         help="A name, an IBAN, a ledger account, an account number (BIC/number), or user:SUBJECT."
     ),
 ]
-
-
-people_app.callback()(require_books)
 
 
 @people_app.command("show")

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Holder, Json, Payer, Timeout
@@ -30,9 +31,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.outcomes import Outcome
     from tallystick.wallet.core.payment_queue import PaymentQueue
 
-app = typer.Typer(
-    no_args_is_help=True, help="Send and manage a bank's payments that wait for funds."
-)
+app = top_level_group("queue")
 
 TIME_FORMS = "a local time (14:30), a date and time, or a duration from now (90m)"
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import (
     DEFAULT_GENESIS_FILE,
@@ -45,7 +46,7 @@ _HEX = re.compile(rb"(?:[0-9a-f]{2}){100,}")
 that long.
 """
 
-app = typer.Typer(no_args_is_help=True, help="Fetch and verify proofs of payment outcomes.")
+app = top_level_group("receipt")
 
 
 @app.command()

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.record.governance_history import changes
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import (
@@ -66,7 +67,7 @@ ENTRIES = {
 }
 """Field names of the entries in list-valued fields."""
 
-app = typer.Typer(no_args_is_help=True, help="Fetch and verify state records, such as AML limits.")
+app = top_level_group("record")
 app.command()(changes)
 
 

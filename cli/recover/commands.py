@@ -9,13 +9,12 @@ from typing import Annotated
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.options import Config, Json, load_node_settings
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.network.wire.errors import OperationalError
 
-recover_app = typer.Typer(
-    no_args_is_help=True, help="Resume a network after too many validators have lost their disks."
-)
+recover_app = top_level_group("recover")
 
 FREEZE_WARNING = (
     "Freezing cannot be undone: this validator will not vote again until a quorum of validators "

@@ -3,43 +3,20 @@ CloudEvents.
 """
 
 import json
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from tallystick.cli.books.commands import books_install_hint
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
-from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.errors import OperationalError
 
-relay_app = typer.Typer(
-    no_args_is_help=True, help="Publish payments from the books database to Kafka as CloudEvents."
-)
-
-
-def relay_install_hint() -> str:
-    """Return installation instructions for the Kafka client library."""
-    return f"""\
-This command requires the Kafka client library. Install it with:
-    {pip_install_command("books", "events")}\
-"""
+relay_app = top_level_group("relay")
 
 
 Config = Annotated[Path, typer.Option("--config", help="Path to relay.toml.")]
 Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
-
-
-@relay_app.callback()
-def _require_dependencies() -> None:
-    for package, install_hint in (
-        ("sqlalchemy", books_install_hint),
-        ("aiokafka", relay_install_hint),
-    ):
-        if find_spec(package) is None:
-            typer.echo(install_hint(), err=True)
-            raise typer.Exit(1)
 
 
 @relay_app.command("run")

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
-from tallystick.cli.books.commands import books_install_hint
+from tallystick.cli.command_groups import top_level_group
+from tallystick.cli.extras import BOOKS
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.atomic_files import check_writable
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -30,14 +31,7 @@ BOOKS_HELP = "Path to books.toml, to replay all blocks since genesis with paymen
 NODE_HELP = "Path to the node.toml of a stopped node."
 BANK_HELP = "Name or number of the bank whose own rules the file contains."
 
-rules_app = typer.Typer(
-    no_args_is_help=True, help="Test proposed AML limits against past payments."
-)
-
-
-@rules_app.callback()
-def _rules_group() -> None:
-    """Do nothing. This callback makes Typer keep `replay` as a subcommand."""
+rules_app = top_level_group("rules")
 
 
 @rules_app.command("replay")
@@ -168,10 +162,8 @@ def _run_on_books(config: Path, callback: Callable[[Any, Any], T], *, any_format
     """Call `callback` with the history and a snapshot of the books database."""
     import asyncio
 
-    try:
-        import sqlalchemy  # noqa: F401  # the import is the check
-    except ModuleNotFoundError:
-        raise OperationalError(books_install_hint()) from None
+    if not BOOKS.is_installed():
+        raise OperationalError(BOOKS.install_hint())
     from tallystick.cli.rules.books_history import BooksHistory
     from tallystick.services.books.app.processes import open_books
     from tallystick.services.books.config import load_config

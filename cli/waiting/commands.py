@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.wallet_support.control_output import (
     describe_control_findings,
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.tx_builder import Terms
     from tallystick.wallet.history.held_payments import PayerActivity, WaitingPayment
 
-app = typer.Typer(no_args_is_help=True, help="List, release and deny payments held for review.")
+app = top_level_group("holds")
 
 OUTCOME_TIMEOUT_S: Final = 2.0
 """How long to wait for a released payment's outcome. It becomes final in the same block as the

@@ -5,15 +5,11 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.books.commands import require_books
+from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.network.wire.errors import OperationalError
 
-web3_app = typer.Typer(
-    no_args_is_help=True,
-    help="Serve assets and payments to Ethereum wallets, explorers and libraries.",
-)
-web3_app.callback()(require_books)
+web3_app = top_level_group("web3")
 
 
 @web3_app.command("run")

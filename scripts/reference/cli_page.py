@@ -18,7 +18,6 @@ from reference.formatting import (
     render_page,
     render_table,
 )
-from tallystick.cli.wallet_commands import register_commands
 
 Command = Any
 Parameter = Any
@@ -55,8 +54,6 @@ With `--json`, standard output contains exactly one JSON document. An error has 
 
 
 def generate() -> str:
-    register_commands(program.app)
-    program._register_node_commands()
     visible_commands = dict(_walk_commands("tallystick", typer.main.get_command(program.app)))
     blocks = [INTRODUCTION, "## Commands", _render_index("tallystick", visible_commands)]
     blocks += ["## Environment variables", *_render_environment(visible_commands), EXIT_CODES]

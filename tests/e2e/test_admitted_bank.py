@@ -51,7 +51,6 @@ from tests.e2e.gateway import build_message
 from tests.e2e.test_compliance_setup import OFFICER, enter_bank_folder, run, run_until
 from tests.e2e.test_seed_upgrade import http_get
 from tests.e2e.test_web3 import usd_contract
-from tests.unit.cli.whole_command import mount_all_commands
 from tests.verifier.test_package import app, run_command
 
 __all__ = ["app"]  # pytest fixture
@@ -87,7 +86,6 @@ class Applicant:
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    mount_all_commands()
     folder = tmp_path_factory.mktemp("admitted") / "network"
     with running_network(folder, members=1, latest_level=True) as running, chdir(folder):
         running.start_books()

@@ -22,7 +22,6 @@ from tallystick.network.wire.genesis import ParticipantEntry, genesis_hash
 from tallystick.network.wire.party_descriptor import KeySignature, PartyDescriptor
 from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.gateway import build_message, run_gateway
-from tests.unit.cli.whole_command import mount_all_commands
 
 pytestmark = pytest.mark.slow
 
@@ -31,7 +30,6 @@ GOVERNOR = "--as central-bank"
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    mount_all_commands()
     folder = tmp_path_factory.mktemp("banks") / "network"
     with running_network(folder, members=1, latest_level=True) as network:
         network.start_books()

@@ -10,14 +10,12 @@ from tallystick.__main__ import app
 from tallystick.testing import running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.test_personal_data import run_cli
-from tests.unit.cli.whole_command import mount_all_commands
 
 PAGE = Path(__file__).parents[2] / "docs/operations/books-backup.md"
 IBAN, CONFIG = "DE89370400440532013000", "--config books/books.toml"
 
 
 def test_erasure_survives_restore_of_earlier_backup(tmp_path, monkeypatch):
-    mount_all_commands()
     backup, restore, repair = re.findall(r"^tallystick .*", PAGE.read_text(), re.MULTILINE)
     with running_network(tmp_path / "net", members=1) as net:
         monkeypatch.chdir(net.folder)

@@ -29,9 +29,6 @@ PASSWORD = "a long password"
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    if not main.app.registered_groups:
-        main.register_commands(main.app)
-        main._register_node_commands()
     with running_network(tmp_path_factory.mktemp("setup") / "network", members=1) as network:
         network.raise_to_latest_level()
         network.start_books()

@@ -11,16 +11,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-import typer
 from typer.testing import CliRunner, Result
 
 from localnet.network import BUSY_S, wait_until
 from tallystick import BlockingWallet
+from tallystick.__main__ import app
 from tallystick.cli.bootstrap.network_runner import NetworkRunner
 from tallystick.cli.doctor.confidentiality import diagnose_bank_access
 from tallystick.cli.doctor.findings import Verdict
-from tallystick.cli.operator_commands import books_app, network_app, node_app
-from tallystick.cli.wallet_commands import register_commands
 from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
 from tallystick.services.books.sync import resharding
@@ -30,16 +28,11 @@ from tallystick.wallet.errors import Denied, WalletError
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 OPERATORS = ("north", "east", "south", "west")
-OPERATOR_GROUPS = {"books": books_app, "network": network_app, "node": node_app}
-WALLET_APP = typer.Typer()
-register_commands(WALLET_APP)
 
 
 def invoke(*args: object) -> Result:
     arguments = list(map(str, args))
-    if group := OPERATOR_GROUPS.get(arguments[0]):
-        return CliRunner().invoke(group, arguments[1:], catch_exceptions=False)
-    return CliRunner().invoke(WALLET_APP, arguments, catch_exceptions=False)
+    return CliRunner().invoke(app, arguments, catch_exceptions=False)
 
 
 def run(*args: object) -> str:

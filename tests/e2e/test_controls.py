@@ -10,12 +10,10 @@ from pathlib import Path
 from string import Template
 
 import pytest
-import typer
 from typer.testing import CliRunner
 
 from tallystick import LocalSigner, RestrictionFlag
-from tallystick.cli import wallet_commands as cli
-from tallystick.cli.level import commands as protocol_upgrade
+from tallystick.__main__ import app
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
@@ -28,13 +26,9 @@ from tallystick.wallet.history.limit_replay import call_books
 GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/aml-controls.md"
 REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "people_decide": "50000.00"}
 
-APP = typer.Typer()
-cli.register_commands(APP)
-APP.add_typer(protocol_upgrade.app, name="level")
-
 
 def run_cli(*args: str) -> str:
-    result = CliRunner().invoke(APP, args, catch_exceptions=False)
+    result = CliRunner().invoke(app, args, catch_exceptions=False)
     return f"exit {result.exit_code}\n{result.output}"
 
 
@@ -109,7 +103,7 @@ def test_score_rule_can_be_extended_to_all_payments(net: RunningNetwork) -> None
         assert governor.change({"limit": [{"asset": "USD", "tier": 1} | score_rule]})
         with pytest.raises(NotSent, match="requires protocol level 4"):
             governor.plan_change({"role": [{"role": "limit-author", "holder": "bank-a"}]})
-        output = run_cli("level", "raise", "--latest", "--as", "central-bank")
+        output = run_cli("network", "level", "raise", "--latest", "--as", "central-bank")
         assert payer.pay(shop, "90.00", "USD"), "the older rule keeps its reach"
         gap_file = run_cli("controls", "gaps", "--as", "central-bank").partition("\n")[2]
         assert "USD, tier 1: from 75 %" in gap_file

@@ -7,23 +7,16 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-import typer
 from typer.testing import CliRunner
 
 from tallystick import RestrictionFlag, Settled, verify_receipt
-from tallystick.cli.operator_commands import people_app, rules_app
-from tallystick.cli.wallet_commands import register_commands
+from tallystick.__main__ import app
 from tallystick.errors import NotFound, NotSent
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.test_controls import connect_new_customer, rejection_reason
 
 pytestmark = pytest.mark.slow
-
-APP = typer.Typer()
-register_commands(APP)
-APP.add_typer(people_app, name="people")
-APP.add_typer(rules_app, name="rules")
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +28,7 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 
 
 def run_cli(*args: object, code: int = 0) -> str:
-    result = CliRunner().invoke(APP, [str(arg) for arg in args], catch_exceptions=False)
+    result = CliRunner().invoke(app, [str(arg) for arg in args], catch_exceptions=False)
     assert result.exit_code == code, result.output
     return result.output
 

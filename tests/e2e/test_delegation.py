@@ -14,7 +14,6 @@ from tallystick.errors import NotSent
 from tallystick.network.wire.ids import AccountId
 from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.test_seed_upgrade import run_cli
-from tests.unit.cli.whole_command import mount_all_commands
 from tests.verifier.test_instructions import CALLS_SCRIPT
 from tests.verifier.test_package import app, run_command
 
@@ -30,7 +29,6 @@ class Delegate(NamedTuple):
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     """A network at the latest level with books, in whose directory the commands run."""
-    mount_all_commands()
     folder = tmp_path_factory.mktemp("delegation") / "network"
     with running_network(folder) as running, chdir(running.folder):
         running.raise_to_latest_level()

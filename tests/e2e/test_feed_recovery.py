@@ -11,7 +11,6 @@ from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_aler
 from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.test_personal_data import run_cli
 from tests.lifecycle.scene import Site
-from tests.unit.cli.whole_command import mount_all_commands
 
 pytestmark = [pytest.mark.campaign, pytest.mark.timeout(900)]
 
@@ -36,7 +35,6 @@ def prune_past(network: RunningNetwork, height: int, *operators: str) -> None:
 def test_restored_books_service_needs_enough_unpruned_validators_to_catch_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    mount_all_commands()
     with running_network(tmp_path / "net", parameters=PARAMETERS, operators=4) as network:
         monkeypatch.chdir(network.folder)
         books = Site(network, LocalNetwork(network.folder), "bank-b").indexer

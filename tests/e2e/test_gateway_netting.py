@@ -15,7 +15,7 @@ from typer.testing import CliRunner
 
 from localnet.gateway import BICS, LocalGateway
 from localnet.network import LocalNetwork
-from tallystick.cli.operator_commands import network_app
+from tallystick.cli.bootstrap.commands import network_app
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.uetr_ids import derive_payment_id

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import typer
 from msgspec import structs
 from typer.testing import CliRunner
 
@@ -29,7 +28,7 @@ from tallystick import (
     receipt_to_bytes,
     verify_receipt,
 )
-from tallystick.cli.wallet_commands import register_commands
+from tallystick.__main__ import app
 from tallystick.errors import Archived, NotFound, NotSent, RefundTooLarge, Unreachable, Untrusted
 from tallystick.network.proofs.history_entries import Party
 from tallystick.network.wire.genesis import Parameters
@@ -510,8 +509,6 @@ async def test_deal_with_missing_earlier_side_is_not_reported_failed(
 def test_cli_authorizes_captures_splits_and_settles_deal(
     net: RunningNetwork, tmp_path: Path
 ) -> None:
-    app = typer.Typer()
-    register_commands(app)
 
     def run_cli(*args: str, bank: str = "", code: int = 0, as_json: bool = True) -> Any:
         options = ["--network", str(net.folder), "--as", bank] if bank else []

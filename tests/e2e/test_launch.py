@@ -16,10 +16,11 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner, Result
 
+from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.founding.node_process import is_node_running
 from tallystick.cli.founding.party_folder import PartyFolder
 from tallystick.cli.members.commands import app as members_app
-from tallystick.cli.operator_commands import network_app, node_app
+from tallystick.cli.node.commands import node_app
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet

@@ -16,7 +16,6 @@ from tallystick.server.auth.tokens import Scope
 from tallystick.testing import RunningNetwork, limit_logging_to_errors
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.core.tx_builder import Terms
-from tests.unit.cli.whole_command import mount_all_commands
 
 pytestmark = pytest.mark.slow
 
@@ -52,7 +51,6 @@ def network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Running
 
 
 def run_cli(command: str, exit_code: int = 0) -> str:
-    mount_all_commands()
     result = CliRunner().invoke(app, command.split())
     assert result.exit_code == exit_code, (result.output, result.exception)
     return result.stdout if "--json" in command else result.output

@@ -36,7 +36,6 @@ from tests.e2e.gateway import (
     pay_directly,
     run_gateway,
 )
-from tests.unit.cli.whole_command import mount_all_commands
 
 PAGE = (Path(__file__).parents[2] / "docs/guides/iso20022-gateway.md").read_text()
 
@@ -193,7 +192,6 @@ def run_cli(line: str) -> str:
 
 def test_guide_commands_settle_payments_between_gateways(net, monkeypatch):
     """Bank B has followed the same guide. Each gateway runs as a separate process."""
-    mount_all_commands()
     monkeypatch.chdir(net.folder.parent)
     port = free_base_port(2)
     settings = re.search(r"```toml\n(.*?)```", PAGE, re.DOTALL)[1]

@@ -20,7 +20,6 @@ from tallystick.services.books.compliance.cases.access_log_queries import verify
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.unit.cli.whole_command import mount_all_commands
 
 PAGE = Path(__file__).parents[2] / "docs/guides/data-subject-requests.md"
 PERSONAL_DATA = "Mustermann", "mustermann", "DE89370400440532013000"
@@ -35,8 +34,7 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 
 @pytest.fixture(autouse=True)
 def in_network_folder(net: RunningNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Change to the network directory and load all CLI commands."""
-    mount_all_commands()
+    """Change to the network directory."""
     monkeypatch.chdir(net.folder)
 
 

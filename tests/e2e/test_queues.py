@@ -14,12 +14,10 @@ from string import Template
 from typing import Any
 
 import pytest
-import typer
 from typer.testing import CliRunner
 
 from tallystick import BusinessDay, Expired, Interim, LocalSigner, Rejected, Settled, Wallet
-from tallystick.cli.operator_commands import liquidity_app
-from tallystick.cli.wallet_commands import register_commands
+from tallystick.__main__ import app
 from tallystick.errors import Denied, NotSent
 from tallystick.network.wire.transactions.queues import date_to_number
 from tallystick.testing import RunningNetwork, running_network
@@ -28,9 +26,6 @@ from tallystick.wallet.history.business_closes import fetch_early_closes
 pytestmark = pytest.mark.slow
 
 GUIDE = (Path(__file__).resolve().parents[2] / "docs/guides/manage-liquidity.md").read_text("utf-8")
-APP = typer.Typer()
-register_commands(APP)
-APP.add_typer(liquidity_app, name="liquidity")
 
 
 @pytest.fixture(scope="module")
@@ -46,7 +41,7 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 
 
 def run_cli(line: str, code: int = 0) -> str:
-    result = CliRunner().invoke(APP, shlex.split(line, comments=True))
+    result = CliRunner().invoke(app, shlex.split(line, comments=True))
     assert result.exit_code == code, (line, result.output, result.exception)
     return result.output
 

@@ -25,7 +25,6 @@ from tallystick.network.proofs.state_proof import derive_blinding_salt
 from tallystick.network.wire.transactions import ReplaceSeed
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.testing import RunningNetwork, running_network
-from tests.unit.cli.whole_command import mount_all_commands
 
 pytestmark = pytest.mark.slow
 
@@ -33,7 +32,6 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[RunningNetwork]:
     """A network at level 6 with books, in whose directory the commands run."""
-    mount_all_commands()
     with running_network(tmp_path / "network", members=1) as running, chdir(running.folder):
         running.raise_level(6)
         running.start_books()

@@ -17,7 +17,6 @@ from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import approvals
 from tallystick.wallet.history.approvals import ApprovalPending
 from tests.e2e.test_seed_upgrade import run_cli
-from tests.unit.cli.whole_command import mount_all_commands
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +24,6 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     """A network at the latest level with books, in whose directory the commands run."""
-    mount_all_commands()
     folder = tmp_path_factory.mktemp("custody") / "network"
     with running_network(folder, members=1) as running, chdir(running.folder):
         running.raise_to_latest_level()

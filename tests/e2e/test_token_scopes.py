@@ -10,7 +10,7 @@ import pytest
 from typer.testing import CliRunner
 
 from tallystick import LocalSigner, Settled, Wallet
-from tallystick.cli.operator_commands import network_app
+from tallystick.cli.bootstrap.commands import network_app
 from tallystick.errors import Denied
 from tallystick.network.wire.transactions import Subject
 from tallystick.testing import RunningNetwork, running_network

@@ -29,7 +29,6 @@ from tests.lifecycle.actions import lift_restrictions, perform_action
 from tests.lifecycle.histories import ASSET, POLICY, History, received_steps
 from tests.lifecycle.views import Account, Payment, format_decimal
 from tests.security.edge import RawHttpsClient
-from tests.unit.cli.whole_command import mount_all_commands
 
 if TYPE_CHECKING:
     from tests.lifecycle.clients import WebhookReceiver
@@ -117,7 +116,6 @@ class LifecycleHarness:
 
     def run_cli(self, account: Account, *args: object, as_json: bool = True) -> Result:
         """Run `tallystick WORDS` as the account's bank."""
-        mount_all_commands()
         folder = self.sites[account.bank].folder
         common_args = "--network", folder, "--as", account.bank, *["--json"] * as_json
         return CliRunner().invoke(app, [str(arg) for arg in (*args, *common_args)])

@@ -8,7 +8,6 @@ import typer
 
 import controls
 from tallystick.__main__ import app
-from tests.unit.cli.whole_command import mount_all_commands
 
 
 def test_controls_page_matches_test_markers() -> None:
@@ -16,7 +15,6 @@ def test_controls_page_matches_test_markers() -> None:
 
 
 def test_every_control_command_exists() -> None:
-    mount_all_commands()
     chapters = tomllib.loads(controls.CATALOGUE.read_text("utf-8")).values()
     commands = [
         control["command"]

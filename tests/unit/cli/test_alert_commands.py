@@ -8,10 +8,9 @@ import subprocess
 from pathlib import Path
 
 import pytest
-import typer
 from typer.testing import CliRunner
 
-from tallystick.cli.alerts.commands import write_alarms
+from tallystick.__main__ import app
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.network.transport.tls import create_tls_identity
 
@@ -27,9 +26,7 @@ def network(tmp_path: Path) -> Path:
 
 
 def run_alarms_command(*args: object) -> tuple[int, str]:
-    command = typer.Typer()
-    command.command()(write_alarms)
-    result = CliRunner().invoke(command, [*map(str, args)])
+    result = CliRunner().invoke(app, ["network", "alarms", *map(str, args)])
     return result.exit_code, result.output
 
 

@@ -14,14 +14,12 @@ from tallystick.__main__ import app
 from tallystick.network.proofs.merkle import verify_consistency
 from tallystick.network.wire.genesis import Parameters
 from tests.security.real_node import RealNetwork
-from tests.unit.cli.whole_command import mount_all_commands
 
 RUNNER = CliRunner()
 
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNetwork]:
-    mount_all_commands()
     folder = tmp_path_factory.mktemp("checkpoints")
     # Checkpoints by time would fall on arbitrary heights.
     parameters = Parameters(idle_block_ms=50, checkpoint_blocks=10, checkpoint_ms=86_400_000)

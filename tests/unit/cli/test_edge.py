@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from tallystick.cli.operator_commands import edge_app, network_app
+from tallystick.cli.bootstrap.commands import network_app
+from tallystick.cli.edge.commands import edge_app
 from tallystick.wallet.transport.network_file import NetworkFile
 
 RUNNER = CliRunner()

@@ -9,9 +9,9 @@ import pytest
 from typer.testing import CliRunner
 
 from tallystick.cli.liquidity import payment_day
+from tallystick.cli.liquidity.commands import liquidity_app
 from tallystick.cli.liquidity.payment_day import DayPayment, PaymentDay, read_payment_day
 from tallystick.cli.liquidity.simulation import compute_liquidity_bounds, simulate
-from tallystick.cli.operator_commands import liquidity_app
 from tallystick.network.wire.errors import Refused
 
 HEADER = "time,payer,payee,amount\n"

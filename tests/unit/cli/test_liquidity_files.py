@@ -11,8 +11,8 @@ import xlsxwriter
 from typer.testing import CliRunner
 
 from tallystick.cli.liquidity import chart
+from tallystick.cli.liquidity.commands import liquidity_app
 from tallystick.cli.liquidity.payment_day import DayOptions, PaymentDay, read_payment_day
-from tallystick.cli.operator_commands import liquidity_app
 from tallystick.network.wire.errors import Refused
 
 DATED = "value date,time,payer,payee,amount\n"

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.cli.bootstrap.spare_node import prepare_spare
 from tallystick.cli.onboarding import node_setup
-from tallystick.cli.operator_commands import network_app
 from tallystick.node.config import load_config
 from tallystick.node.storage.folder_contents import is_folder_unused, walk_user_entries
 from tests.unit.cli.onboarding.test_onboarding import NOW_MS, prepare_node

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.bootstrap.network_init import bank_name
-from tallystick.cli.operator_commands import network_app, node_app, observer_app
+from tallystick.cli.node.commands import node_app, observer_app
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.genesis import (
     Genesis,

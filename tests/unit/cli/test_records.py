@@ -23,14 +23,12 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, Parameters, genesis_from_json
 from tests.security.edge import Reply
 from tests.security.real_node import RealNetwork
-from tests.unit.cli.whole_command import mount_all_commands
 
 MISSING_ACCOUNT = "account/" + "77" * 20
 
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNetwork]:
-    mount_all_commands()
     folder = tmp_path_factory.mktemp("records")
     with RealNetwork(folder, Parameters(idle_block_ms=50)) as running:
         deadline = time.monotonic() + 120

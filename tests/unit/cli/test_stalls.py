@@ -3,14 +3,13 @@ for an unresponsive node.
 """
 
 import json
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-import typer
 from typer.testing import CliRunner, Result
 
+from tallystick.__main__ import app
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.cli.node import diagnostics
 
@@ -34,14 +33,10 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def run_diagnostic(
-    folder: Path, *args: str, command: Callable[..., None] = diagnostics.why_stalled
-) -> Result:
-    app = typer.Typer()
-    app.command()(command)
+def run_diagnostic(folder: Path, *args: str, command: str = "why-stalled") -> Result:
     config = folder / "net" / "nodes" / "bank-a" / "node.toml"
     return CliRunner().invoke(
-        app, ["--config", str(config), "--token", str(folder / "token"), *args]
+        app, [*command.split(), "--config", str(config), "--token", str(folder / "token"), *args]
     )
 
 
@@ -133,7 +128,7 @@ SENTENCES = [
 
 
 def run_evidence_list(folder: Path, *args: str) -> Result:
-    return run_diagnostic(folder, *args, command=diagnostics.list_evidence)
+    return run_diagnostic(folder, *args, command="evidence list")
 
 
 def stub_node_evidence(

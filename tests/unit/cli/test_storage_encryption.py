@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.ledger.commands import ledger_app
-from tallystick.cli.operator_commands import network_app, node_app
+from tallystick.cli.node.commands import node_app
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.node.composition import compose_node

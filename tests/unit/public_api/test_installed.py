@@ -58,7 +58,7 @@ import os, signal, sys
 signal.signal(signal.SIGINT, signal.default_int_handler)  # a job in the background is born deaf to it
 class Impatient:
     def find_spec(self, name, path=None, target=None):
-        if name == "tallystick.wallet":
+        if name == "tallystick.cli":
             os.kill(os.getpid(), signal.SIGINT)
 sys.meta_path.insert(0, Impatient())
 import tallystick.__main__

@@ -8,14 +8,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import typer
 from typer.testing import CliRunner
 
 from tallystick import Settled, load_genesis, verify_receipt
-from tallystick.cli.node.key_rotation import rotate_keys
+from tallystick.__main__ import app
 from tallystick.cli.node.rotation_files import RotationFiles
-from tallystick.cli.trust.commands import update_trust
-from tallystick.cli.wallet_commands import register_commands
 from tallystick.network.proofs.checkpoints import verify_checkpoint
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.config import load_config
@@ -29,10 +26,6 @@ PARAMETERS = Parameters(idle_block_ms=300, checkpoint_ms=500)
 
 
 def run_cli(network: RunningNetwork, bank: str, *args: object) -> tuple[int, Any]:
-    app = typer.Typer()
-    register_commands(app)
-    app.command("rotate-keys")(rotate_keys)
-    app.command("trust")(update_trust)
     env = {"TALLYSTICK_NETWORK": str(network.folder), "TALLYSTICK_AS": bank}
     result = CliRunner().invoke(app, [*map(str, args), "--json"], env=env, catch_exceptions=False)
     return result.exit_code, json.loads(result.stdout)
@@ -43,7 +36,7 @@ def get_config(network: RunningNetwork, name: str) -> Path:
 
 
 def rotate(network: RunningNetwork, name: str, *args: object, bank: str = "") -> tuple[int, Any]:
-    command = "rotate-keys", "--config", get_config(network, name)
+    command = "members", "rotate-keys", "--config", get_config(network, name)
     return run_cli(network, bank or name, *command, *args)
 
 

@@ -11,7 +11,6 @@ from typer.testing import CliRunner
 import tallystick
 import tallystick.__main__ as program
 from tallystick import BlockingWallet, Wallet
-from tallystick.cli.wallet_commands import register_commands
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.change_file import read_entries
 
@@ -32,8 +31,6 @@ METHODS = [
 
 @pytest.fixture(scope="module")
 def root_command() -> Any:
-    register_commands(program.app)
-    program._register_node_commands()
     return typer.main.get_command(program.app)
 
 

@@ -139,7 +139,9 @@ def test_offline_commands_explain_how_to_update_trust_file(
         assert "changes 1 to 66 are missing from trust.json; run `tallystick" in json.dumps(result)
 
     token = network.folder / "tokens" / "bank-a.jwt"
-    exit_code, result = run_cli(network, "", "trust", "--network", folder, "--token-file", token)
+    exit_code, result = run_cli(
+        network, "", "network", "trust", "--network", folder, "--token-file", token
+    )
 
     assert (exit_code, result["epoch"], result["added"]) == (0, LAST_EPOCH, LAST_EPOCH)
     assert [run_cli(network, "", *command)[0] for command in commands] == [0, 0]

@@ -12,7 +12,7 @@ from typing import Any
 import typer
 from typer.testing import CliRunner, Result
 
-from tallystick.cli.wallet_commands import register_commands
+from tallystick.__main__ import app
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.wallet.keys import keystore
 from tests.unit.wallet.fake_node import FakeLedger, FakeNode, settle_all
@@ -33,9 +33,7 @@ make the node or the books service look unresponsive.
 
 
 def make_wallet_app() -> typer.Typer:
-    """Return a Typer app with only the wallet commands of `tallystick`."""
-    app = typer.Typer()
-    register_commands(app)
+    """Return the `tallystick` command."""
     return app
 
 

@@ -4,11 +4,10 @@ import re
 import subprocess
 import sys
 
-import typer
 from typer.testing import CliRunner
 
+from tallystick.cli.command_table import SECTIONS
 from tallystick.cli.waiting import commands as holds
-from tallystick.cli.wallet_support.help_sections import FALLBACK_SECTION, SECTIONS, SectionedHelp
 
 
 def parse_help_sections(text: str) -> dict[str, tuple[str, ...]]:
@@ -24,18 +23,11 @@ def parse_help_sections(text: str) -> dict[str, tuple[str, ...]]:
 def test_every_top_level_command_is_in_exactly_one_section() -> None:
     command = [sys.executable, "-m", "tallystick", "--help"]
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    assert parse_help_sections(output) == SECTIONS
+    assert parse_help_sections(output) == {
+        heading: tuple(entries) for heading, entries in SECTIONS.items()
+    }
     names = [name for section in SECTIONS.values() for name in section]
     assert len(names) == len(set(names))
-
-
-def test_help_omits_empty_sections_and_lists_ungrouped_commands() -> None:
-    app = typer.Typer(cls=SectionedHelp, rich_markup_mode=None)
-    app.command("pay")(lambda: None)
-    app.command("new")(lambda: None)
-    app.command("old", hidden=True)(lambda: None)
-    output = CliRunner().invoke(app, ["--help"]).output
-    assert parse_help_sections(output) == {"Payers and apps": ("pay",), FALLBACK_SECTION: ("new",)}
 
 
 def test_release_command_keeps_its_old_name_as_hidden_alias() -> None:

@@ -19,14 +19,8 @@ from tallystick.cli.doctor.findings import Verdict
 from tallystick.cli.doctor.node_files import diagnose_node
 from tallystick.node.config import load_config
 from tallystick.testing import free_base_port
-from tests.unit.cli.whole_command import mount_all_commands
 
 NOW_MS = 1_700_000_000_000
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _load_all_commands() -> None:
-    mount_all_commands()
 
 
 @contextmanager

@@ -12,12 +12,13 @@ from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 from typer.testing import CliRunner, Result
 
+from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
 from tallystick.cli.founding import party_config
 from tallystick.cli.founding.exchange import write_document
 from tallystick.cli.founding.joint_governor import KeyHolder
 from tallystick.cli.founding.party_folder import PartyFolder, sign_digest
-from tallystick.cli.operator_commands import network_app, node_app
+from tallystick.cli.node.commands import node_app
 from tallystick.common.clock import unix_ms
 from tallystick.common.key_source import ExternalKey
 from tallystick.network.pkcs11_session import TokenUri

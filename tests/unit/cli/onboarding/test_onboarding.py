@@ -8,8 +8,8 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
+from tallystick.cli.node.commands import node_app
 from tallystick.cli.onboarding.node_descriptors import Card
-from tallystick.cli.operator_commands import node_app
 from tallystick.node.config import load_config
 
 NOW_MS = 1_700_000_000_000

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.cli.operator_commands import fraud_app
+from tallystick.cli.fraud.commands import fraud_app
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.db.connections import open_database
 from tallystick.services.fraud.monitoring import workspace

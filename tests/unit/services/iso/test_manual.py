@@ -38,9 +38,6 @@ def test_settings_table_matches_config_fields():
 
 
 def test_documented_commands_and_options_exist():
-    if not command.app.registered_groups:
-        command.register_commands(command.app)
-        command._register_node_commands()
     root = get_command(command.app)
     for line in re.findall(r"tallystick [a-z][^`\n]*", PAGE):
         subcommand, args = root, shlex.split(line)[1:]

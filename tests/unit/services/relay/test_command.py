@@ -5,7 +5,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
 from typer.testing import CliRunner
 
 from tallystick.cli.relay import commands as relay
@@ -36,13 +35,6 @@ def test_missing_or_invalid_config_gives_clear_error(tmp_path: Path) -> None:
     assert code == 1
     for part in ("broker: unknown setting", "brokers: is missing"):
         assert part in output
-
-
-def test_missing_dependency_error_names_extra(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(relay, "find_spec", lambda name: None if name == "aiokafka" else object())
-    code, output = run_relay("schema")
-    assert code == 1
-    assert 'pip install "tallystick[books,events] @ ' in output
 
 
 def test_unknown_bank_is_refused(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from tallystick.cli.fraud import screening as fraud_screening
-from tallystick.cli.operator_commands import fraud_app
+from tallystick.cli.fraud.commands import fraud_app
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.compliance.cases.blocked_amount_queries import BlockedAmount
 from tallystick.services.db.connections import open_database

@@ -5,11 +5,10 @@ import json
 from pathlib import Path
 
 import pytest
-import typer
 from lxml import etree
 from typer.testing import CliRunner
 
-from tallystick.cli.operator_commands import report_account
+from tallystick.__main__ import app
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.db.connections import open_database
@@ -17,9 +16,6 @@ from tests.books.ledgers import ALDER, load_books
 from tests.books.lively import build_statement_scenario, get_open_day, list_closed_days
 
 ZONE = load_time_zone("Europe/Zurich")
-
-app = typer.Typer()
-app.command()(report_account)
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +41,7 @@ def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def run_report(config: Path, *args: str) -> tuple[int, str]:
-    result = CliRunner().invoke(app, ["--config", str(config), *args])
+    result = CliRunner().invoke(app, ["iso", "report", "--config", str(config), *args])
     return result.exit_code, result.output
 
 

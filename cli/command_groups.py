@@ -1,0 +1,120 @@
+"""Command groups that import a command's module only when the command is used.
+
+`command_table` says where each command is defined. A command whose extra is not installed is
+replaced by one that prints installation instructions.
+"""
+
+from collections.abc import Iterator, Mapping
+from importlib import import_module
+from typing import Any, ClassVar
+
+import typer
+from typer.core import TyperCommand, TyperGroup
+
+from tallystick.cli.command_table import COMMANDS, SECTIONS, Entry
+from tallystick.cli.earlier_names import CommandWithEarlierFlags
+from tallystick.cli.extras import Extra
+
+Command = Any
+"""Typer keeps the base class of commands, and its context and formatter classes, private."""
+
+
+class CommandGroup(TyperGroup):
+    """A group with the commands that its module registers, followed by those in `entries`."""
+
+    entries: ClassVar[Mapping[str, Entry]] = {}
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings)
+        self.commands = _LazyCommands(self.commands, self.entries)  # type: ignore[assignment]
+
+
+class RootGroup(CommandGroup):
+    """The `tallystick` command, whose help lists the commands by audience and imports none."""
+
+    entries = COMMANDS
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        """Write one section per audience."""
+        name_width = max(map(len, COMMANDS))
+        summary_length = 2 * (formatter.width - name_width - 4)
+        for heading, entries in SECTIONS.items():
+            rows = [
+                (name.ljust(name_width), _shorten_summary(entry.summary, summary_length))
+                for name, entry in entries.items()
+            ]
+            with formatter.section(heading):
+                formatter.write_dl(rows)
+
+
+def command_group(description: str, cls: type[CommandGroup] = CommandGroup) -> typer.Typer:
+    """Return an empty command group with the settings that all groups share."""
+    return typer.Typer(
+        cls=cls,
+        help=description,
+        callback=lambda: None,  # without one, Typer replaces a group by its only command
+        no_args_is_help=True,
+        add_completion=False,
+        pretty_exceptions_enable=False,
+        rich_markup_mode=None,
+    )
+
+
+def top_level_group(name: str) -> typer.Typer:
+    """Return the group `tallystick NAME`, with the summary and subcommands from the table."""
+
+    class TopLevelGroup(CommandGroup):
+        entries = COMMANDS[name].subcommands
+
+    return command_group(COMMANDS[name].summary, TopLevelGroup)
+
+
+class _LazyCommands(Mapping[str, Command]):
+    """A group's commands by name. Each table entry is imported when it is first looked up."""
+
+    def __init__(self, registered: Mapping[str, Command], entries: Mapping[str, Entry]) -> None:
+        self._commands = {**registered, **entries}
+
+    def __getitem__(self, name: str) -> Command:
+        if isinstance(entry := self._commands[name], Entry):
+            self._commands[name] = _load_command(name, entry)
+        return self._commands[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._commands)
+
+    def __len__(self) -> int:
+        return len(self._commands)
+
+
+def _load_command(name: str, entry: Entry) -> Command:
+    if entry.extra is not None and not entry.extra.is_installed():
+        return _build_placeholder(name, entry, entry.extra)
+    module, _, attribute = entry.target.partition(":")
+    target = getattr(import_module(f"tallystick.cli.{module}"), attribute)
+    parent = command_group("")
+    if isinstance(target, typer.Typer):
+        parent.add_typer(target, name=name, hidden=entry.is_hidden)
+    else:
+        parent.command(name, cls=CommandWithEarlierFlags, hidden=entry.is_hidden)(target)
+    return typer.main.get_group(parent).commands[name]
+
+
+def _build_placeholder(name: str, entry: Entry, extra: Extra) -> Command:
+    """Return a command that accepts any arguments and reports that `extra` is missing."""
+    return TyperCommand(
+        name,
+        callback=extra.require,
+        help=f"{entry.summary}\n\n\b\n{extra.install_hint()}",
+        hidden=entry.is_hidden,
+        rich_markup_mode=None,
+        context_settings={
+            "allow_extra_args": True,
+            "allow_interspersed_args": False,
+            "ignore_unknown_options": True,
+        },
+    )
+
+
+def _shorten_summary(summary: str, length_max: int) -> str:
+    return TyperCommand(None, help=summary).get_short_help_str(length_max)

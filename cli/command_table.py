@@ -1,0 +1,258 @@
+"""The table of all top-level commands, and of the subcommands that are defined outside their
+group's module. It names each definition as text, so that reading the table imports no command.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from tallystick.cli.extras import BOOKS, EVENTS, FRAUD, Extra
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """Where a command or group is defined, and what must be known before it is imported."""
+
+    target: str
+    """`module:name` of the function or group, relative to `tallystick.cli`."""
+    summary: str = ""
+    """The line in `tallystick --help`. For a function, the first sentence of its docstring."""
+    extra: Extra | None = None
+    """Libraries without which the target is not imported."""
+    subcommands: Mapping[str, "Entry"] = field(default_factory=dict)
+    """The group's commands that other modules define."""
+    is_hidden: bool = False
+    """True for an earlier name, which works but is not listed."""
+
+
+SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
+    "Payers and apps": {
+        "pay": Entry("pay.commands:pay", "Send a payment and verify its receipt."),
+        "request": Entry("request.commands:request", "Create a payment request."),
+        "request-status": Entry(
+            "request_status.commands:request_status",
+            "Show the state of one of your payment requests.",
+        ),
+        "request-cancel": Entry(
+            "request_status.commands:request_cancel",
+            "Cancel one of your payment requests, and void its open authorizations.",
+        ),
+        "refund": Entry("request.commands:refund", "Refund a payment to its payer."),
+        "watch": Entry(
+            "account.history:watch", "Stream an account's payments as they become final."
+        ),
+        "account": Entry(
+            "account.commands:app",
+            "Open, inspect and manage ledger accounts.",
+            subcommands={
+                "badge": Entry("request.commands:badge"),
+                "history": Entry("account.history:history"),
+                "limits": Entry("waiting.commands:limits"),
+                "set-signing-limits": Entry("account.signing_limits:set_signing_limits"),
+                "signing-limits": Entry("account.signing_limits:show_signing_limits"),
+                "statement": Entry("account.history:statement"),
+            },
+        ),
+        "payees": Entry("payees.commands:app", "Manage your bank's payee directory."),
+        "keys": Entry("keys.commands:app", "Manage keys in keystore files and PKCS#11 tokens."),
+        "approval": Entry(
+            "approval.commands:app", "Approve or decline transactions that need several signatures."
+        ),
+    },
+    "Authorizations and deals": {
+        "authorize": Entry(
+            "instructions.commands:authorize", "Reserve funds that the payee can capture later."
+        ),
+        "capture": Entry(
+            "instructions.commands:capture", "Take all or part of an authorized amount."
+        ),
+        "void": Entry(
+            "instructions.commands:void", "End an authorization and return its funds to the payer."
+        ),
+        "authorizations": Entry(
+            "instructions.commands:authorizations",
+            "List the open authorizations of your account, oldest first.",
+        ),
+        "split": Entry("instructions.commands:split", "Pay several accounts in one transaction."),
+        "deal": Entry("deal.commands:app", "Exchange assets so that all legs settle or none."),
+    },
+    "Treasury": {
+        "queue": Entry(
+            "queue.commands:app", "Send and manage a bank's payments that wait for funds."
+        ),
+        "calendar": Entry(
+            "calendar.commands:app", "Show, set and extend an asset's business days."
+        ),
+        "liquidity": Entry(
+            "liquidity.commands:liquidity_app",
+            "Estimate the liquidity that a day of payments needs.",
+        ),
+    },
+    "Compliance": {
+        "compliance": Entry(
+            "compliance.commands:compliance_app",
+            "Set up a bank's screening and monitoring, and check them.",
+            extra=FRAUD,
+        ),
+        "holds": Entry("waiting.commands:app", "List, release and deny payments held for review."),
+        "controls": Entry(
+            "controls.commands:app", "Restrict accounts, link customers and seize money."
+        ),
+        "rules": Entry(
+            "rules.commands:rules_app", "Test proposed AML limits against past payments."
+        ),
+        "fraud": Entry(
+            "fraud.commands:fraud_app",
+            "Score payments for fraud, and train, evaluate and approve the models.",
+            extra=FRAUD,
+            subcommands={
+                "install": Entry("systemd.commands:install_fraud"),
+                "screening": Entry("fraud.screening:screening_app"),
+                "rules": Entry("fraud.rules:monitoring_app"),
+            },
+        ),
+        "hits": Entry("hits.commands:app", "Review, clear and confirm sanctions screening hits."),
+        "cases": Entry(
+            "cases.commands:cases_app", "Verify exported compliance cases, and read the access log."
+        ),
+        "personal-data": Entry(
+            "personal_data.commands:people_app",
+            "Show, export and erase the personal data stored about a person.",
+            extra=BOOKS,
+            subcommands={"certify": Entry("personal_data.erasure_certificates:certify")},
+        ),
+    },
+    "Governance": {
+        "change": Entry(
+            "change.commands:change", "Change AML limits, account tiers, assets or roles."
+        ),
+        "issue": Entry("account.commands:issue", "Issue new units of an asset."),
+        "redeem": Entry(
+            "instructions.commands:redeem", "Destroy units of your own asset that you hold."
+        ),
+        "bank": Entry("bank.commands:app", "List, admit, suspend and retire member banks."),
+        "members": Entry(
+            "members.commands:app",
+            "Add, remove or replace validators.",
+            subcommands={"rotate-keys": Entry("node.key_rotation:rotate_keys")},
+        ),
+    },
+    "Node operators": {
+        "network": Entry(
+            "bootstrap.commands:network_app",
+            "Found or run a network, upgrade its protocol level, and generate deployment files.",
+            subcommands={
+                "charter": Entry("founding.commands:write_charter"),
+                "describe": Entry("founding.describe:describe"),
+                "assemble": Entry("founding.commands:assemble"),
+                "countersign": Entry("founding.commands:countersign"),
+                "launch": Entry("founding.commands:launch"),
+                "trust": Entry("trust.commands:update_trust"),
+                "alarms": Entry("alerts.commands:write_alarms"),
+                "level": Entry("level.commands:app"),
+                "edge": Entry("edge.commands:edge_app"),
+            },
+        ),
+        "node": Entry(
+            "node.commands:node_app",
+            "Run and manage a validator node.",
+            subcommands={
+                "rekey": Entry("node.encryption:rekey"),
+                "seal": Entry("node.encryption:encrypt", is_hidden=True),
+                "encrypt": Entry("node.encryption:encrypt"),
+                "encrypt-keys": Entry("node.encryption:encrypt_keys"),
+                "decrypt-keys": Entry("node.encryption:decrypt_keys"),
+                "install": Entry("systemd.commands:install_node"),
+                "invite": Entry("onboarding.commands:invite"),
+                "prepare": Entry("onboarding.commands:prepare"),
+                "add-peer": Entry("onboarding.commands:add_peer"),
+                "host-bank": Entry("onboarding.commands:host_bank"),
+            },
+        ),
+        "observer": Entry(
+            "node.commands:observer_app",
+            "Run an observer: a read-only node that verifies every block.",
+            subcommands={"install": Entry("systemd.commands:install_node")},
+        ),
+        "status": Entry(
+            "status.commands:status", "Show each node's height, view, leader, state root and lag."
+        ),
+        "why-stalled": Entry(
+            "node.diagnostics:why_stalled",
+            "Show which validators the node is waiting for, since when, and what would unblock it.",
+        ),
+        "doctor": Entry(
+            "doctor.commands:doctor",
+            "Check whether this machine is ready to run a node, and suggest a fix for each problem.",
+        ),
+        "ledger": Entry(
+            "ledger.commands:ledger_app",
+            "Verify, repair, back up, restore and compare a node's ledger.",
+        ),
+        "recover": Entry(
+            "recover.commands:recover_app",
+            "Resume a network after too many validators have lost their disks.",
+        ),
+    },
+    "Services and integrations": {
+        "books": Entry(
+            "books.commands:books_app",
+            "Run the books service (the indexer): history, statements, streams and web pages.",
+            extra=BOOKS,
+            subcommands={"install": Entry("systemd.commands:install_books")},
+        ),
+        "iso": Entry(
+            "iso.commands:app",
+            "Validate ISO 20022 messages and run the gateway.",
+            subcommands={
+                "run": Entry("iso.gateway:run_iso"),
+                "descriptor": Entry("iso.interbank:create_gateway_descriptor"),
+                "card": Entry("iso.interbank:create_gateway_descriptor", is_hidden=True),
+                "trust": Entry("iso.interbank:trust_gateway"),
+                "know": Entry("iso.interbank:trust_gateway", is_hidden=True),
+                "prove": Entry("iso.interbank:prove_message"),
+                "send": Entry("iso.gateway:send_messages"),
+                "install": Entry("systemd.commands:install_hub"),
+                "report": Entry("iso.report:report"),
+            },
+        ),
+        "relay": Entry(
+            "relay.commands:relay_app",
+            "Publish payments from the books database to Kafka as CloudEvents.",
+            extra=EVENTS,
+            subcommands={"install": Entry("systemd.commands:install_relay")},
+        ),
+        "web3": Entry(
+            "web3.commands:web3_app",
+            "Serve assets and payments to Ethereum wallets, explorers and libraries.",
+            extra=BOOKS,
+            subcommands={"install": Entry("systemd.commands:install_web3")},
+        ),
+    },
+    "Auditors": {
+        "receipt": Entry("receipt.commands:app", "Fetch and verify proofs of payment outcomes."),
+        "record": Entry(
+            "record.commands:app", "Fetch and verify state records, such as AML limits."
+        ),
+        "checkpoint": Entry(
+            "checkpoint.commands:app",
+            "Show and verify quorum-signed checkpoints of the ledger history.",
+            subcommands={"show": Entry("checkpoint.show:show_checkpoint")},
+        ),
+        "evidence": Entry(
+            "evidence.commands:app",
+            "List and verify evidence of double-signing by validators.",
+            subcommands={"list": Entry("node.diagnostics:list_evidence")},
+        ),
+        "audit": Entry("audit.commands:audit_app", "Re-execute, export and verify the history."),
+    },
+}
+"""The top-level commands under the headings of `tallystick --help`, in display order."""
+
+_LISTED: Final = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
+
+COMMANDS: Final[Mapping[str, Entry]] = _LISTED | {
+    "waiting": replace(_LISTED["holds"], is_hidden=True),
+    "people": replace(_LISTED["personal-data"], is_hidden=True),
+}
+"""Every top-level command, including the earlier names."""
