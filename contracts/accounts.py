@@ -3,8 +3,7 @@
 The ledger derives an account id from (participant, serial), so the id cannot be chosen and does not
 change with the keys. After a key replacement, a payment signed with the old keys is rejected with
 WRONG_KEYS and does not use up its id, so it can be signed again with the new keys and the same id.
-Keys and threshold are validated before ordering, in
-`tallystick.network.wire.transactions.field_checks`.
+Keys and threshold are validated before ordering, by the transaction's `find_field_error`.
 
 Accounts cannot be closed. Tier changes are handled in `tallystick.contracts.governance`.
 """

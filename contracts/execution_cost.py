@@ -7,38 +7,18 @@ block, and a block that exceeds `block_work_max` is invalid. From level 7, execu
 No unit pays for more than `BYTES_PER_UNIT_MAX` bytes, so the budget also limits a block's size.
 """
 
-from collections.abc import Sequence
-from typing import Final, cast
+from collections.abc import Callable, Sequence
+from typing import Any, Final, cast
 
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.state import EndingInstruction, PendingResolution, WorkingSet
 from tallystick.network.proofs.receipts import Cause
 from tallystick.network.wire import bounds
+from tallystick.network.wire import transactions as kinds
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions import (
-    ActivateSpare,
-    Appoint,
-    Change,
-    ChangeAsset,
-    ChangeBank,
-    ChangeMembers,
-    ChangePolicy,
-    Decide,
-    ExtendDay,
     Instruction,
-    LiftEpochLimit,
-    LinkCustomer,
-    ManageQueue,
-    OpenAccount,
     Payment,
-    RaiseLevel,
-    ReplaceKeys,
-    ReplaceSeed,
-    Resolve,
-    Restrict,
-    Seize,
-    SetCalendar,
-    SetSigningLimits,
     Transaction,
     Transfer,
     all_parties,
@@ -118,40 +98,45 @@ def _execution_cost(transactions: int, signatures: int, keys: int) -> int:
 
 
 def _extra_cost_for_type(transaction: Transaction) -> int:
-    """Return the extra execution cost that depends on a transaction's type, such as for registering
-    new keys. The unit is the cost of one key (`WORK_KEY`).
-    """
-    if isinstance(transaction, OpenAccount | ReplaceKeys):
-        return len(transaction.keys)
-    if isinstance(transaction, ChangeMembers | ActivateSpare):
-        joining_count = len(transaction.joining) if isinstance(transaction, ChangeMembers) else 1
-        checkpoint_cost = WORK_CHECKPOINT_KEY if transaction.checkpoint_keys else 0
-        return WORK_VOTE_KEYS * joining_count + checkpoint_cost
-    if isinstance(transaction, RaiseLevel):
-        return WORK_VOTE_KEYS * len(transaction.ready)
-    if isinstance(transaction, Change | ChangePolicy):
-        record_count = len(transaction.tiers) + len(transaction.assets) + len(transaction.roles)
-        set_count = len(transaction.limit_sets) if isinstance(transaction, ChangePolicy) else 0
-        limits_cost = WORK_LIMITS if transaction.limits else 0
-        return WORK_RECORD * record_count + limits_cost + WORK_LEG * set_count
-    if isinstance(transaction, ChangeAsset | Decide | LiftEpochLimit | Restrict | Seize):
-        return WORK_PAYMENT_ENDS
-    if isinstance(transaction, LinkCustomer):
-        return WORK_LEG * len(transaction.holders)
-    if isinstance(transaction, Instruction):
-        # The sender also pays for the end of a pending instruction, which any account can cause.
-        return 2 * WORK_PAYMENT_ENDS + WORK_LEG * len(transaction.legs)
-    if isinstance(transaction, Resolve | ManageQueue | ExtendDay | ReplaceSeed):
-        return 2 * WORK_PAYMENT_ENDS
-    if isinstance(transaction, SetCalendar):
-        return 2 * WORK_PAYMENT_ENDS + WORK_RECORD * len(transaction.days)
-    if isinstance(transaction, SetSigningLimits):
-        return WORK_RECORD * (1 + len(transaction.limits))
-    if isinstance(transaction, ChangeBank):
-        return 2 * WORK_PAYMENT_ENDS + len(transaction.keys)
-    if isinstance(transaction, Appoint):
-        return WORK_RECORD * (len(transaction.deciders) + len(transaction.two_above))
-    return 0
+    cost = EXTRA_COSTS[type(transaction)]
+    return cost if isinstance(cost, int) else cost(transaction)
+
+
+def _validator_cost(joining: int, checkpoint_keys: Sequence[object]) -> int:
+    return WORK_VOTE_KEYS * joining + (WORK_CHECKPOINT_KEY if checkpoint_keys else 0)
+
+
+def _change_cost(change: kinds.Change | kinds.ChangePolicy) -> int:
+    record_count = len(change.tiers) + len(change.assets) + len(change.roles)
+    return WORK_RECORD * record_count + (WORK_LIMITS if change.limits else 0)
+
+
+EXTRA_COSTS: Final[dict[type[Transaction], int | Callable[[Any], int]]] = {
+    **dict.fromkeys((Transfer, Payment, kinds.Issue, kinds.Redeem, kinds.Attest), 0),
+    **dict.fromkeys(
+        (kinds.ChangeAsset, kinds.Decide, kinds.LiftEpochLimit, kinds.Restrict, kinds.Seize),
+        WORK_PAYMENT_ENDS,
+    ),
+    **dict.fromkeys(
+        (kinds.Resolve, kinds.ManageQueue, kinds.ExtendDay, kinds.ReplaceSeed),
+        2 * WORK_PAYMENT_ENDS,
+    ),
+    kinds.OpenAccount: lambda tx: len(tx.keys),
+    kinds.ReplaceKeys: lambda tx: len(tx.keys),
+    kinds.ChangeMembers: lambda tx: _validator_cost(len(tx.joining), tx.checkpoint_keys),
+    kinds.ActivateSpare: lambda tx: _validator_cost(1, tx.checkpoint_keys),
+    kinds.RaiseLevel: lambda tx: WORK_VOTE_KEYS * len(tx.ready),
+    kinds.Change: _change_cost,
+    kinds.ChangePolicy: lambda tx: _change_cost(tx) + WORK_LEG * len(tx.limit_sets),
+    kinds.LinkCustomer: lambda tx: WORK_LEG * len(tx.holders),
+    # The sender also pays for the end of a pending instruction, which any account can cause.
+    Instruction: lambda tx: 2 * WORK_PAYMENT_ENDS + WORK_LEG * len(tx.legs),
+    kinds.SetCalendar: lambda tx: 2 * WORK_PAYMENT_ENDS + WORK_RECORD * len(tx.days),
+    kinds.SetSigningLimits: lambda tx: WORK_RECORD * (1 + len(tx.limits)),
+    kinds.ChangeBank: lambda tx: 2 * WORK_PAYMENT_ENDS + len(tx.keys),
+    kinds.Appoint: lambda tx: WORK_RECORD * (len(tx.deciders) + len(tx.two_above)),
+}
+"""What each type costs beyond its signatures and two records, in units of `WORK_KEY`."""
 
 
 def transaction_budget(parameters: Parameters) -> int:

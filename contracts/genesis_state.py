@@ -37,7 +37,7 @@ from tallystick.network.wire.genesis import (
 )
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import is_valid_code
-from tallystick.network.wire.transactions.field_checks import find_keys_error
+from tallystick.network.wire.transactions.envelope import find_keys_error
 
 
 def build_genesis_state(genesis: Genesis) -> BlockResult:

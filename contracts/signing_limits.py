@@ -20,7 +20,6 @@ from tallystick.network.proofs.signing_limits import (
     SIGNING_LIMITS,
     LimitUsage,
     SigningLimitsRecord,
-    debit_totals,
     decode_limit_usages,
     find_signing_limit_error,
     signing_limits_key,
@@ -81,7 +80,7 @@ def record_single_signer_debit(working_set: WorkingSet, transaction: Transaction
         _read_limits(working_set, transaction.account), "one key signed without signing limits"
     )
     record = SIGNING_LIMITS.decode_trusted(raw_record)
-    totals = debit_totals(transaction)
+    totals = transaction.totals_by_asset()
     usages = tuple(
         usage.with_debit(totals[usage.limit.asset], working_set.time_ms)
         if usage.limit.asset in totals

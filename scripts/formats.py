@@ -54,6 +54,7 @@ from tallystick.network.wire.blocks import (
     compute_link,
     genesis_link,
 )
+from tallystick.network.wire.eip712_types import get_eip712_types
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.frames import Channel, pack, pack_frames
 from tallystick.network.wire.genesis import GENESIS, genesis_to_json
@@ -103,7 +104,7 @@ PAGE = ROOT / "docs/reference/wire-formats.md"
 
 def build_transaction_vector(network: ExampleNetwork, transaction: Transaction) -> dict[str, Any]:
     kind = type(transaction)
-    types = eip712.get_eip712_types(kind)
+    types = get_eip712_types(kind)
     raw = encode(transaction)
     type_string = eip712.encode_type(kind.__name__, types)
     struct_hash = eip712.build_struct_hasher(kind.__name__, types, eip712.make_field_getter)(

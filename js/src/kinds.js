@@ -1,4 +1,5 @@
-// The fields of each transaction kind (docs/reference/wire-formats.md, section 3).
+// The fields of each transaction kind (docs/reference/wire-formats.md, section 3). Their EIP-712
+// types follow from them.
 
 import { U16, U32, U63, bool, bytes, int, list, struct, text } from "./schema.js";
 import { AMOUNT, ASSET, CHAIN, CHECKPOINT_KEY, HASH, KEY, MEMBER, MEMBER_ID, SIGNATURE, SPARE, SUM, TIME } from "./shapes.js";
@@ -176,6 +177,17 @@ export const TRANSACTION_SCHEMAS = {
   CHANGE_ASSET: kind(27, "ChangeAsset", { asset: ASSET, issuer: U32, supply_cap_minor: AMOUNT, replaces: HASH }),
   LIFT_EPOCH_LIMIT: kind(28, "LiftEpochLimit", {}),
 };
+
+/** The EIP-712 fields of each kind and of the structs in it, such as "uint16 lane,…", by type name. */
+export const SIGNED_TYPES = {};
+
+function addSignedType({ signedType, fields }) {
+  const toCamelCase = (name) => name.replace(/_([a-z])/g, (_, letter) => letter.toUpperCase());
+  const signedFields = Object.entries(fields).filter(([name]) => name !== "chain" && name !== "witnesses");
+  SIGNED_TYPES[signedType] = signedFields.map(([name, type]) => `${type.signedType} ${toCamelCase(name)}`).join(",");
+  for (const [, { itemType }] of signedFields) if (itemType?.fields) addSignedType(itemType);
+}
+Object.values(TRANSACTION_SCHEMAS).forEach(addSignedType);
 
 /** Returns the name of the kind with this number, or undefined if this release does not know it. */
 export const findKindName = (kindNumber) => Object.keys(TRANSACTION_SCHEMAS).find((name) => BigInt(TRANSACTION_SCHEMAS[name].tag) === kindNumber);

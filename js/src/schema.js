@@ -30,6 +30,7 @@ export function int(min, max) {
     encode: packInteger,
     within: checkRange,
     unpack: checkRange,
+    signedType: `uint${[8, 16, 32, 64].find((bits) => max < 2n ** BigInt(bits))}`,
   };
 }
 
@@ -50,6 +51,7 @@ export function minorUnits(min, max) {
     write: (value, readable) => (readable ? value : value.toString()),
     encode: packInteger,
     unpack: integerType.unpack,
+    signedType: integerType.signedType,
   };
 }
 
@@ -62,7 +64,8 @@ export function bytes(min, max = min) {
     return value;
   };
   const unpack = (value) => read(value instanceof Uint8Array ? toHex(value) : null, true);
-  return { read, write: toHex, encode: packBinary, unpack };
+  const signedType = min !== max || max > 32 ? "bytes" : max === 20 ? "address" : `bytes${max}`;
+  return { read, write: toHex, encode: packBinary, unpack, signedType };
 }
 
 /** A string of `min` to `max` code points that matches `pattern`. */
@@ -73,7 +76,7 @@ export function text(min, max, pattern = /^/) {
       throw malformedError(`${fieldPath}: expected a string of the allowed length and format`);
     return json;
   };
-  return { read, write: (value) => value, encode: (value) => packString(encodeUtf8(value)), unpack: read };
+  return { read, write: (value) => value, encode: (value) => packString(encodeUtf8(value)), unpack: read, signedType: "string" };
 }
 
 /** A number or string that must be one of `values`. */
@@ -93,6 +96,7 @@ export const bool = {
   write: (value) => value,
   encode: packBoolean,
   unpack: (value) => bool.read(value),
+  signedType: "bool",
 };
 
 /**
@@ -120,6 +124,8 @@ export function list(itemType, min, max) {
     return values;
   };
   return {
+    itemType,
+    signedType: `${itemType.signedType}[]`,
     read,
     write: (values, readable) => values.map((element) => itemType.write(element, readable)),
     encode: (values) => concatBytes(packArrayHeader(values.length), ...values.map(itemType.encode)),
@@ -152,6 +158,7 @@ export function struct(name, fields, tag = null) {
   return {
     fields,
     tag,
+    signedType: name,
     unpack(values) {
       const offset = tag === null ? 0 : 1;
       if (!Array.isArray(values) || values.length !== offset + entries.length)

@@ -59,7 +59,6 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import Transaction
-from tallystick.network.wire.transactions.field_checks import find_field_error
 
 
 class Neighbour(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -255,7 +254,7 @@ def _check_transaction(
         not transaction.witnesses,
         "the transaction in a non-inclusion proof must not contain signatures",
     )
-    field_error = find_field_error(transaction)
+    field_error = transaction.find_field_error()
     require_proof(field_error is None, field_error or "")
     return "the transaction's bytes are canonical and for this network"
 

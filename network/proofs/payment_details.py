@@ -28,7 +28,6 @@ from tallystick.network.wire.text_checks import (
 )
 from tallystick.network.wire.transactions import (
     Decide,
-    Instruction,
     Resolve,
     Ruling,
     Transaction,
@@ -174,7 +173,7 @@ def decode_legs_by_side(
         return (), ()
     transaction = decode(raw)
     legs = extract_legs(transaction, exponents, moved_minor)
-    counterparty = transaction.counterparty if isinstance(transaction, Instruction) else None
+    counterparty = transaction.counterparty
     if counterparty is None:
         return legs, ()
     own_legs = tuple(leg for leg in legs if leg.payer != counterparty)

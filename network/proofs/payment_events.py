@@ -137,7 +137,7 @@ def decode_legs(transaction: Transaction) -> tuple[LegEffect, ...]:
         return (
             LegEffect(0, transaction.account, None, transaction.asset, transaction.amount_minor),
         )
-    counterparty = transaction.counterparty if isinstance(transaction, Instruction) else None
+    counterparty = transaction.counterparty
     return tuple(
         LegEffect(number, leg.debtor, leg.creditor, leg.asset, leg.amount_minor)
         for number, leg in enumerate(signed_legs(transaction))

@@ -15,13 +15,9 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.transactions import (
     Amount,
     Bytes16,
-    Instruction,
-    Payment,
-    Redeem,
     SigningLimit,
     TimeMs,
     Transaction,
-    Transfer,
 )
 
 HOUR_MS: Final = 3_600_000
@@ -79,13 +75,6 @@ def decode_limit_usages(value: bytes | None) -> dict[str, LimitUsage]:
     return {usage.limit.asset: usage for usage in usages}
 
 
-def debit_totals(transaction: Transaction) -> dict[str, int]:
-    """Return the minor units that a transaction can take from its sender, by asset code."""
-    if isinstance(transaction, Transfer | Payment | Redeem):
-        return {transaction.asset: transaction.amount_minor}
-    return transaction.totals_by_asset() if isinstance(transaction, Instruction) else {}
-
-
 def find_signing_limit_error(
     value: bytes | None, transaction: Transaction, time_ms: int | None
 ) -> str | None:
@@ -97,7 +86,7 @@ def find_signing_limit_error(
         time_ms: The block time, or None to skip the 24-hour limit for a transaction that has
             already been counted or will not be.
     """
-    totals = debit_totals(transaction)
+    totals = transaction.totals_by_asset()
     usages = decode_limit_usages(value)
     # A marker moves nothing, and a gateway rejects payments with it.
     if usages and is_marker(transaction):

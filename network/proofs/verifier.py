@@ -80,7 +80,6 @@ from tallystick.network.wire.transactions.codec import (
     starts_with_fields,
     unknown_kind_number,
 )
-from tallystick.network.wire.transactions.field_checks import find_field_error
 
 ACCOUNT_KEY_PREFIX: Final = b"account/"
 """The prefix of an account's state key, which is followed by the 20-byte account id."""
@@ -510,7 +509,7 @@ class Verifier:
     ) -> str:
         require_proof(transaction.chain == self.chain, "the transaction is for another network")
         require_proof(transaction.lane == self.genesis.lane, "the transaction is for another lane")
-        error = find_field_error(transaction)
+        error = transaction.find_field_error()
         require_proof(error is None, error or "")
         if was_pending:  # an earlier block ordered it before its deadline
             return "the transaction's bytes are canonical and for this network"

@@ -1,6 +1,6 @@
 """EIP-712 typed-data digests for transactions (https://eips.ethereum.org/EIPS/eip-712).
 
-The signed fields of every transaction type are listed in `eip712_types`. Each field list is
+The signed fields of every transaction type come from `eip712_types`. Each field list is
 compiled once into a function that packs one buffer and calls Keccak twice. String hashes are
 cached, because a ledger has few asset codes. Values must fit their types, which decoding
 guarantees.
@@ -19,7 +19,7 @@ from typing import Any, Final, TypeAlias, cast
 from sha3 import keccak_256
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.eip712_types import PARTS, TYPES, Field
+from tallystick.network.wire.eip712_types import Field, get_eip712_types
 from tallystick.network.wire.errors import fail_invariant
 from tallystick.network.wire.hashing import payment_digests, transfer_digests
 from tallystick.network.wire.ids import TxDigest
@@ -62,20 +62,6 @@ DOMAIN_TYPE: Final[tuple[Field, ...]] = (
     ("uint256", "chainId"),
     ("bytes32", "salt"),
 )
-
-
-def get_eip712_types(kind: type[Transaction]) -> dict[str, tuple[Field, ...]]:
-    """Return the EIP-712 types of a transaction class and its nested structs, by name."""
-    fields = TYPES[kind]
-    return {kind.__name__: fields} | {
-        name: PARTS[name] for name in sorted(_find_nested_structs(fields))
-    }
-
-
-def _find_nested_structs(fields: Sequence[Field]) -> set[str]:
-    """Return the names of the structs that `fields` contain, at any depth."""
-    used = {base for field_type, _ in fields if (base := field_type.partition("[")[0]) in PARTS}
-    return used.union(*(_find_nested_structs(PARTS[name]) for name in used))
 
 
 def keccak(data: bytes) -> bytes:

@@ -1,281 +1,63 @@
-"""The EIP-712 fields of every transaction type. `eip712` computes digests from them."""
+"""Derives the EIP-712 fields of a transaction type from its annotations.
 
+A field is signed as the narrowest type that holds its range. Widening a range can therefore change
+the digest, and `tests/vectors/formats.json` pins every type string.
+"""
+
+import re
+from functools import cache
 from typing import Final, TypeAlias
 
-from tallystick.network.wire.transactions import (
-    ActivateSpare,
-    Appoint,
-    Attest,
-    Change,
-    ChangeAsset,
-    ChangeBank,
-    ChangeMembers,
-    ChangePolicy,
-    Decide,
-    ExtendDay,
-    Instruction,
-    Issue,
-    LiftEpochLimit,
-    LinkCustomer,
-    ManageQueue,
-    OpenAccount,
-    Payment,
-    RaiseLevel,
-    Redeem,
-    ReplaceKeys,
-    ReplaceSeed,
-    Resolve,
-    Restrict,
-    Seize,
-    SetCalendar,
-    SetSigningLimits,
-    Transaction,
-    Transfer,
-)
+from msgspec import inspect
+
+from tallystick.network.wire.errors import fail_invariant
+from tallystick.network.wire.transactions import Transaction
 
 Field: TypeAlias = tuple[str, str]
 """A struct field as (EIP-712 type, field name)."""
 
-_COMMON: Final[tuple[Field, ...]] = (
-    ("uint16", "lane"),
-    ("address", "account"),
-    ("bytes32", "id"),
-    ("uint64", "validUntilMs"),
-    ("bytes32", "payloadRoot"),
-)
+_UNSIGNED_FIELDS: Final = ("chain", "witnesses")
+"""The chain is part of the EIP-712 domain."""
 
-_CLOSING: Final[tuple[Field, ...]] = (
-    ("uint64", "customerCutoffMs"),
-    ("uint64", "interbankCutoffMs"),
-    ("uint64", "closeMs"),
-)
 
-TYPES: Final[dict[type[Transaction], tuple[Field, ...]]] = {
-    OpenAccount: (
-        *_COMMON,
-        ("bytes[]", "keys"),
-        ("uint8", "threshold"),
-        ("uint8", "tier"),
-        ("bytes16", "seed"),
-    ),
-    Issue: (*_COMMON, ("address", "creditor"), ("string", "asset"), ("uint64", "amountMinor")),
-    Transfer: (
-        *_COMMON,
-        ("address", "creditor"),
-        ("string", "asset"),
-        ("uint64", "amountMinor"),
-        ("uint64", "settleByMs"),
-    ),
-    ChangeMembers: (
-        *_COMMON,
-        ("uint16[]", "leaving"),
-        ("Member[]", "joining"),
-        ("Spare[]", "spares"),
-        ("CheckpointKey[]", "checkpointKeys"),
-    ),
-    ActivateSpare: (
-        *_COMMON,
-        ("uint16", "member"),
-        ("uint16", "spare"),
-        ("bytes32", "voteKey"),
-        ("bytes32", "tlsKeyHash"),
-        ("CheckpointKey[]", "checkpointKeys"),
-    ),
-    ReplaceKeys: (
-        *_COMMON,
-        ("address", "holder"),
-        ("bytes[]", "keys"),
-        ("uint8", "threshold"),
-    ),
-    RaiseLevel: (*_COMMON, ("uint16", "level"), ("bytes32", "meaning"), ("Ready[]", "ready")),
-    Change: (
-        *_COMMON,
-        ("NewLimit[]", "limits"),
-        ("NewTier[]", "tiers"),
-        ("NewAsset[]", "assets"),
-        ("NewRole[]", "roles"),
-    ),
-    Payment: (
-        *_COMMON,
-        ("address", "creditor"),
-        ("string", "asset"),
-        ("uint64", "amountMinor"),
-        ("uint8", "priority"),
-        ("bytes32", "request"),
-    ),
-    Decide: (
-        *_COMMON,
-        ("bytes32", "payment"),
-        ("address", "creditor"),
-        ("string", "asset"),
-        ("uint64", "amountMinor"),
-        ("uint8", "verdict"),
-    ),
-    Attest: (*_COMMON, ("uint16", "subject"), ("uint64", "value"), ("bytes32", "basis")),
-    Appoint: (
-        *_COMMON,
-        ("address[]", "deciders"),
-        ("TwoAbove[]", "twoAbove"),
-        ("bytes32", "replaces"),
-    ),
-    ChangePolicy: (
-        *_COMMON,
-        ("bool", "forBank"),
-        ("NewLimit[]", "limits"),
-        ("NewTier[]", "tiers"),
-        ("NewAsset[]", "assets"),
-        ("NewRole[]", "roles"),
-        ("LimitSet[]", "limitSets"),
-    ),
-    LinkCustomer: (
-        *_COMMON,
-        ("bytes32", "customer"),
-        ("address[]", "holders"),
-    ),
-    Restrict: (
-        *_COMMON,
-        ("address", "holder"),
-        ("bool", "wholeCustomer"),
-        ("bool", "byAuthority"),
-        ("bytes32", "reference"),
-        ("uint8", "add"),
-        ("uint8", "lift"),
-        ("string", "asset"),
-        ("uint64", "amountMinor"),
-    ),
-    Seize: (
-        *_COMMON,
-        ("address", "holder"),
-        ("address", "creditor"),
-        ("string", "asset"),
-        ("uint64", "amountMinor"),
-        ("bool", "byAuthority"),
-        ("bytes32", "reference"),
-        ("address", "cosigner"),
-    ),
-    Instruction: (
-        *_COMMON,
-        ("Leg[]", "legs"),
-        ("uint64", "settleByMs"),
-        ("bytes32", "request"),
-        ("address", "capturer"),
-        ("uint8", "options"),
-        ("uint8", "priority"),
-        ("uint64", "earliestMs"),
-    ),
-    Resolve: (
-        *_COMMON,
-        ("address", "payer"),
-        ("bytes32", "paymentId"),
-        ("bytes32", "payment"),
-        ("uint8", "action"),
-        ("string", "asset"),
-        ("uint64", "amountMinor"),
-    ),
-    Redeem: (
-        *_COMMON,
-        ("string", "asset"),
-        ("uint64", "amountMinor"),
-    ),
-    ManageQueue: (
-        *_COMMON,
-        ("address", "payer"),
-        ("bytes32", "paymentId"),
-        ("bytes32", "payment"),
-        ("uint8", "action"),
-        ("uint8", "priority"),
-    ),
-    SetCalendar: (
-        *_COMMON,
-        ("string", "asset"),
-        ("BusinessDay[]", "days"),
-        ("bytes32", "replaces"),
-    ),
-    ExtendDay: (
-        *_COMMON,
-        ("string", "asset"),
-        ("uint32", "date"),
-        *_CLOSING,
-        ("address", "cosigner"),
-    ),
-    ReplaceSeed: (*_COMMON, ("address", "holder"), ("bytes16", "seed")),
-    SetSigningLimits: (*_COMMON, ("SigningLimit[]", "limits")),
-    ChangeBank: (
-        *_COMMON,
-        ("uint32", "bank"),
-        ("uint8", "action"),
-        ("string", "name"),
-        ("bytes[]", "keys"),
-        ("uint8", "threshold"),
-        ("bytes16", "seed"),
-        ("address", "endorser"),
-        ("bytes32", "replaces"),
-    ),
-    LiftEpochLimit: _COMMON,
-    ChangeAsset: (
-        *_COMMON,
-        ("string", "asset"),
-        ("uint32", "issuer"),
-        ("uint64", "supplyCapMinor"),
-        ("bytes32", "replaces"),
-    ),
-}
-"""The signed fields of each transaction type: all but `chain` (in the domain) and the
-signatures.
-"""
+@cache
+def get_eip712_types(kind: type[Transaction]) -> dict[str, tuple[Field, ...]]:
+    """Return the EIP-712 types of a transaction class and its nested structs, by name.
 
-PARTS: Final[dict[str, tuple[Field, ...]]] = {
-    "Member": (
-        ("uint16", "id"),
-        ("string", "name"),
-        ("uint32", "participant"),
-        ("bytes32", "voteKey"),
-        ("bytes32", "tlsKeyHash"),
-    ),
-    "Spare": (("uint16", "id"), ("uint32", "participant")),
-    "CheckpointKey": (("uint16", "member"), ("bytes", "key"), ("bytes", "possession")),
-    "Ready": (("uint16", "member"), ("uint64", "untilMs"), ("bytes", "signature")),
-    "NewLimit": (
-        ("uint8", "rule"),
-        ("string", "asset"),
-        ("uint8", "tier"),
-        ("uint64", "limitMinor"),
-        ("uint64", "fromHeight"),
-        ("bytes32", "replaces"),
-    ),
-    "NewTier": (("address", "holder"), ("uint8", "tier"), ("bytes32", "replaces")),
-    "NewAsset": (("string", "code"), ("uint32", "issuer"), ("uint64", "supplyCapMinor")),
-    "NewRole": (
-        ("string", "role"),
-        ("address", "holder"),
-        ("uint64", "afterMs"),
-        ("bytes32", "replaces"),
-    ),
-    "TwoAbove": (("string", "asset"), ("uint64", "amountMinor")),
-    "SigningLimit": (("string", "asset"), ("uint64", "perPaymentMinor"), ("uint64", "perDayMinor")),
-    "LimitSet": (
-        ("string", "asset"),
-        ("uint8", "tier"),
-        ("address", "holder"),
-        ("LimitRow[]", "rows"),
-        ("bytes32", "replaces"),
-    ),
-    "LimitRow": (
-        ("uint8", "measure"),
-        ("uint8", "period"),
-        ("bool", "perCustomer"),
-        ("uint64", "threshold"),
-        ("uint8", "action"),
-        ("uint8", "ifMissing"),
-        ("uint16", "waitMs"),
-        ("bool", "visible"),
-    ),
-    "Leg": (
-        ("address", "debtor"),
-        ("address", "creditor"),
-        ("string", "asset"),
-        ("uint64", "amountMinor"),
-    ),
-    "BusinessDay": (("uint32", "date"), ("uint64", "openMs"), *_CLOSING),
-}
-"""The struct types that are nested in transactions."""
+    The transaction comes first, and the structs follow in alphabetical order. Do not modify the
+    result.
+    """
+    structs: dict[str, tuple[Field, ...]] = {}
+    name = _derive_type(inspect.type_info(kind), structs)
+    return {name: structs.pop(name), **dict(sorted(structs.items()))}
+
+
+def _derive_type(info: inspect.Type, structs: dict[str, tuple[Field, ...]]) -> str:
+    """Return the EIP-712 name of a type, and add the structs that it contains to `structs`."""
+    match info:
+        case inspect.BoolType():
+            return "bool"
+        case inspect.StrType():
+            return "string"
+        case inspect.IntType():
+            largest = info.le or (info.lt or 2**64) - 1
+            return f"uint{next(bits for bits in (8, 16, 32, 64) if largest < 2**bits)}"
+        case inspect.BytesType(max_length=length):
+            if length is None or length != info.min_length or length > 32:
+                return "bytes"
+            return "address" if length == 20 else f"bytes{length}"
+        case inspect.VarTupleType():
+            return _derive_type(info.item_type, structs) + "[]"
+        case inspect.StructType():
+            name = info.cls.__name__.removesuffix("Entry")
+            structs[name] = tuple(
+                (_derive_type(field.type, structs), _to_camel_case(field.name))
+                for field in info.fields
+                if field.name not in _UNSIGNED_FIELDS
+            )
+            return name
+    return fail_invariant("a transaction field has no EIP-712 type", type=repr(info))
+
+
+def _to_camel_case(name: str) -> str:
+    return re.sub(r"_([a-z])", lambda match: match[1].upper(), name)

@@ -265,7 +265,7 @@ def _decode_payments(
 
 
 def _build_rule_key(reader: Ledger, payment: _OutgoingPayment, payer: AccountView) -> _RuleKey:
-    assets = payment.totals_by_asset() if isinstance(payment, Instruction) else (payment.asset,)
+    assets = payment.totals_by_asset()
     controls = None
     if reader.may_need_assessments:
         controls = reader.record(controls_key(payment.account, payer.seed))

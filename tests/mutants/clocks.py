@@ -8,7 +8,7 @@ from tallystick.consensus.raft import replication, state
 from tallystick.consensus.raft.messages import AppendAck
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import Height, NodeId
-from tallystick.network.wire.transactions import field_checks
+from tallystick.network.wire.transactions import validators
 from tallystick.node.core import block_time
 from tallystick.node.core.events import BodyVerdict
 from tallystick.node.core.ledger import certified_state
@@ -127,7 +127,7 @@ def validator_uses_other_unicode_tables(patch: pytest.MonkeyPatch) -> None:
     def checked(self: Kernel, host: Host, raw: bytes) -> BodyVerdict:
         if host.node != 1:
             return original(self, host, raw)
-        with patched.object(field_checks, "is_valid_name", lambda name: name.isascii()):
+        with patched.object(validators, "is_valid_name", lambda name: name.isascii()):
             return checkers.setdefault(
                 id(self), CachingBodyChecker(BodyChecker(self.genesis))
             ).check(raw)

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import structs
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Instruction, Payment, Transaction
+from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.core.approval_terms import Approvable, approval_deadline_ms
@@ -188,7 +188,7 @@ class ApprovalsMixin(WalletBase):
                 raise NotAccepted(RejectReason.ID_TAKEN, "another transaction has used this id")
             raise OutcomeUnknown(f"The approval is {approval.state}.", approval.reference)
         signed = encode_signed(approval.transaction, self.digester)
-        may_stay_pending = isinstance(approval.transaction, Instruction | Payment)
+        may_stay_pending = approval.transaction.can_be_pending
         wait: Wait = "ordered" if may_stay_pending else "final"
         try:
             with attach_payee_credential(approval.payee_credential or ""):

@@ -23,7 +23,6 @@ from tallystick.network.wire.text_checks import fold_name
 from tallystick.network.wire.transactions import ChangeAsset, ChangeBank
 from tallystick.network.wire.transactions.banks import STATUS_ACTIONS, BankAction
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.argument_checks import (
     convert_refusals,
@@ -397,7 +396,7 @@ class BankChangesMixin(WalletBase):
 
 def _check_fields(draft: ChangeBank | ChangeAsset) -> None:
     with convert_refusals():
-        detail = find_field_error(draft)
+        detail = draft.find_field_error()
         if detail is not None:
             raise NotSent(RejectReason.BAD_FIELD, detail)
         decode(encode(draft))  # msgspec checks field limits only when decoding

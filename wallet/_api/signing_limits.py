@@ -4,14 +4,12 @@ The ledger's rule is in `tallystick.network.proofs.signing_limits`.
 """
 
 from tallystick.network.proofs.signing_limits import (
-    debit_totals,
     decode_limit_usages,
     find_signing_limit_error,
 )
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import SetSigningLimits, Transaction
-from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.argument_checks import (
     convert_refusals,
@@ -67,7 +65,7 @@ class SigningLimitsMixin(WalletBase):
                 self.terms, self.account, payment_id, now_ms, valid_for_ms=None
             )
             draft = SetSigningLimits(*envelope, parse_signing_limits(limits, self.terms))
-        if (detail := find_field_error(draft)) is not None:
+        if (detail := draft.find_field_error()) is not None:
             raise NotSent(RejectReason.BAD_FIELD, detail)
         if (await self.balance()).threshold == 1:
             raise NotSent(
@@ -122,7 +120,7 @@ class SigningLimitsMixin(WalletBase):
         """
         account_id = AccountId(transaction.account)
         threshold = (await self.balance(account_id)).threshold
-        if threshold == 1 or not debit_totals(transaction):
+        if threshold == 1 or not transaction.totals_by_asset():
             return threshold
         limits_record = await self._fetch_signing_limits(account_id)
         limit_error = find_signing_limit_error(limits_record, transaction, self.now_ms())

@@ -174,8 +174,6 @@ def get_advice(reason: RejectReason, transaction: Transaction | None) -> str:
 
 
 def _is_request_payment(transaction: Transaction | None) -> bool:
-    if isinstance(transaction, Instruction) and transaction.counterparty is not None:
+    if transaction is None or transaction.counterparty is not None:
         return False
-    return isinstance(transaction, Payment | Instruction) and bool(
-        get_payment_reference(transaction)
-    )
+    return transaction.can_be_pending and bool(get_payment_reference(transaction))

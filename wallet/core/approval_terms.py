@@ -165,7 +165,7 @@ class TransactionDescriber:
 
     def _iter_details(self, transaction: Approvable) -> Iterator[Fact]:
         """Yield a label and a value for each detail that an approver should see."""
-        is_payer = isinstance(transaction, Transfer | Payment | Instruction | Redeem)
+        is_payer = bool(transaction.totals_by_asset())
         sender_label = "From" if is_payer else "On behalf of"
         yield sender_label, self._format_full_name(transaction.account)
         if isinstance(transaction, Transfer | Payment | Issue | Decide):

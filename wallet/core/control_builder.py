@@ -35,7 +35,6 @@ from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.network.wire.transactions.controls import (
     LimitSet,
     RestrictionFlag,
-    find_controls_error,
 )
 from tallystick.wallet.core.tx_builder import ChangeParts, Terms, build_envelope, check_account
 from tallystick.wallet.errors import raises_sdk_errors
@@ -235,7 +234,7 @@ def parse_hash(value: bytes | str, name: str) -> bytes:
 
 
 def _validate_draft(draft: T) -> T:
-    error = find_controls_error(draft)
+    error = draft.find_field_error()
     if error is not None:
         raise Refused(RejectReason.BAD_FIELD, error)
     return cast("T", decode(encode(draft)))

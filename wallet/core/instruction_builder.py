@@ -30,7 +30,7 @@ from tallystick.network.wire.transactions import (
     Redeem,
     Resolve,
 )
-from tallystick.network.wire.transactions.instructions import ResolveAction, find_instruction_error
+from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.wallet.core.payment_request import Share
 from tallystick.wallet.core.tx_builder import Terms, build_envelope, validate_encoding
 from tallystick.wallet.errors import NotSent, raises_sdk_errors
@@ -100,7 +100,7 @@ def build_instruction(
         priority=int(priority),
         earliest_ms=earliest_ms,
     )
-    if error := find_instruction_error(draft):
+    if error := draft.find_field_error():
         raise Refused(RejectReason.BAD_FIELD, error)
     return validate_encoding(draft)
 

@@ -23,7 +23,6 @@ from tallystick.network.wire.transactions.queues import (
     QueueAction,
     date_from_number,
     find_calendar_error,
-    find_queue_transaction_error,
 )
 from tallystick.wallet.core.instruction_builder import PendingKey
 from tallystick.wallet.core.tx_builder import Terms, build_envelope, validate_encoding
@@ -149,7 +148,7 @@ def build_day_extension(
         close_ms=day.close_ms + interbank_delay_ms,
         cosigner=cosigner,
     )
-    if error := find_queue_transaction_error(draft):
+    if error := draft.find_field_error():
         raise Refused(RejectReason.BAD_FIELD, error)
     if apply_day_extension(calendar, draft, now_ms) is None:
         detail = (

@@ -25,18 +25,14 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     ActivateSpare,
     Appoint,
-    Attest,
     Change,
     ChangeAsset,
     ChangeBank,
     ChangeMembers,
     ChangePolicy,
-    Decide,
     Envelope,
-    ExtendDay,
     Instruction,
     Issue,
-    ManageQueue,
     NewAsset,
     NewLimit,
     NewRole,
@@ -44,41 +40,17 @@ from tallystick.network.wire.transactions import (
     OpenAccount,
     Payment,
     RaiseLevel,
-    Redeem,
     ReplaceKeys,
     ReplaceSeed,
-    Resolve,
     SetCalendar,
     Transaction,
     Transfer,
 )
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.wallet.core.upgrade_readiness import Readiness
 from tallystick.wallet.errors import raises_sdk_errors
 
-T = TypeVar(
-    "T",
-    Transfer,
-    Issue,
-    OpenAccount,
-    ChangeMembers,
-    ActivateSpare,
-    ReplaceKeys,
-    ReplaceSeed,
-    RaiseLevel,
-    Change,
-    Payment,
-    Decide,
-    Appoint,
-    Attest,
-    Instruction,
-    Resolve,
-    Redeem,
-    ManageQueue,
-    SetCalendar,
-    ExtendDay,
-)
+T = TypeVar("T", bound=Transaction)
 
 VALID_FOR_MS: Final = 600_000
 """Default validity period of ten minutes: longer than any failover, but short enough that a lost
@@ -414,7 +386,7 @@ def build_protocol_upgrade(
 
 
 def _check_fields(draft: T) -> T:
-    error = find_field_error(draft)
+    error = draft.find_field_error()
     if error is not None:
         raise Refused(RejectReason.BAD_FIELD, error)
     return draft

@@ -10,12 +10,11 @@ the published receipt vectors use it as an example of an unknown type.
 """
 
 from enum import IntEnum
-from typing import Annotated, TypeAlias
+from typing import Annotated, TypeAlias, get_args
 
 from msgspec import Meta, Struct
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
 from tallystick.network.wire.transactions.banks import ChangeAsset, ChangeBank
 from tallystick.network.wire.transactions.controls import (
     ChangePolicy,
@@ -42,6 +41,10 @@ from tallystick.network.wire.transactions.envelope import (
     TimeMs,
     Witness,
     Witnesses,
+    find_asset_code_error,
+    find_keys_error,
+    get_single_debit,
+    is_ascending,
 )
 from tallystick.network.wire.transactions.governance import (
     Change,
@@ -53,6 +56,13 @@ from tallystick.network.wire.transactions.governance import (
 from tallystick.network.wire.transactions.instructions import Instruction, Leg, Redeem, Resolve
 from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
 from tallystick.network.wire.transactions.signing_limits import SetSigningLimits, SigningLimit
+from tallystick.network.wire.transactions.validators import (
+    ActivateSpare,
+    ChangeMembers,
+    LiftEpochLimit,
+    RaiseLevel,
+    Ready,
+)
 
 __all__ = [
     "KINDS",
@@ -132,6 +142,9 @@ class OpenAccount(Envelope, frozen=True, tag=1):
     """16 random bytes that blind the account's leaf in state proofs for neighbouring accounts."""
     witnesses: Witnesses = ()
 
+    def find_field_error(self) -> str | None:
+        return find_keys_error(self.keys, self.threshold)
+
 
 class Issue(Envelope, frozen=True, tag=2):
     """A transaction in which an asset's issuer creates new units and credits them to an account."""
@@ -140,6 +153,8 @@ class Issue(Envelope, frozen=True, tag=2):
     asset: AssetCode
     amount_minor: Amount
     witnesses: Witnesses = ()
+
+    find_field_error = find_asset_code_error
 
 
 class Transfer(Envelope, frozen=True, tag=3):
@@ -155,51 +170,8 @@ class Transfer(Envelope, frozen=True, tag=3):
     """The latest block time at which the payment can settle, or 0 for no such deadline."""
     witnesses: Witnesses = ()
 
-
-class ChangeMembers(Envelope, frozen=True, tag=4):
-    """A transaction that adds or removes validators, effective from the next epoch.
-
-    It is sent by the governor. It can also approve spare ids, with which banks can later replace
-    their own validators.
-    """
-
-    leaving: Annotated[tuple[MemberId, ...], Meta(max_length=bounds.MEMBERS_CHANGED_MAX)]
-    """The ids of the validators to remove, in ascending order."""
-    joining: Annotated[tuple[MemberEntry, ...], Meta(max_length=bounds.MEMBERS_CHANGED_MAX)]
-    """The validators to add, sorted by id."""
-    spares: Annotated[tuple[SpareEntry, ...], Meta(max_length=bounds.MEMBERS_CHANGED_MAX)]
-    """The spare ids to approve in addition to the existing ones, sorted by id."""
-    checkpoint_keys: Annotated[
-        tuple[CheckpointKey, ...], Meta(max_length=bounds.MEMBERS_CHANGED_MAX)
-    ] = ()
-    """One key per joining validator, in the same order. Not needed in a network without
-    checkpoints.
-    """
-    witnesses: Witnesses = ()
-
-
-class ActivateSpare(Envelope, frozen=True, tag=5):
-    """A transaction with which a bank replaces its own validator, using a pre-approved id and new
-    keys.
-
-    It needs no vote, and is sent by the root account of the validator's participant.
-    """
-
-    member: MemberId
-    """The validator id whose keys are retired from the next epoch."""
-    spare: MemberId
-    """The new validator's id. From level 7, it may equal `member`."""
-    vote_key: Bytes32
-    tls_key_hash: Bytes32
-    checkpoint_keys: Annotated[tuple[CheckpointKey, ...], Meta(max_length=1)] = ()
-    """The spare's checkpoint key. Not needed in a network without checkpoints."""
-    witnesses: Witnesses = ()
-
-
-class LiftEpochLimit(Envelope, frozen=True, tag=28):
-    """The governor's permission for more than 64 validator set changes."""
-
-    witnesses: Witnesses = ()
+    find_field_error = find_asset_code_error
+    totals_by_asset = get_single_debit
 
 
 class ReplaceKeys(Envelope, frozen=True, tag=6):
@@ -214,6 +186,9 @@ class ReplaceKeys(Envelope, frozen=True, tag=6):
     threshold: Annotated[int, Meta(ge=1, le=bounds.SIGNATURES_MAX)]
     witnesses: Witnesses = ()
 
+    def find_field_error(self) -> str | None:
+        return find_keys_error(self.keys, self.threshold)
+
 
 class ReplaceSeed(Envelope, frozen=True, tag=24):
     """A transaction that replaces the secret seed that blinds an account's records and findings.
@@ -226,38 +201,6 @@ class ReplaceSeed(Envelope, frozen=True, tag=24):
     """The account whose seed is replaced."""
     seed: Bytes16
     """16 secret random bytes. The ledger derives the new seed from them and the old seed."""
-    witnesses: Witnesses = ()
-
-
-class Ready(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A validator's signed statement that its node supports a protocol level.
-
-    The signed bytes are defined by `tallystick.network.wire.vote_signing.ready_message`.
-    """
-
-    member: MemberId
-    until_ms: TimeMs
-    """The latest block time at which the statement is valid."""
-    signature: SignatureBytes
-    """The Ed25519 signature by the validator's vote key."""
-
-
-class RaiseLevel(Envelope, frozen=True, tag=7):
-    """A transaction that upgrades the network to the next protocol version (protocol level).
-
-    It is sent by the governor. It must be the only transaction in its block, and takes effect from
-    the next block.
-    """
-
-    level: Annotated[int, Meta(ge=2, lt=2**16)]
-    """The new protocol level."""
-    meaning: Bytes32
-    """The digest of the level's definition (see `tallystick.contracts.protocol_levels`).
-
-    Releases that define the level differently cannot both be ready for it.
-    """
-    ready: Annotated[tuple[Ready, ...], Meta(max_length=bounds.MEMBERS_MAX)]
-    """The validators' readiness statements, sorted by validator id."""
     witnesses: Witnesses = ()
 
 
@@ -283,6 +226,10 @@ class Payment(Envelope, frozen=True, tag=9):
     request: Bytes32
     """A commitment to the payment request that is being paid. All zeros if there is none."""
     witnesses: Witnesses = ()
+
+    can_be_pending = True
+    find_field_error = find_asset_code_error
+    totals_by_asset = get_single_debit
 
 
 class Ruling(IntEnum):
@@ -312,6 +259,8 @@ class Decide(Envelope, frozen=True, tag=10):
     verdict: Annotated[int, Meta(ge=1, le=3)]
     """The decision, as a `Ruling` value."""
     witnesses: Witnesses = ()
+
+    find_field_error = find_asset_code_error
 
 
 class Subject(IntEnum):
@@ -383,6 +332,13 @@ class Appoint(Envelope, frozen=True, tag=12):
     """
     witnesses: Witnesses = ()
 
+    def find_field_error(self) -> str | None:
+        if not is_ascending(self.deciders):
+            return "deciders must be unique and sorted in ascending order"
+        if not is_ascending(threshold.asset for threshold in self.two_above):
+            return "two_above must be sorted by asset, with no duplicates"
+        return None
+
 
 Transaction: TypeAlias = (
     OpenAccount
@@ -417,35 +373,7 @@ Transaction: TypeAlias = (
 MovesMoney: TypeAlias = Transfer | Issue | Payment
 """The transaction types that have a creditor, an asset and an amount."""
 
-KINDS: tuple[type[Transaction], ...] = (
-    OpenAccount,
-    Issue,
-    Transfer,
-    ChangeMembers,
-    ActivateSpare,
-    ReplaceKeys,
-    RaiseLevel,
-    Change,
-    Payment,
-    Decide,
-    Attest,
-    Appoint,
-    ChangePolicy,
-    LinkCustomer,
-    Restrict,
-    Seize,
-    Instruction,
-    Resolve,
-    Redeem,
-    ManageQueue,
-    SetCalendar,
-    ExtendDay,
-    ReplaceSeed,
-    SetSigningLimits,
-    ChangeBank,
-    ChangeAsset,
-    LiftEpochLimit,
-)
+KINDS: tuple[type[Transaction], ...] = get_args(Transaction)
 
 
 def sender_and_payee(transaction: Transaction) -> tuple[bytes, bytes]:

@@ -15,9 +15,11 @@ from tallystick.network.wire.transactions.envelope import (
     Bytes16,
     Bytes20,
     Bytes32,
-    Envelope,
     KeyBytes,
+    PublicEnvelope,
     Witnesses,
+    find_asset_code_error,
+    find_keys_error,
 )
 
 BankId = Annotated[int, Meta(ge=0, lt=2**32)]
@@ -69,7 +71,7 @@ _KEY_ACTIONS: Final = frozenset(
 )
 
 
-class ChangeBank(Envelope, frozen=True, tag=26):
+class ChangeBank(PublicEnvelope, frozen=True, tag=26):
     """A transaction that admits a bank, changes its status, or helps to recover its root account.
 
     A field that the action does not use must keep its default.
@@ -91,8 +93,26 @@ class ChangeBank(Envelope, frozen=True, tag=26):
     """For a change of status, the digest of the bank's current entry (`bank_digest`)."""
     witnesses: Witnesses = ()
 
+    def find_field_error(self) -> str | None:
+        action = self.action
+        is_admission = action == BankAction.ADMIT
+        unused_fields = {
+            "name": self.name and not is_admission,
+            "keys": self.keys and action not in _KEY_ACTIONS,
+            "seed": self.seed != NO_SEED and not is_admission,
+            "endorser": self.endorser != NO_ACCOUNT and action != BankAction.APPOINT_ENDORSER,
+            "replaces": self.replaces != ZERO and action not in STATUS_ACTIONS,
+        }
+        for field, is_set in unused_fields.items():
+            if is_set:
+                return f"this action does not use the field {field}"
+        if action in _KEY_ACTIONS and not self.threshold:
+            return "this action requires keys and a threshold of at least 1"
+        name_error = _find_name_error(self.name) if is_admission else None
+        return name_error or find_keys_error(self.keys, self.threshold)
 
-class ChangeAsset(Envelope, frozen=True, tag=27):
+
+class ChangeAsset(PublicEnvelope, frozen=True, tag=27):
     """A transaction of the governor that sets an asset's issuer and supply cap."""
 
     asset: AssetCode
@@ -102,27 +122,7 @@ class ChangeAsset(Envelope, frozen=True, tag=27):
     """The digest of the current issuer and supply cap (`asset_terms_digest`)."""
     witnesses: Witnesses = ()
 
-
-def find_bank_change_error(change: ChangeBank) -> str | None:
-    """Return a message if the fields do not fit the action, or None.
-
-    The caller checks the order of the keys, and that they can meet the threshold.
-    """
-    action = change.action
-    is_admission = action == BankAction.ADMIT
-    unused_fields = {
-        "name": change.name and not is_admission,
-        "keys": change.keys and action not in _KEY_ACTIONS,
-        "seed": change.seed != NO_SEED and not is_admission,
-        "endorser": change.endorser != NO_ACCOUNT and action != BankAction.APPOINT_ENDORSER,
-        "replaces": change.replaces != ZERO and action not in STATUS_ACTIONS,
-    }
-    for field, is_set in unused_fields.items():
-        if is_set:
-            return f"this action does not use the field {field}"
-    if action in _KEY_ACTIONS and not change.threshold:
-        return "this action requires keys and a threshold of at least 1"
-    return _find_name_error(change.name) if is_admission else None
+    find_field_error = find_asset_code_error
 
 
 def _find_name_error(name: str) -> str | None:

@@ -5,6 +5,7 @@ does not validate a struct that is constructed directly, so always sign and send
 `decode(encode(draft))` instead of the draft.
 """
 
+import re
 from collections.abc import Sequence
 from hashlib import sha256
 from typing import Final, cast
@@ -31,48 +32,16 @@ decode_canonical = TRANSACTION.decode_trusted
 NUMBER_BY_KIND: Final = {kind: cast("int", kind.__struct_config__.tag) for kind in KINDS}
 """The type number of each transaction class."""
 
-KIND_NAMES: Final = dict(
-    enumerate(
-        (
-            "OPEN_ACCOUNT",
-            "ISSUE",
-            "TRANSFER",
-            "CHANGE_MEMBERS",
-            "ACTIVATE_SPARE",
-            "REPLACE_KEYS",
-            "RAISE_LEVEL",
-            "CHANGE",
-            "PAYMENT",
-            "DECIDE",
-            "ATTEST",
-            "APPOINT",
-        ),
-        start=1,
-    )
-)
-"""The name of each transaction type number, as used in files and (in lowercase) API responses.
-
-This list is frozen. Files represent later types by their number and raw bytes.
-"""
-
-ALL_KIND_NAMES: Final = KIND_NAMES | {
-    14: "CHANGE_POLICY",
-    15: "LINK_CUSTOMER",
-    16: "RESTRICT",
-    17: "SEIZE",
-    18: "INSTRUCTION",
-    19: "RESOLVE",
-    20: "REDEEM",
-    21: "MANAGE_QUEUE",
-    22: "SET_CALENDAR",
-    23: "EXTEND_DAY",
-    24: "REPLACE_SEED",
-    25: "SET_SIGNING_LIMITS",
-    26: "CHANGE_BANK",
-    27: "CHANGE_ASSET",
-    28: "LIFT_EPOCH_LIMIT",
+ALL_KIND_NAMES: Final = {
+    number: re.sub(r"\B(?=[A-Z])", "_", kind.__name__).upper()
+    for kind, number in NUMBER_BY_KIND.items()
 }
-"""The name of every transaction type that this release knows, for display and API responses."""
+"""The name of every transaction type that this release knows, such as OPEN_ACCOUNT, by number."""
+
+KIND_NAMES: Final = {number: ALL_KIND_NAMES[number] for number in range(1, 13)}
+"""The types that files write by name. This list is frozen: files represent later types by their
+number and raw bytes.
+"""
 
 KIND_BY_NUMBER: Final = {number: kind for kind, number in NUMBER_BY_KIND.items()}
 """The transaction class for each type number."""

@@ -4,7 +4,6 @@
 """
 
 from enum import IntEnum, IntFlag
-from itertools import pairwise
 from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta, Struct
@@ -19,8 +18,15 @@ from tallystick.network.wire.transactions.envelope import (
     Bytes32,
     Envelope,
     Witnesses,
+    is_ascending,
 )
-from tallystick.network.wire.transactions.governance import NewAsset, NewLimit, NewRole, NewTier
+from tallystick.network.wire.transactions.governance import (
+    NewAsset,
+    NewLimit,
+    NewRole,
+    NewTier,
+    find_change_error,
+)
 
 Quantity = Annotated[int, Meta(ge=0, le=bounds.AMOUNT_MINOR_MAX)]
 OptionalAsset = Annotated[
@@ -95,6 +101,33 @@ class ChangePolicy(Envelope, frozen=True, tag=14):
     """Sorted by asset, tier and account."""
     witnesses: Witnesses = ()
 
+    @property
+    def is_public(self) -> bool:
+        """A bank's own policy is private, and a change of tiers alone concerns their banks."""
+        is_network_change = self.limits or self.assets or self.roles or self.limit_sets
+        return not self.for_bank and bool(is_network_change or not self.tiers)
+
+    @property
+    def affected_accounts(self) -> tuple[bytes, ...]:
+        return tuple(tier.holder for tier in self.tiers)
+
+    def find_field_error(self) -> str | None:
+        if error := find_change_error(self):
+            return error
+        keys = [
+            (limit_set.asset, limit_set.tier, limit_set.holder) for limit_set in self.limit_sets
+        ]
+        if not is_ascending(keys):
+            return "limit_sets must be unique and sorted by asset, tier and account"
+        if self.for_bank and (self.limits or self.tiers or self.assets):
+            return "a bank can change only its own limit rows and roles"
+        if self.for_bank and not (self.limit_sets or self.roles):
+            return "the bank's change has no limit rows and no roles"
+        for limit_set in self.limit_sets:
+            if limit_set.holder != NO_ACCOUNT and (limit_set.tier or not self.for_bank):
+                return "only a bank can set limit rows for an account, and their tier must be 0"
+        return None
+
 
 class LinkCustomer(Envelope, frozen=True, tag=15):
     """A transaction in which a bank permanently assigns some of its accounts to one customer."""
@@ -106,6 +139,13 @@ class LinkCustomer(Envelope, frozen=True, tag=15):
     ]
     """The accounts, in ascending order."""
     witnesses: Witnesses = ()
+
+    def find_field_error(self) -> str | None:
+        if self.customer == ZERO:
+            return "the customer's pseudonym must not be all zeros"
+        if not is_ascending(self.holders):
+            return "holders must be unique and sorted in ascending order"
+        return None
 
 
 class RestrictionFlag(IntFlag):
@@ -144,6 +184,24 @@ class Restrict(Envelope, frozen=True, tag=16):
     """With `asset`, the amount to block if `add` includes BLOCK_AMOUNT."""
     witnesses: Witnesses = ()
 
+    @property
+    def affected_accounts(self) -> tuple[bytes, ...]:
+        return (self.holder,)
+
+    def find_field_error(self) -> str | None:
+        if error := _find_order_error(self):
+            return error
+        if self.add & self.lift or not self.add | self.lift:
+            return (
+                "a restriction must add or lift at least one flag, and cannot do both to one flag"
+            )
+        blocks_amount = bool(self.add & RestrictionFlag.BLOCK_AMOUNT)
+        if (bool(self.asset), bool(self.amount_minor)) != (blocks_amount, blocks_amount):
+            return "give an asset and an amount if, and only if, the restriction blocks an amount"
+        if blocks_amount and self.whole_customer:
+            return "an amount can be blocked on an account, but not on a customer"
+        return None
+
 
 class Seize(Envelope, frozen=True, tag=17):
     """A transaction that moves restricted money out of an account without its owner's consent.
@@ -163,6 +221,9 @@ class Seize(Envelope, frozen=True, tag=17):
     """With `by_authority`, the restriction under which the money is seized."""
     cosigner: Bytes20 = NO_ACCOUNT
     witnesses: Witnesses = ()
+
+    def find_field_error(self) -> str | None:
+        return _find_order_error(self)
 
 
 class PauseAction(IntEnum):
@@ -209,40 +270,7 @@ payment that can wait is then held instead of rejected. Earlier levels ignore th
 """
 
 
-def find_controls_error(transaction: ChangePolicy | LinkCustomer | Restrict | Seize) -> str | None:
-    """Return a message for the first inconsistency in the fields, or None if they are valid."""
-    if isinstance(transaction, ChangePolicy):
-        return _find_policy_error(transaction)
-    if isinstance(transaction, LinkCustomer):
-        if transaction.customer == ZERO:
-            return "the customer's pseudonym must not be all zeros"
-        is_sorted = all(left < right for left, right in pairwise(transaction.holders))
-        return None if is_sorted else "holders must be unique and sorted in ascending order"
+def _find_order_error(transaction: Restrict | Seize) -> str | None:
     if transaction.by_authority and transaction.reference == ZERO:
         return "the freeze authority must give the hash of its order as the reference"
-    return _find_restriction_error(transaction) if isinstance(transaction, Restrict) else None
-
-
-def _find_policy_error(change: ChangePolicy) -> str | None:
-    keys = [(limit_set.asset, limit_set.tier, limit_set.holder) for limit_set in change.limit_sets]
-    if any(left >= right for left, right in pairwise(keys)):
-        return "limit_sets must be unique and sorted by asset, tier and account"
-    if change.for_bank and (change.limits or change.tiers or change.assets):
-        return "a bank can change only its own limit rows and roles"
-    if change.for_bank and not (change.limit_sets or change.roles):
-        return "the bank's change has no limit rows and no roles"
-    for limit_set in change.limit_sets:
-        if limit_set.holder != NO_ACCOUNT and (limit_set.tier or not change.for_bank):
-            return "only a bank can set limit rows for an account, and their tier must be 0"
-    return None
-
-
-def _find_restriction_error(change: Restrict) -> str | None:
-    if change.add & change.lift or not change.add | change.lift:
-        return "a restriction must add or lift at least one flag, and cannot do both to one flag"
-    blocks_amount = bool(change.add & RestrictionFlag.BLOCK_AMOUNT)
-    if (bool(change.asset), bool(change.amount_minor)) != (blocks_amount, blocks_amount):
-        return "give an asset and an amount if, and only if, the restriction blocks an amount"
-    if blocks_amount and change.whole_customer:
-        return "an amount can be blocked on an account, but not on a customer"
     return None

@@ -1,11 +1,14 @@
 """The field types and the envelope that all transaction types share."""
 
-from typing import Annotated
+from collections.abc import Iterable
+from itertools import pairwise
+from typing import Annotated, Any, ClassVar
 
 from msgspec import Meta, Struct
 
 from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import AccountId, NodeId, PaymentId
+from tallystick.network.wire.text_checks import is_valid_code
 
 Bytes16 = Annotated[bytes, Meta(min_length=16, max_length=16)]
 Bytes20 = Annotated[AccountId, Meta(min_length=20, max_length=20)]
@@ -43,7 +46,14 @@ Witnesses = Annotated[tuple[Witness, ...], Meta(max_length=bounds.WITNESSES_PARS
 
 
 class Envelope(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The fields that every transaction starts with. Every transaction ends with `witnesses`."""
+    """The fields that every transaction starts with, and the properties that a type can override.
+
+    Every transaction ends with `witnesses`. A type's EIP-712 form follows from its fields
+    (`eip712_types`), and its name in files and API responses from its class name.
+    """
+
+    can_be_pending: ClassVar[bool] = False
+    """Whether its first outcome can be an interim one."""
 
     chain: Chain
     """The network's chain id; see `tallystick.network.wire.genesis.chain_of`."""
@@ -56,3 +66,69 @@ class Envelope(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     """The latest block time at which the transaction can be ordered."""
     payload_root: Bytes32
     """A commitment to off-ledger data, such as an ISO 20022 message. All zeros if there is none."""
+
+    @property
+    def is_public(self) -> bool:
+        """Whether every bank may see it once it has settled (see `network.proofs.audience`)."""
+        return False
+
+    @property
+    def affected_accounts(self) -> tuple[bytes, ...]:
+        """The accounts that are not parties, but whose banks may see it once it has settled."""
+        return ()
+
+    @property
+    def is_authorization(self) -> bool:
+        """Whether it reserves funds for a capturer."""
+        return False
+
+    @property
+    def counterparty(self) -> bytes | None:
+        """The other debtor of a deal, or None if this is not a deal."""
+        return None
+
+    def totals_by_asset(self) -> dict[str, int]:
+        """Return the minor units that it can take from its sender, by ascending asset code."""
+        return {}
+
+    def find_field_error(self) -> str | None:
+        """Return a message for the first inconsistency between the fields, or None.
+
+        A transaction that has one is refused before ordering, with BAD_FIELD. Curve points,
+        deadlines and anything that depends on state are checked elsewhere.
+        """
+        return None
+
+
+class PublicEnvelope(Envelope, frozen=True):
+    """The base of the types that change the network itself, which every bank may see."""
+
+    @property
+    def is_public(self) -> bool:
+        return True
+
+
+def is_ascending(values: Iterable[Any]) -> bool:
+    """Return whether the values are unique and sorted."""
+    return all(left < right for left, right in pairwise(values))
+
+
+def find_asset_code_error(transaction: Any) -> str | None:
+    """Check the asset code of a directly constructed struct. Decoding checks the full pattern."""
+    if is_valid_code(transaction.asset):
+        return None
+    return "the asset code must contain only capital letters and digits"
+
+
+def get_single_debit(transaction: Any) -> dict[str, int]:
+    """Return the `totals_by_asset` of a type that debits its sender by its one amount."""
+    return {transaction.asset: transaction.amount_minor}
+
+
+def find_keys_error(keys: tuple[bytes, ...], threshold: int) -> str | None:
+    """Return an error message if an account's 33-byte keys or threshold are invalid, else None."""
+    if not is_ascending(keys):
+        return "keys must be sorted in ascending order, each key once"
+    if threshold > len(keys):
+        return f"threshold {threshold} exceeds the number of keys, {len(keys)}"
+    return None

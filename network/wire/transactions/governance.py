@@ -1,6 +1,6 @@
 """The governance change of protocol level 2, and the values that it sets."""
 
-from typing import Annotated
+from typing import Annotated, Any
 
 from msgspec import Meta, Struct
 
@@ -14,6 +14,7 @@ from tallystick.network.wire.transactions.envelope import (
     Height,
     TimeMs,
     Witnesses,
+    is_ascending,
 )
 
 
@@ -80,3 +81,34 @@ class Change(Envelope, frozen=True, tag=8):
     roles: Annotated[tuple[NewRole, ...], Meta(max_length=bounds.ROLES_CHANGED_MAX)]
     """The role assignments, sorted by role name."""
     witnesses: Witnesses = ()
+
+    @property
+    def is_public(self) -> bool:
+        """A change of tiers alone concerns only their accounts' banks."""
+        return bool(self.limits or self.assets or self.roles or not self.tiers)
+
+    @property
+    def affected_accounts(self) -> tuple[bytes, ...]:
+        return tuple(tier.holder for tier in self.tiers)
+
+    def find_field_error(self) -> str | None:
+        return find_change_error(self)
+
+
+def find_change_error(change: Any) -> str | None:
+    """Check the lists that a `Change` and a `ChangePolicy` share."""
+    sort_keys: tuple[tuple[str, list[tuple[int | str | bytes, ...]]], ...] = (
+        ("limits", [(limit.rule, limit.asset, limit.tier) for limit in change.limits]),
+        ("tiers", [(tier.holder,) for tier in change.tiers]),
+        ("assets", [(asset.code,) for asset in change.assets]),
+        ("roles", [(role.role,) for role in change.roles]),
+    )
+    for name, keys in sort_keys:
+        if not is_ascending(keys):
+            return f"{name} must be unique and sorted in ascending order"
+    for role in change.roles:
+        if role.role == "successor" and role.after_ms < bounds.SILENCE_MS_MIN:
+            return "a successor's waiting period (after_ms) must be at least one day"
+        if role.role != "successor" and role.after_ms:
+            return f"after_ms applies only to the successor role, not to {role.role}"
+    return None

@@ -16,6 +16,8 @@ from tallystick.network.wire.transactions.envelope import (
     Envelope,
     TimeMs,
     Witnesses,
+    find_asset_code_error,
+    get_single_debit,
 )
 
 
@@ -64,13 +66,14 @@ class Instruction(Envelope, frozen=True, tag=18):
     """From level 6: the earliest block time at which a queued payment can settle, or 0."""
     witnesses: Witnesses = ()
 
+    can_be_pending = True
+
     @property
     def is_authorization(self) -> bool:
         return self.capturer != NO_ACCOUNT
 
     @property
     def counterparty(self) -> bytes | None:
-        """The other debtor of a deal, or None if this is not a deal."""
         return next((leg.debtor for leg in self.legs if leg.debtor != self.account), None)
 
     @property
@@ -84,11 +87,28 @@ class Instruction(Envelope, frozen=True, tag=18):
         return tuple(leg.amount_minor if leg.debtor == self.account else 0 for leg in self.legs)
 
     def totals_by_asset(self) -> dict[str, int]:
-        """Return the minor units that the sender pays, by asset code in ascending order."""
         totals: dict[str, int] = {}
         for leg in self.own_legs:
             totals[leg.asset] = totals.get(leg.asset, 0) + leg.amount_minor
         return dict(sorted(totals.items()))
+
+    def find_field_error(self) -> str | None:
+        legs = self.legs
+        debtors = {leg.debtor for leg in legs}
+        if self.account not in debtors or len(debtors) > 2:
+            return "the sender must pay at least one leg, and at most one other account can pay"
+        if len({(leg.creditor, leg.asset) for leg in legs}) < len(legs):
+            return "a payee appears twice for one asset; combine those legs"
+        if max(self.totals_by_asset().values()) > bounds.AMOUNT_MINOR_MAX:
+            return "the legs of one asset add up to more than the largest amount"
+        is_deal = len(debtors) == 2
+        if self.is_authorization and len(legs) > 1:
+            return "an authorization must have exactly one leg"
+        if self.capturer == self.account:
+            return "the payer cannot be the capturer of its own authorization"
+        if is_deal and self.request == ZERO:
+            return "a deal must have a name"
+        return _find_pending_options_error(self, reserves_funds=is_deal or self.is_authorization)
 
 
 class ResolveAction(IntEnum):
@@ -125,6 +145,12 @@ class Resolve(Envelope, frozen=True, tag=19):
     """
     witnesses: Witnesses = ()
 
+    find_field_error = find_asset_code_error
+
+    @property
+    def affected_accounts(self) -> tuple[bytes, ...]:
+        return (self.payer,)
+
 
 class Redeem(Envelope, frozen=True, tag=20):
     """A transaction in which an issuer destroys units of its own asset that it holds."""
@@ -133,27 +159,8 @@ class Redeem(Envelope, frozen=True, tag=20):
     amount_minor: Amount
     witnesses: Witnesses = ()
 
-
-def find_instruction_error(instruction: Instruction) -> str | None:
-    """Return a message for the first inconsistency in the fields, or None if they are valid."""
-    legs = instruction.legs
-    debtors = {leg.debtor for leg in legs}
-    if instruction.account not in debtors or len(debtors) > 2:
-        return "the sender must pay at least one leg, and at most one other account can pay"
-    if len({(leg.creditor, leg.asset) for leg in legs}) < len(legs):
-        return "a payee appears twice for one asset; combine those legs"
-    if max(instruction.totals_by_asset().values()) > bounds.AMOUNT_MINOR_MAX:
-        return "the legs of one asset add up to more than the largest amount"
-    is_deal = len(debtors) == 2
-    if instruction.is_authorization and len(legs) > 1:
-        return "an authorization must have exactly one leg"
-    if instruction.capturer == instruction.account:
-        return "the payer cannot be the capturer of its own authorization"
-    if is_deal and instruction.request == ZERO:
-        return "a deal must have a name"
-    return _find_pending_options_error(
-        instruction, reserves_funds=is_deal or instruction.is_authorization
-    )
+    find_field_error = find_asset_code_error
+    totals_by_asset = get_single_debit
 
 
 def _find_pending_options_error(instruction: Instruction, reserves_funds: bool) -> str | None:

@@ -15,6 +15,7 @@ from tallystick.network.wire.transactions.envelope import (
     Bytes20,
     Bytes32,
     Envelope,
+    PublicEnvelope,
     TimeMs,
     Witnesses,
 )
@@ -53,6 +54,11 @@ class ManageQueue(Envelope, frozen=True, tag=21):
     """The new `Priority` for SET_PRIORITY, and 0 otherwise."""
     witnesses: Witnesses = ()
 
+    def find_field_error(self) -> str | None:
+        if self.priority and self.action != QueueAction.SET_PRIORITY:
+            return "priority must be 0 unless the action sets the priority"
+        return None
+
 
 class BusinessDay(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
     """One business day of an asset. Each phase starts at its instant, in block time."""
@@ -64,7 +70,7 @@ class BusinessDay(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
     close_ms: TimeMs
 
 
-class SetCalendar(Envelope, frozen=True, tag=22):
+class SetCalendar(PublicEnvelope, frozen=True, tag=22):
     """A transaction that replaces the business days of an asset that have not opened yet.
 
     It is sent by the root account of the asset's issuer, or by the governor.
@@ -77,8 +83,11 @@ class SetCalendar(Envelope, frozen=True, tag=22):
     """The digest of the current calendar (`business_calendar.calendar_digest`), or zeros."""
     witnesses: Witnesses = ()
 
+    def find_field_error(self) -> str | None:
+        return find_calendar_error(self.days)
 
-class ExtendDay(Envelope, frozen=True, tag=23):
+
+class ExtendDay(PublicEnvelope, frozen=True, tag=23):
     """A transaction with which two operators postpone the cut-offs and the close of a day."""
 
     asset: AssetCode
@@ -90,6 +99,9 @@ class ExtendDay(Envelope, frozen=True, tag=23):
     """The second operator, who has endorsed this transaction. Not needed if two keys sign it."""
     witnesses: Witnesses = ()
 
+    def find_field_error(self) -> str | None:
+        return _find_closing_time_error(self)
+
 
 def date_from_number(number: int) -> date:
     """Convert YYYYMMDD to a date, or raise `ValueError` if there is no such date."""
@@ -99,17 +111,6 @@ def date_from_number(number: int) -> date:
 def date_to_number(day: date) -> int:
     """Convert a date to YYYYMMDD."""
     return day.year * 10_000 + day.month * 100 + day.day
-
-
-def find_queue_transaction_error(transaction: ManageQueue | SetCalendar | ExtendDay) -> str | None:
-    """Return a message for the first inconsistency in the fields, or None if they are valid."""
-    if isinstance(transaction, SetCalendar):
-        return find_calendar_error(transaction.days)
-    if isinstance(transaction, ExtendDay):
-        return _find_closing_time_error(transaction)
-    if transaction.priority and transaction.action != QueueAction.SET_PRIORITY:
-        return "priority must be 0 unless the action sets the priority"
-    return None
 
 
 def find_calendar_error(days: Sequence[BusinessDay]) -> str | None:

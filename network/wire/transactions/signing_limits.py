@@ -1,12 +1,17 @@
 """The transaction of protocol level 7 that lets one key of a multi-signature account pay alone."""
 
-from itertools import pairwise
 from typing import Annotated
 
 from msgspec import Meta, Struct
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.transactions.envelope import Amount, AssetCode, Envelope, Witnesses
+from tallystick.network.wire.transactions.envelope import (
+    Amount,
+    AssetCode,
+    Envelope,
+    Witnesses,
+    is_ascending,
+)
 
 
 class SigningLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -28,11 +33,9 @@ class SetSigningLimits(Envelope, frozen=True, tag=25):
     """Sorted by asset. A debit in an unlisted asset needs the account's threshold."""
     witnesses: Witnesses = ()
 
-
-def find_signing_limits_error(transaction: SetSigningLimits) -> str | None:
-    """Return a message for the first inconsistency in the fields, or None if they are valid."""
-    if any(left.asset >= right.asset for left, right in pairwise(transaction.limits)):
-        return "limits must be sorted by asset, with no duplicates"
-    if any(limit.per_payment_minor > limit.per_day_minor for limit in transaction.limits):
-        return "a limit per payment must not exceed the limit per 24 hours"
-    return None
+    def find_field_error(self) -> str | None:
+        if not is_ascending(limit.asset for limit in self.limits):
+            return "limits must be sorted by asset, with no duplicates"
+        if any(limit.per_payment_minor > limit.per_day_minor for limit in self.limits):
+            return "a limit per payment must not exceed the limit per 24 hours"
+        return None

@@ -21,7 +21,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Witness
 from tallystick.network.wire.transactions.codec import body_id as id_of
 from tallystick.network.wire.transactions.codec import decode, decode_canonical
-from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.node.core.events import BodyVerdict, CheckedBody, InvalidBody
 
 
@@ -72,7 +71,7 @@ class BodyChecker:
             return InvalidBody(body_id, RejectReason.WRONG_CHAIN)
         if transaction.lane != self._lane:
             return InvalidBody(body_id, RejectReason.WRONG_LANE)
-        field_error = find_field_error(transaction)
+        field_error = transaction.find_field_error()
         if field_error is not None:
             return InvalidBody(body_id, RejectReason.BAD_FIELD, field_error)
         if digest is None:

@@ -15,7 +15,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import BodyId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_ids
-from tallystick.network.wire.transactions.field_checks import find_recent_unicode_error
+from tallystick.network.wire.transactions.validators import find_recent_unicode_error
 from tallystick.node.core.block_time import WallClockTracker
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.effects import Answer

@@ -19,9 +19,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import (
-    Instruction,
     Issue,
-    Payment,
     Redeem,
     Transaction,
     Transfer,
@@ -251,7 +249,7 @@ class PaymentSubmitter:
             async with wallet:
                 transaction = decode(signed.raw)
                 # This service may lag by more than the two days for which the ledger keeps an id.
-                if isinstance(transaction, Instruction | Payment):  # it can stay pending for weeks
+                if transaction.can_be_pending:  # for up to 30 days
                     try:
                         return await wallet.send_idempotent(
                             signed, PAYMENT_TIMEOUT_S, wait="ordered"

@@ -114,6 +114,7 @@ KINDS: Final[Mapping[int, str]] = {
     25: "Signing limits set",
     26: "Member bank changed",
     27: "Issuer or supply cap changed",
+    28: "Limit on validator set changes lifted",
 }
 """Display name of each transaction type."""
 

@@ -30,7 +30,6 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
 from tests.ledger_actions import limit_row
@@ -66,8 +65,8 @@ def test_golden_scenario_passes_on_new_ledger(
     ],
 )
 def test_invalid_field_is_refused_with_its_cause(fields: dict[str, Any], message: str) -> None:
-    assert find_field_error(admit_bank()) is None
-    assert message in (find_field_error(replace(admit_bank(), **fields)) or "")
+    assert admit_bank().find_field_error() is None
+    assert message in (replace(admit_bank(), **fields).find_field_error() or "")
 
 
 @pytest.mark.parametrize("name", ["banks", "recovery/7", "departure/4294967295"])

@@ -11,7 +11,6 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ExtendDay, ReplaceKeys
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.network.wire.transactions.queues import BusinessDay
 from tallystick.wallet.core.queue_builder import find_calendar_conflict
 from tests.unit.contracts.banks import BanksLedger, business_day
@@ -34,7 +33,7 @@ FIRST, SECOND, THIRD = map(business_day, range(3))
     ],
 )
 def test_invalid_calendar_is_refused_with_reason(days: list[BusinessDay], message: str) -> None:
-    assert message in (find_field_error(BanksLedger([]).build_set_calendar(*days)) or "")
+    assert message in (BanksLedger([]).build_set_calendar(*days).find_field_error() or "")
 
 
 def test_longest_calendar_fits_transaction_and_record() -> None:
@@ -42,7 +41,7 @@ def test_longest_calendar_fits_transaction_and_record() -> None:
     banks.execute(banks.build_set_calendar(FIRST, SECOND))
     longest = banks.build_set_calendar(*map(business_day, range(2, 2 + bounds.CALENDAR_DAYS_MAX)))
     assert (
-        find_field_error(decode(encode(replace(longest, witnesses=make_witnesses(*"0123456789")))))
+        decode(encode(replace(longest, witnesses=make_witnesses(*"0123456789")))).find_field_error()
         is None
     )
     banks.execute(longest, at_ms=SECOND.open_ms)

@@ -43,7 +43,6 @@ from tallystick.network.wire.transactions import (
     Transaction,
 )
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.network.wire.transactions.field_checks import find_field_error
 from tests.unit.contracts.ledger import (
     BANK_A,
     BANK_B,
@@ -381,14 +380,14 @@ def test_successor_takes_over_after_governor_inactivity(governance: GovernanceHa
 def test_invalid_change_fields_give_clear_errors(governance: GovernanceHarness) -> None:
     limit, role = governance.new_limit(1), governance.new_role(SUCCESSOR, governance.alice, DAY_MS)
     change = governance.change(limit, role)
-    assert find_field_error(change) is None
+    assert change.find_field_error() is None
     assert "limits must be unique and sorted" in str(
-        find_field_error(replace(change, limits=(limit, limit)))
+        replace(change, limits=(limit, limit)).find_field_error()
     )
     short_delay = replace(role, after_ms=DAY_MS - 1)
-    assert "at least one day" in str(find_field_error(replace(change, roles=(short_delay,))))
+    assert "at least one day" in str(replace(change, roles=(short_delay,)).find_field_error())
     wrong_role = replace(role, role=COMPLIANCE)
-    assert "only to the successor" in str(find_field_error(replace(change, roles=(wrong_role,))))
+    assert "only to the successor" in str(replace(change, roles=(wrong_role,)).find_field_error())
 
 
 def test_largest_change_round_trips(governance: GovernanceHarness) -> None:

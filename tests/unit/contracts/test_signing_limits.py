@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from tallystick.network.proofs.signing_limits import find_signing_limit_error, signing_limits_key
 from tallystick.network.wire.transactions import SigningLimit
-from tallystick.network.wire.transactions.field_checks import find_field_error
 from tests.vectors.levels.delegation import NEEDS_TWO, SCENARIOS, CustodyScenario, signed_alone
 from tests.vectors.levels.play import HOUR_MS, HistoryBuilder
 from tests.vectors.levels.scenario import DAY_MS
@@ -72,7 +71,7 @@ def test_inconsistent_limits_are_refused(
     change = replace(
         scenario.allow(scenario.alice), limits=tuple(SigningLimit(*limit) for limit in limits)
     )
-    assert message in (find_field_error(change) or "")
+    assert message in (change.find_field_error() or "")
 
 
 @pytest.mark.parametrize("seed", range(3))

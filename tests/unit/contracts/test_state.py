@@ -38,7 +38,7 @@ from tallystick.network.wire.genesis import (
 )
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions.field_checks import find_field_error, find_keys_error
+from tallystick.network.wire.transactions.envelope import find_keys_error
 from tests.unit.contracts.ledger import (
     BANK_A,
     FakeLedger,
@@ -236,11 +236,11 @@ def test_new_keys_must_be_sorted_distinct_and_meet_threshold() -> None:
 def test_inconsistent_fields_give_clear_error() -> None:
     ledger = FakeLedger()
     valid = ledger.opens(BANK_A, "a", ["p", "q"], threshold=2)
-    assert find_field_error(valid) is None
-    assert "threshold 3" in str(find_field_error(replace(valid, threshold=3)))
+    assert valid.find_field_error() is None
+    assert "threshold 3" in str(replace(valid, threshold=3).find_field_error())
     payment = ledger.pays(bytes(20), bytes(20), 1, "p")
-    assert find_field_error(payment) is None
-    assert find_field_error(replace(payment, asset="USD\n")) is not None
+    assert payment.find_field_error() is None
+    assert replace(payment, asset="USD\n").find_field_error() is not None
 
 
 # -- invariants --

@@ -46,7 +46,6 @@ from tallystick.network.wire.transactions import (
     TwoAbove,
 )
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.network.wire.vote_signing import ready_message
 from tests.ledger_actions import NO_CHANGE, T, TransactionBuilders
 from tests.vectors.levels.play import (
@@ -125,7 +124,7 @@ class Scenario(TransactionBuilders):
         signer = self.builder.ledger.accounts[account]
         secrets = tuple(_secrets_by_key()[key] for key in signer.keys[: signer.threshold])
         transaction = decode(self.builder.sign_transaction(kind, account, secrets, **fields))
-        assert find_field_error(transaction) is None, find_field_error(transaction)
+        assert transaction.find_field_error() is None, transaction.find_field_error()
         return cast("T", transaction)
 
     def digest(self, transaction: Transaction) -> bytes:

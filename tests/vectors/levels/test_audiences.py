@@ -5,17 +5,13 @@ from collections import Counter
 import pytest
 
 from tallystick.contracts.protocol_levels import LEVELS
-from tallystick.network.proofs.audience import SETTLED_RULES, find_audience
+from tallystick.network.proofs.audience import find_audience
 from tallystick.network.proofs.payment_events import PaymentKind, decode_payment_event
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire.genesis import GENESIS
-from tallystick.network.wire.transactions import KINDS, Instruction
+from tallystick.network.wire.transactions import Instruction
 from tallystick.network.wire.transactions.codec import decode
 from tests.vectors.levels.replaying import ReplayLedger, load_history
-
-
-def test_every_transaction_type_has_visibility_rule():
-    assert SETTLED_RULES.keys() == set(KINDS)
 
 
 @pytest.mark.parametrize("level", LEVELS)

@@ -12,10 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data, encode_type, keccak
-from tallystick.network.wire.eip712_types import TYPES
+from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data, keccak
 from tallystick.network.wire.keys import verify_spend_signature
-from tallystick.network.wire.transactions import KINDS, Transaction
+from tallystick.network.wire.transactions import Transaction
 from tests.unit.network.wire.examples import CHAIN, EVERY_KIND, transfer
 from tests.unit.network.wire.strategies import CHAINS, TRANSACTIONS, bytes_of_size
 
@@ -81,21 +80,6 @@ def test_digest_depends_on_chain_and_genesis() -> None:
         for salt in (bytes(32), b"\x01" * 32)
     }
     assert len(digests) == 4
-
-
-def test_signed_types_match_wire_fields() -> None:
-    assert set(TYPES) == set(KINDS)
-    for kind in KINDS:
-        signed_fields = [name for _, name in TYPES[kind]]
-        wire_fields = [name for name in kind.__struct_fields__ if name not in UNSIGNED_FIELDS]
-        assert [name.replace("_", "") for name in wire_fields] == [
-            name.lower() for name in signed_fields
-        ]
-    transfer_type, *_ = (kind for kind in KINDS if kind.__name__ == "Transfer")
-    assert encode_type("Transfer", {"Transfer": TYPES[transfer_type]}) == (
-        "Transfer(uint16 lane,address account,bytes32 id,uint64 validUntilMs,bytes32 payloadRoot,"
-        "address creditor,string asset,uint64 amountMinor,uint64 settleByMs)"
-    )
 
 
 @given(st.lists(st.text(max_size=12), min_size=300, max_size=300, unique=True))

@@ -12,7 +12,6 @@ from tallystick.network.wire.membership import MemberEntry, SpareEntry
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction, Witness
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.network.wire.transactions.field_checks import find_field_error
 from tests.unit.network.wire.examples import (
     EVERY_KIND,
     activate_spare,
@@ -33,7 +32,7 @@ ACTIVATION = activate_spare()
 
 @pytest.mark.parametrize("good", EVERY_KIND, ids=lambda each: type(each).__name__)
 def test_examples_have_no_field_errors(good: Transaction) -> None:
-    assert find_field_error(good) is None
+    assert good.find_field_error() is None
 
 
 @pytest.mark.parametrize(
@@ -65,12 +64,12 @@ def test_examples_have_no_field_errors(good: Transaction) -> None:
     ],
 )
 def test_invalid_validator_change_gives_clear_error(bad: Transaction, sentence: str) -> None:
-    assert sentence in (find_field_error(bad) or "")
+    assert sentence in (bad.find_field_error() or "")
 
 
 def test_checkpoint_keys_are_optional() -> None:
     for transaction in (CHANGE, ACTIVATION):
-        assert find_field_error(replace(transaction, checkpoint_keys=())) is None
+        assert replace(transaction, checkpoint_keys=()).find_field_error() is None
 
 
 def test_largest_change_fits_and_extra_entry_is_refused() -> None:
@@ -92,7 +91,7 @@ def test_largest_change_fits_and_extra_entry_is_refused() -> None:
         checkpoint_keys=keys[1:],
         witnesses=(Witness(0, bytes(33), bytes(64)),) * bounds.SIGNATURES_MAX,
     )
-    assert find_field_error(largest) is None
+    assert largest.find_field_error() is None
     assert decode(encode(largest)) == largest
     for oversized in (
         replace(largest, leaving=leaving),
@@ -161,4 +160,4 @@ BANK_POLICY = replace(POLICY, for_bank=True, limits=(), tiers=(), assets=())
     ],
 )
 def test_inconsistent_controls_and_instructions_are_refused(bad: Transaction, message: str) -> None:
-    assert message in (find_field_error(bad) or "")
+    assert message in (bad.find_field_error() or "")

@@ -6,10 +6,7 @@ from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ChangeMembers
-from tallystick.network.wire.transactions.field_checks import (
-    find_field_error,
-    find_recent_unicode_error,
-)
+from tallystick.network.wire.transactions.validators import find_recent_unicode_error
 from tests.unit.node.core.lab import ReplicaNetwork
 
 SHAKING_FACE = "\U0001fae8"
@@ -33,7 +30,7 @@ def test_name_with_recent_unicode_is_refused():
 def test_name_with_recent_unicode_is_valid_in_block():
     change = build_change_with_name(ReplicaNetwork(), "Bank " + SHAKING_FACE)
     assert find_recent_unicode_error(change) is not None
-    assert find_field_error(change) is None
+    assert change.find_field_error() is None
 
 
 def test_name_with_established_unicode_is_accepted():
