@@ -31,6 +31,7 @@ from tallystick.network.proofs.equivocation import (
     SignedMessage,
     build_block_statement,
     encode_statement,
+    has_unsigned_fields,
 )
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire import bounds
@@ -345,7 +346,9 @@ def collect_peer_statements(
 
 
 def has_valid_signature(state: RollbackCheckHost, signer: NodeId, statement: Statement) -> bool:
-    """Return True if the statement has a valid signature by `signer`."""
+    """Return True if a valid signature by `signer` covers everything that the statement says."""
+    if has_unsigned_fields(statement.kind, statement.height, statement.said):
+        return False
     setup = state.setup
     context = setup.chain, setup.lane, setup.epoch, statement.view
     message = encode_statement(Kind(statement.kind), context, statement.height, statement.said)

@@ -137,36 +137,33 @@ def check_evidence(evidence: Evidence, chain: int, lane: int, key: bytes, verify
             "wrong order",
         )
     for message in (first, second):
-        _check_unused_fields(evidence, message)
+        if has_unsigned_fields(evidence.kind, evidence.height, message):
+            raise Refused(
+                RejectReason.BAD_PROOF,
+                "invalid equivocation evidence: a signed statement sets a field that does not "
+                "apply to its type of consensus message",
+            )
         if not verify(key, encode_evidence_statement(evidence, message), message.signature):
             raise Refused(
                 RejectReason.BAD_PROOF, f"a signature was not made by validator {evidence.signer}"
             )
 
 
-def _check_unused_fields(evidence: Evidence, message: SignedMessage) -> None:
-    """Check that the fields unused by this message type are zero, so that the encoding is
-    unique.
+def has_unsigned_fields(kind: int, height: int, message: SignedMessage) -> bool:
+    """Return whether a statement sets a field that its kind does not sign. Anyone can change such a
+    field without invalidating the signature, so it must be zero.
     """
-    is_block_kind = evidence.kind in _BLOCK_KINDS
     certificate_fields = (
         message.certificate_phase,
         message.certificate_view,
         message.certificate_height,
     )
-    is_view_change = evidence.kind == Kind.VIEW_CHANGE
-    has_block_fields = evidence.height != 0 or message.parent_link != _ZERO_HASH
-    has_stray_block_fields = has_block_fields and not is_block_kind
-    if is_view_change:
-        has_stray_certificate = message.certificate_phase == 0 and _has_certificate(message)
-    else:
-        has_stray_certificate = any(certificate_fields)
-    if has_stray_block_fields or has_stray_certificate:
-        raise Refused(
-            RejectReason.BAD_PROOF,
-            "invalid equivocation evidence: a signed statement sets a field that does not "
-            "apply to its type of consensus message",
-        )
+    has_block_fields = height != 0 or message.parent_link != _ZERO_HASH
+    if has_block_fields and kind not in _BLOCK_KINDS:
+        return True
+    if kind == Kind.VIEW_CHANGE:
+        return message.certificate_phase == 0 and _has_certificate(message)
+    return any(certificate_fields)
 
 
 def _has_certificate(message: SignedMessage) -> bool:

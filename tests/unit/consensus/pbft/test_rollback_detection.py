@@ -22,7 +22,11 @@ from tallystick.consensus.accountability.rollback_detection import (
 )
 from tallystick.consensus.pbft.messages import MESSAGE, NewView, Proposal, ViewChange, Vote
 from tallystick.consensus.stall_status import Phase
-from tallystick.network.proofs.equivocation import Kind, build_block_statement
+from tallystick.network.proofs.equivocation import (
+    Kind,
+    build_block_statement,
+    build_view_change_statement,
+)
 from tallystick.network.wire.errors import InvariantError, Refused
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.vote_signing import Phase as VotePhase
@@ -374,6 +378,23 @@ def test_forged_statement_penalizes_sender_without_halting() -> None:
     cluster.handle_event(1, message_event(0, make_reply(cluster, 1)))
     cluster.handle_event(1, message_event(3, make_reply(cluster, 1)))
     assert cluster.engine(1).status().waiting.phase is not Phase.ROLLBACK_CHECK
+
+
+def test_own_view_change_with_added_height_does_not_halt_node() -> None:
+    """A view change's signature covers no height, and the guard has no record at any other."""
+    cluster = PbftCluster()
+    cluster.handle_event(0, engine_api.HandOver())
+    change = cluster.queued_messages(ViewChange, 0)[0]
+    cluster.answer_queries_immediately = False
+    roll_back_disk(cluster, 0, copy_disk(cluster, 0))
+    signed = build_view_change_statement(0, 0, 0, bytes(32), change.signature)
+    genuine = Statement(Kind.VIEW_CHANGE, change.view, Height(0), signed)
+    altered = Statement(Kind.VIEW_CHANGE, change.view, Height(99), signed)
+    cluster.handle_event(0, message_event(2, make_reply(cluster, 0, altered)))
+    assert cluster.validators[NodeId(0)].alerts == []
+    assert cluster.validators[NodeId(0)].traces[-1] == "forged-statement"
+    cluster.handle_event(0, message_event(1, make_reply(cluster, 0, genuine)))
+    assert cluster.engine(0).status().waiting.needed == 1
 
 
 def test_statement_known_to_guard_is_accepted() -> None:
