@@ -74,6 +74,8 @@ class BlockValidated(Struct, frozen=True):
     verdict: ValidationResult
     own_link: Link | None = None
     """The block hash that our own execution produced, if any."""
+    complete_block: "Block | None" = None
+    """With `AGREE`, the copy that must replace the engine's, if that one was incomplete."""
 
 
 class CaughtUp(Struct, frozen=True):
@@ -144,7 +146,10 @@ Event: TypeAlias = (
 
 
 class Block(Struct, frozen=True):
-    """An encoded block, together with the fields that an engine needs."""
+    """An encoded block, together with the fields that an engine needs.
+
+    Until it is validated, `data` may be an incomplete copy of the block with this hash.
+    """
 
     height: Height
     link: Link

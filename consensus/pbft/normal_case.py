@@ -197,7 +197,8 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
     state.proposals[block.height] = block.link
     state.proposal_signatures[block.height] = proposal.signature
     signed_votes.record_proposal(state, sender, proposal, block)
-    state.blocks.setdefault(block.link, block)
+    if state.blocks.setdefault(block.link, block).data != block.data:
+        state.effects.append(CacheBlock(block))  # the replica keeps the more complete copy
     return None
 
 
@@ -276,7 +277,8 @@ def on_validated(state: PbftState, event: BlockValidated) -> None:
     if block is None:
         return
     if event.verdict is ValidationResult.AGREE:
-        _vote_prepare(state, block)
+        state.blocks[block.link] = event.complete_block or block
+        _vote_prepare(state, state.blocks[block.link])
         return
     state.refused_blocks.add(block.link)
     state.trace("refused", height=block.height, link=block.link, verdict=event.verdict.value)
@@ -472,11 +474,12 @@ def on_disagree(state: PbftState, sender: NodeId, disagreement: Disagree) -> Non
     )
     if not state.crypto.verify(setup.vote_keys[sender], message, disagreement.signature):
         return state.trace("forged-disagreement", sender=sender)
-    is_full = len(state.disagreements) >= HEIGHTS_AHEAD_MAX
-    if is_full and disagreement.proposed not in state.disagreements:
+    position = disagreement.height, disagreement.proposed
+    disputed_blocks = state.disagreements.setdefault(sender, set())
+    if position in disputed_blocks or len(disputed_blocks) >= HEIGHTS_AHEAD_MAX:
         return None
-    dissenters = state.disagreements.setdefault(disagreement.proposed, set())
-    dissenters.add(sender)
+    disputed_blocks.add(position)
+    dissenters = [member for member, blocks in state.disagreements.items() if position in blocks]
     if len(dissenters) == state.max_faulty + 1:
         tip = state.tip
         should_halt = tip is not None and tip.link == disagreement.proposed and not tip.commits

@@ -158,8 +158,10 @@ class PbftState:
     """Each validator's highest view change. While the view is active, only those for later views
     are kept.
     """
-    disagreements: dict[Link, set[NodeId]] = field(default_factory=dict)
-    """For each proposed block, the validators whose execution produced a different block hash."""
+    disagreements: dict[NodeId, set[tuple[Height, Link]]] = field(default_factory=dict)
+    """For each validator, the proposals for which its execution produced a different block hash.
+    The limit is per validator, so that one cannot crowd out the reports of others.
+    """
     buffered_proposals: dict[View, list[Proposal]] = field(default_factory=dict)
     """Buffered proposals for views that we have not entered yet."""
     last_retransmit_ms: dict[NodeId, int] = field(default_factory=dict)

@@ -313,7 +313,7 @@ def on_validated(state: RaftState, event: BlockValidated) -> None:
         in_log = state.log.block_hash_at(entry.block.height) == event.link
         _decline_entry(state, entry, event, in_log)
     elif is_queued:
-        _append_entry(state, entry)
+        _append_entry(state, Entry(entry.term, event.complete_block or entry.block, entry.carried))
     else:
         state.executed_blocks.add(event.link)
 

@@ -26,7 +26,12 @@ from tallystick.consensus.accountability.rollback_detection import describe_miss
 from tallystick.network.wire.errors import InvariantError, OperationalError, Refused
 from tallystick.network.wire.ids import Link, NodeId
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_data import BLOCK_DATA, decode_block, encode_block
+from tallystick.node.core.ledger.block_data import (
+    BLOCK_DATA,
+    decode_block,
+    encode_block,
+    has_matching_ids,
+)
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ports import GuardRecord, Pairs, VerifyVote, VoteSigner
 from tallystick.node.core.proposals.validation import ProposalValidator
@@ -72,6 +77,9 @@ def load_engine_state(
     """Load the consensus engine's saved state from the database, and give its non-final blocks to
     the proposal validator.
 
+    Releases up to 0.3.0 could store a block with a false list of transaction ids. Such a block is
+    left out, so that it is fetched again and its row is overwritten.
+
     Raises `OperationalError` if the database is inconsistent with what this key has signed.
     """
     store = ledger.store
@@ -97,7 +105,8 @@ def load_engine_state(
                 f"cannot decode pending block {block_hash.hex()}, which this node saved in order "
                 f"to vote on it: {error}"
             ) from None
-        if data.header.height > ledger.height and data.header.epoch == ledger.members.epoch:
+        is_open = data.header.height > ledger.height and data.header.epoch == ledger.members.epoch
+        if is_open and has_matching_ids(data):
             validator.cache(block_hash, data, needed=True)
             blocks.append(encode_block(data))
     return engine_api.RestoredState(

@@ -81,17 +81,17 @@ def _describe_validation_stall(
         request_note = (
             f"; last requested from member {last_peer}, and the next member will be tried"
         )
-    if validator.missing_blocks:
-        description = f"the contents of {len(validator.missing_blocks)} blocks{request_note}"
-        return replace(
-            status, phase=Phase.BLOCKS, awaited=awaited, needed=len(awaited), unblocks=description
-        )
     if validator.missing_bodies:
         description = (
             f"{len(validator.missing_bodies)} transactions of the proposed block{request_note}"
         )
         return replace(
             status, phase=Phase.BODIES, awaited=awaited, needed=len(awaited), unblocks=description
+        )
+    if validator.missing_blocks:
+        description = f"the contents of {len(validator.missing_blocks)} blocks{request_note}"
+        return replace(
+            status, phase=Phase.BLOCKS, awaited=awaited, needed=len(awaited), unblocks=description
         )
     wake_ms = validator.wake_ms
     if wake_ms is not None:

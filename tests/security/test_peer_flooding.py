@@ -22,7 +22,7 @@ from tallystick.node.core.messages import (
     Forward,
 )
 from tallystick.node.core.observer_replica import ObserverReplica
-from tallystick.node.core.proposals.validation import UNCOMMITTED_MAX, UNSOLICITED_BLOCKS_MAX
+from tallystick.node.core.proposals.validation import UNSOLICITED_BLOCKS_MAX
 from tallystick.node.core.sync.block_server import serve_block_range
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import ReplicaNetwork
@@ -175,10 +175,10 @@ def test_former_leader_cannot_evict_needed_blocks(lab: ReplicaNetwork) -> None:
     lab.advance_time(10_000)
     core = lab.get_replica(1)
     assert core.status().view > 0
-    for proposal in make_old_view_proposals(lab, UNCOMMITTED_MAX + 10):
+    for proposal in make_old_view_proposals(lab, UNSOLICITED_BLOCKS_MAX + 10):
         lab.deliver_consensus(0, 1, proposal)
     assert len(core.proposal_validator.uncommitted) == UNSOLICITED_BLOCKS_MAX
-    data = BLOCK_DATA.decode(make_old_view_proposals(lab, UNCOMMITTED_MAX + 11)[-1].block)
+    data = BLOCK_DATA.decode(make_old_view_proposals(lab, UNSOLICITED_BLOCKS_MAX + 11)[-1].block)
     link = encode_block(data).link
     core.proposal_validator.cache(link, data, needed=False)
     assert link not in core.proposal_validator.uncommitted

@@ -3,6 +3,12 @@ transactions.
 
 The result is part of the proposal, so the block hash can be computed from these bytes alone. Each
 validator verifies the result by executing the block.
+
+The block hash covers the ids only through `Header.tx_root`, and the header has no count. A list in
+which an inner node of the Merkle tree replaces the ids below it has the same root. Such an
+*abridged* list is always shorter than the complete one, and contains a hash that is no
+transaction's id. A list is therefore known to be complete only once its transactions have been
+found. Until then, a longer list that matches the root replaces a shorter one.
 """
 
 from struct import iter_unpack
@@ -11,6 +17,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from tallystick.consensus.engine_api import Block
+from tallystick.network.proofs.merkle import EMPTY_ROOT, merkle_root
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import NO_CHANGE, Header, Result, compute_link
 from tallystick.network.wire.codec import Codec
@@ -45,16 +52,23 @@ def encode_block(data: BlockData) -> Block:
 
 
 def decode_block(encoded: bytes) -> Block | None:
-    """Decode a block, or return None if the bytes are invalid. The block hash is always computed
-    from the bytes and never taken from the sender.
+    """Decode a block, or return None if the bytes are invalid or the ids do not match the header.
+    The block hash is always computed from the bytes and never taken from the sender.
     """
     try:
         data = BLOCK_DATA.decode(encoded)
     except Refused:
         return None
-    if len(data.ids) % 32:
-        return None
-    return _build_block(data, encoded)
+    return _build_block(data, encoded) if has_matching_ids(data) else None
+
+
+def has_matching_ids(data: BlockData) -> bool:
+    """Return whether the block's ids have the Merkle root in its header. A matching list may still
+    be abridged.
+    """
+    if len(data.ids) % 32 or data.ids == EMPTY_ROOT:  # that one would pass for an empty block's
+        return False
+    return merkle_root(data.body_ids()) == data.header.tx_root
 
 
 def get_block_content(block: Block) -> BlockData:

@@ -82,6 +82,16 @@ class Layer:
         return BlockData(self.header, self.result, b"".join([body.body_id for body in self.bodies]))
 
 
+def measure_uncertified_bytes(layer: Layer | None) -> int:
+    """Return the stored size of a non-final block and its non-final ancestors, or 0 for None."""
+    size = 0
+    while layer is not None:
+        size += sum([len(body.raw) for body in layer.bodies])
+        size += sum(map(len, (*layer.changes.outcomes, *layer.changes.findings)))
+        layer = layer.parent
+    return size
+
+
 class LayeredState:
     """A read-only view of the ledger state that includes the changes of non-final blocks. Lookups
     check those blocks first, newest to oldest, and then the finalized state.

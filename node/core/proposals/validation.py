@@ -2,7 +2,11 @@
 
 The result is `AGREE`, `REFUSE` (the block is invalid) or `DISAGREE` (the block is valid, but our
 execution gives a different block hash). Validation is deferred while transactions or an ancestor
-are missing, or while the block's timestamp is ahead of our clock.
+are missing, while the block's timestamp is ahead of our clock, or while its non-final ancestors are
+too large.
+
+Transactions may also be missing because the block's list of ids is abridged
+(`node.core.ledger.block_data`), so the block is requested again while they are.
 
 A block is valid regardless of the current keys, accounts and balances. Transactions that fail on
 those are rejected within the block, so an honest leader is not refused for them. Chain rules and
@@ -21,9 +25,14 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.block_time import WallClockTracker, is_timestamp_too_old
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.events import CheckedBody
-from tallystick.node.core.ledger.block_data import BlockData, decode_block, get_block_content
+from tallystick.node.core.ledger.block_data import (
+    BlockData,
+    decode_block,
+    encode_block,
+    get_block_content,
+)
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.speculative_state import Layer
+from tallystick.node.core.ledger.speculative_state import Layer, measure_uncertified_bytes
 from tallystick.node.core.mempool.pool import Mempool
 
 REQUEST_DELAY_MS = 30
@@ -32,22 +41,27 @@ REQUEST_DELAY_MS = 30
 REQUEST_RETRY_MS = 150
 """How long to wait for a response before asking the next validator."""
 
-UNCOMMITTED_MAX = 256
-"""Maximum number of non-final blocks to keep."""
+UNSOLICITED_BLOCKS_MAX = 128
+"""The number of cached blocks from which we stop caching those that we neither validate nor have
+requested. The engine limits the others by height, and they are always kept.
+"""
 
-UNSOLICITED_BLOCKS_MAX = UNCOMMITTED_MAX // 2
-"""The part of `UNCOMMITTED_MAX` available to blocks that we neither voted for nor requested, so
-that a malicious validator cannot fill all of it.
+UNCERTIFIED_BYTES_MAX = bounds.FRAME_BYTES_MAX // 2
+"""The stored size of a block's non-final ancestors above which we wait before we vote for it.
+
+Blocks that become final under one certificate can be fetched only together, in one frame. A
+malicious leader could otherwise build a range that no lagging validator can ever fetch.
 """
 
 
 @dataclass(slots=True)
 class _DeferredValidation:
     request: ValidateBlock
-    data: BlockData
-    ids: list[BodyId]
     first_seen_ms: int
     wake_ms: int | None = None
+    """When the block's timestamp becomes acceptable, if it is waiting for that."""
+    retry_ms: int | None = None
+    """When to look again, if the block is waiting for its ancestors to become final."""
 
 
 @dataclass(slots=True)
@@ -64,6 +78,7 @@ class ProposalValidator:
     missing_bodies: dict[BodyId, int] = field(default_factory=dict)
     """The time at which to request each missing transaction next."""
     missing_blocks: dict[Link, int] = field(default_factory=dict)
+    """The time at which to request each block next that is missing or may be abridged."""
     _deferred: dict[Link, _DeferredValidation] = field(default_factory=dict)
     _missing_by_block: dict[Link, set[BodyId]] = field(default_factory=dict)
     """The missing transactions of each block. A block is not examined again until all of them have
@@ -71,7 +86,8 @@ class ProposalValidator:
     """
     _next_request_ms: int = 0
     """The earliest time at which a transaction request is due."""
-    _request_count: int = 0
+    _transaction_request_count: int = 0
+    _block_request_count: int = 0
 
     def validate(self, request: ValidateBlock, now_ms: int, step: Step) -> BlockValidated | None:
         """Validate a proposed block and return the result. Return None if something is missing, in
@@ -79,14 +95,10 @@ class ProposalValidator:
         """
         block_hash = request.block.link
         if block_hash in self.ledger.layers:
-            return BlockValidated(request.view, block_hash, ValidationResult.AGREE, block_hash)
-        deferred = self._deferred.get(block_hash)
-        if deferred is None:
-            data = get_block_content(request.block)
-            deferred = _DeferredValidation(request, data, data.body_ids(), now_ms)
-            self._deferred[block_hash] = deferred
+            return self._build_agreement(request)
+        deferred = self._deferred.setdefault(block_hash, _DeferredValidation(request, now_ms))
         deferred.request = request
-        self.cache(block_hash, deferred.data, needed=True)
+        self.cache(block_hash, get_block_content(request.block), needed=True)
         return self._try_validate(block_hash, now_ms, step)
 
     def retry_deferred(self, now_ms: int, step: Step) -> list[BlockValidated]:
@@ -105,20 +117,29 @@ class ProposalValidator:
         return bool(self.missing_bodies or self.missing_blocks)
 
     def cache(self, block_hash: Link, data: BlockData, *, needed: bool) -> None:
-        """Cache a proposed block that is not final yet, unless the cache is full.
+        """Cache a proposed, non-final block. Of two copies, the one with more ids is kept.
 
-        `needed` is True if we vote for the block, validate it or requested it. Other blocks may use
-        only part of the cache.
+        `needed` is True if we vote for the block, validate it or requested it. Other blocks are
+        dropped if the cache is full.
         """
-        if len(self.uncommitted) < (UNCOMMITTED_MAX if needed else UNSOLICITED_BLOCKS_MAX):
+        cached = self.uncommitted.get(block_hash)
+        if cached is None:
+            if needed or len(self.uncommitted) < UNSOLICITED_BLOCKS_MAX:
+                self.uncommitted[block_hash] = data
+        elif len(data.ids) > len(cached.ids):
             self.uncommitted[block_hash] = data
+            if self._missing_by_block.get(block_hash):
+                self._missing_by_block.clear()  # the next attempt finds what is really missing
+                self.missing_bodies.clear()
 
     def on_block_response(self, encoded: bytes) -> bool:
         """Cache a block that a peer sent. Return False if we did not request it."""
         block = decode_block(encoded)
-        if block is None or self.missing_blocks.pop(block.link, None) is None:
+        if block is None or block.link not in self.missing_blocks:
             return False
         self.cache(block.link, get_block_content(block), needed=True)
+        if not self._missing_by_block.get(block.link):
+            del self.missing_blocks[block.link]
         return True
 
     def is_proposed_alone(self, body_id: BodyId) -> bool:
@@ -151,10 +172,12 @@ class ProposalValidator:
         stale_hashes = [
             block_hash
             for block_hash, deferred in self._deferred.items()
-            if deferred.data.header.height <= height
+            if deferred.request.block.height <= height
         ]
         for block_hash in stale_hashes:
             del self._deferred[block_hash]
+        for block_hash in self._missing_by_block:
+            self.missing_blocks.pop(block_hash, None)
         self._missing_by_block.clear()
         if not self._deferred and not keep_requests:
             self.missing_bodies.clear()
@@ -164,16 +187,28 @@ class ProposalValidator:
 
     def _try_validate(self, block_hash: Link, now_ms: int, step: Step) -> BlockValidated | None:
         deferred = self._deferred[block_hash]
-        deferred.wake_ms = None
-        if block_hash in self.ledger.layers:
-            validation_result, computed_hash = ValidationResult.AGREE, block_hash
-        else:
+        deferred.wake_ms = deferred.retry_ms = None
+        if block_hash not in self.ledger.layers:
             result = self._compute_validation_result(block_hash, deferred, now_ms, step)
             if result is None:
                 return None
-            validation_result, computed_hash = result
+            if result[0] is not ValidationResult.AGREE:
+                del self._deferred[block_hash]
+                return BlockValidated(deferred.request.view, block_hash, *result)
         del self._deferred[block_hash]
-        return BlockValidated(deferred.request.view, block_hash, validation_result, computed_hash)
+        return self._build_agreement(deferred.request)
+
+    def _build_agreement(self, request: ValidateBlock) -> BlockValidated:
+        """Return the result for a block that has been executed. If the engine's copy is abridged,
+        the result carries the complete one.
+        """
+        block_hash = request.block.link
+        layer = self.ledger.layers[block_hash]
+        is_complete = len(get_block_content(request.block).ids) == 32 * len(layer.bodies)
+        complete_block = None if is_complete else encode_block(layer.to_block_data())
+        return BlockValidated(
+            request.view, block_hash, ValidationResult.AGREE, block_hash, complete_block
+        )
 
     def _compute_validation_result(
         self, block_hash: Link, deferred: _DeferredValidation, now_ms: int, step: Step
@@ -182,19 +217,16 @@ class ProposalValidator:
         if self._missing_by_block.get(block_hash):
             return None
         ledger = self.ledger
-        data = deferred.data
-        header = data.header
+        data = self.uncommitted[block_hash]
+        header, ids = data.header, data.body_ids()
         parent = Link(header.parent_link)
-        if not self._is_well_formed(header) or len(set(deferred.ids)) != len(deferred.ids):
+        if not self._is_well_formed(header) or len(set(ids)) != len(ids):
             return ValidationResult.REFUSE, block_hash
         if not self.execute_with_ancestors(parent, now_ms, step):
             return None
         parent_height, parent_time_ms = ledger.height_and_time(parent)
-        if header.epoch != ledger.next_block_epoch(parent):
-            return (
-                ValidationResult.REFUSE,
-                block_hash,
-            )  # its parent closes an epoch and is not final yet
+        if header.epoch != ledger.next_block_epoch(parent):  # a non-final parent closes the epoch
+            return ValidationResult.REFUSE, block_hash
         if header.height != parent_height + 1 or header.time_ms < parent_time_ms:
             return ValidationResult.REFUSE, block_hash
         if deferred.request.fresh:
@@ -209,7 +241,11 @@ class ProposalValidator:
             first_seen_ms = self.clock.to_wall_ms(deferred.first_seen_ms)
             if is_timestamp_too_old(header.time_ms, first_seen_ms, view_age, parameters):
                 return ValidationResult.REFUSE, block_hash
-        bodies = self._collect_block_transactions(block_hash, deferred.ids, now_ms)
+            # An empty block never waits, because Raft finalizes earlier terms' blocks through one.
+            if ids and measure_uncertified_bytes(ledger.layers.get(parent)) > UNCERTIFIED_BYTES_MAX:
+                deferred.retry_ms = now_ms + REQUEST_DELAY_MS
+                return None
+        bodies = self._collect_block_transactions(block_hash, ids, now_ms)
         if bodies is None:
             return None
         error = ledger.block_fault(parent, header.time_ms, bodies)
@@ -224,7 +260,7 @@ class ProposalValidator:
             step.trace("invalid-block", height=header.height, reason=reason.code)
             return ValidationResult.REFUSE, block_hash
         if layer.link == block_hash:
-            self.pool.mark_proposed(deferred.ids)
+            self.pool.mark_proposed(ids)
             return ValidationResult.AGREE, block_hash
         if layer.header != header:
             return ValidationResult.REFUSE, block_hash
@@ -271,6 +307,7 @@ class ProposalValidator:
             self._next_request_ms = request_ms
         for body_id in missing_ids:
             self.missing_bodies.setdefault(body_id, request_ms)
+        self.missing_blocks.setdefault(block_hash, request_ms + REQUEST_RETRY_MS)
         return None
 
     def execute_with_ancestors(self, block_hash: Link, now_ms: int, step: Step) -> bool:
@@ -295,27 +332,34 @@ class ProposalValidator:
 
     # -- Requests for missing data -----------------------------------------------------------------
 
-    def next_request(
+    def next_transaction_request(
         self, now_ms: int, peers: list[NodeId], is_in_transit: Callable[[BodyId], bool]
-    ) -> tuple[NodeId, tuple[BodyId, ...], tuple[Link, ...]] | None:
-        """Return the next validator to ask and the transactions and blocks to request from it, or
-        None if no request is due.
+    ) -> tuple[NodeId, tuple[BodyId, ...]] | None:
+        """Return the next validator to ask and the transactions to request from it, or None if no
+        request is due.
         """
-        if not peers or not self.has_missing_data:
+        if not peers or not self.missing_bodies or now_ms < self._next_request_ms:
             return None
-        ids: list[BodyId] = []
-        if now_ms >= self._next_request_ms:
-            ids = self._select_transactions_to_request(now_ms, is_in_transit)
-        block_hashes = [
-            block_hash for block_hash, due_ms in self.missing_blocks.items() if due_ms <= now_ms
-        ]
-        if not ids and not block_hashes:
+        ids = self._select_transactions_to_request(now_ms, is_in_transit)
+        if not ids:
             return None
-        for block_hash in block_hashes:
-            self.missing_blocks[block_hash] = now_ms + REQUEST_RETRY_MS
-        self._request_count += 1
-        peer = peers[self._request_count % len(peers)]  # round-robin
-        return peer, tuple(ids), tuple(block_hashes)
+        self._transaction_request_count += 1
+        return peers[self._transaction_request_count % len(peers)], tuple(ids)
+
+    def next_block_request(
+        self, now_ms: int, peers: list[NodeId]
+    ) -> tuple[NodeId, tuple[Link, ...]] | None:
+        """Return the next validator to ask and the blocks to request from it, or None if no request
+        is due.
+
+        All missing blocks are requested together, and in their own rotation. If requests with
+        separate timers shared one, each could keep reaching the same few validators.
+        """
+        if not peers or now_ms < min(self.missing_blocks.values(), default=now_ms + 1):
+            return None
+        self.missing_blocks = dict.fromkeys(self.missing_blocks, now_ms + REQUEST_RETRY_MS)
+        self._block_request_count += 1
+        return peers[self._block_request_count % len(peers)], tuple(self.missing_blocks)
 
     def _select_transactions_to_request(
         self, now_ms: int, is_in_transit: Callable[[BodyId], bool]
@@ -336,8 +380,11 @@ class ProposalValidator:
         return ids
 
     def last_requested_peer(self, peers: list[NodeId]) -> NodeId | None:
-        """Return the validator that received our last request, or None."""
-        return peers[self._request_count % len(peers)] if self._request_count and peers else None
+        """Return the validator that we last asked for what is missing, or None."""
+        count = (
+            self._transaction_request_count if self.missing_bodies else self._block_request_count
+        )
+        return peers[count % len(peers)] if count and peers else None
 
     @property
     def wake_ms(self) -> int | None:
@@ -354,15 +401,20 @@ class ProposalValidator:
         if self.missing_bodies:
             for body_id in ids:
                 self.missing_bodies.pop(body_id, None)
-            for missing in self._missing_by_block.values():
+            for block_hash, missing in self._missing_by_block.items():
                 missing.difference_update(ids)
+                if not missing:
+                    self.missing_blocks.pop(block_hash, None)
 
     @property
     def deadline_ms(self) -> int | None:
         if not (self._deferred or self.has_missing_data):
             return None  # the common case, checked after every event
         deadlines = [
-            deferred.wake_ms for deferred in self._deferred.values() if deferred.wake_ms is not None
+            deadline_ms
+            for deferred in self._deferred.values()
+            for deadline_ms in (deferred.wake_ms, deferred.retry_ms)
+            if deadline_ms is not None
         ]
         if self.missing_bodies:
             deadlines.append(self._next_request_ms)

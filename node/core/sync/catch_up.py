@@ -2,7 +2,8 @@
 
 A range of blocks is executed only if it forms an unbroken hash chain that ends in a certified
 block. The catch-up target always comes from a certificate and never from a peer's claim, and every
-transaction is verified and executed again. If a response is unusable, the next peer is asked.
+transaction is verified and executed again. Peers are asked in turn. One keeps its turn only while
+it sends full ranges promptly, so a malicious peer cannot hold this node back by serving it slowly.
 """
 
 from dataclasses import dataclass, field
@@ -26,6 +27,9 @@ from tallystick.node.core.ports import VerifyVote
 
 CATCH_UP_TIMEOUT_MS = 1_000
 """How long to wait for a response before asking the next validator."""
+
+PROMPT_RESPONSE_MS = 250
+"""A peer keeps its turn if its range was received and executed within this time."""
 
 RANGE_BYTES_MAX = bounds.FRAME_BYTES_MAX - 64 * 1024
 """Maximum size of a block range that is accepted or sent. Blocks stored under one certificate must
@@ -58,7 +62,9 @@ class CatchUp:
     pending_range: FetchedRange | None = None
     _requested_ms: int | None = None
     _request_from_ms: int = 0
-    _peer_index: int = field(default=0)
+    _turn: int = -1
+    """The id of the peer whose turn it was last."""
+    _keeps_turn_until_ms: int | None = None
     _poll_ms: int | None = None
     """When to poll for blocks even though no certificate shows that any are missing. None if no
     poll is scheduled.
@@ -67,6 +73,8 @@ class CatchUp:
     """True if the last request was a poll, with no certificate showing missing blocks."""
     _hinted_ms: int | None = None
     _hinted_by: NodeId | None = None
+    _followed_hint: bool = False
+    """True if the last request followed a hint and has produced no blocks."""
     pruned_responses: int = 0
     """Number of consecutive responses saying that the peer has pruned the next block."""
     awaited_peers: set[NodeId] = field(default_factory=set)
@@ -119,19 +127,29 @@ class CatchUp:
             return None
         if self._requested_ms is not None and now_ms < self._requested_ms + CATCH_UP_TIMEOUT_MS:
             return None
-        if self._requested_ms is not None:
-            self._peer_index += 1  # the previous peer did not respond
         self._requested_ms = now_ms
         self._polled = not self.is_behind
-        hinted_peer = self._hinted_by
-        self._hinted_by = None
         self._poll_ms = None
-        if hinted_peer is not None and hinted_peer in peers and not self.is_behind:
-            peer = hinted_peer
-        else:
-            peer = peers[self._peer_index % len(peers)]
+        peer = self._select_peer(now_ms, peers)
         self.awaited_peers.add(peer)
         return peer, BlocksRequest(self.ledger.height + 1)
+
+    def _select_peer(self, now_ms: int, peers: list[NodeId]) -> NodeId:
+        """Return the peer to ask: the sender of a hint, or the one whose turn it is.
+
+        After a hint that led nowhere, the next request goes by turn. Otherwise a peer that hints
+        constantly would attract every request.
+        """
+        hinted_peer, self._hinted_by = self._hinted_by, None
+        until_ms, self._keeps_turn_until_ms = self._keeps_turn_until_ms, None
+        if hinted_peer in peers and not self.is_behind and not self._followed_hint:
+            self._followed_hint = True
+            return hinted_peer
+        self._followed_hint = False
+        keeps_turn = until_ms is not None and now_ms < until_ms
+        first_id = self._turn if keeps_turn else self._turn + 1
+        self._turn = peer = next((peer for peer in peers if peer >= first_id), peers[0])
+        return peer
 
     def take_pending_request(self, peer: NodeId) -> bool:
         """Return whether we are expecting blocks from this peer, and mark our request to it as
@@ -169,7 +187,7 @@ class CatchUp:
         """Check a block response and return the transactions to verify next. Return None if the
         response is unusable, so that the next validator is asked.
         """
-        self._requested_ms = None
+        requested_ms, self._requested_ms = self._requested_ms, None
         if self.pending_range is not None:
             return None
         if isinstance(response, BelowSnapshot):
@@ -178,9 +196,10 @@ class CatchUp:
             self.pruned_responses = 0
         block_range = self._extract_valid_range(response) if isinstance(response, Blocks) else None
         if block_range is None:
-            self._peer_index += 1
             return None
-        self.pending_range = block_range
+        self.pending_range, self._followed_hint = block_range, False
+        if requested_ms is not None and _is_full_range(block_range.blocks):
+            self._keeps_turn_until_ms = requested_ms + PROMPT_RESPONSE_MS
         return tuple([raw for block in block_range.blocks for raw in block.bodies])
 
     def _extract_valid_range(self, response: Blocks) -> FetchedRange | None:
@@ -282,6 +301,14 @@ class CatchUp:
                 certified_state=block.result.state_root,
             )
         return ledger.apply(certified_hash, certificate)
+
+
+def _is_full_range(blocks: tuple[FinalBlock, ...]) -> bool:
+    """Return whether a range is about as long as a response can be. The sender's size limit also
+    counts outcomes, which are not sent.
+    """
+    size = sum(map(estimate_block_size, blocks))
+    return len(blocks) >= bounds.CATCH_UP_BLOCKS_MAX or size >= bounds.CATCH_UP_BYTES // 4
 
 
 def _check_upgrade_supported(upgrade: RaiseLevel) -> None:

@@ -34,11 +34,13 @@ def request_missing_data(
     Final blocks carry their own proof, so they may also be requested from validators of other
     epochs.
     """
-    data_request = proposal_validator.next_request(now_ms, peers.members, is_in_flight)
-    if data_request is not None:
-        peer, ids, block_hashes = data_request
-        if ids:
-            step.send(Channel.BODIES, BODY_MESSAGE.encode(BodiesRequest(ids)), peer)
+    body_request = proposal_validator.next_transaction_request(now_ms, peers.members, is_in_flight)
+    if body_request is not None:
+        peer, ids = body_request
+        step.send(Channel.BODIES, BODY_MESSAGE.encode(BodiesRequest(ids)), peer)
+    block_request = proposal_validator.next_block_request(now_ms, peers.members)
+    if block_request is not None:
+        peer, block_hashes = block_request
         for block_hash in block_hashes:
             step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(BlockDataRequest(block_hash)), peer)
     if catch_up.needs_request:

@@ -67,15 +67,18 @@ def test_missing_bodies_are_requested_only_when_due(harness: ValidatorHarness) -
     harness.look_up_bodies(1_000)
     validator, peers, due_ms = harness.validator, harness.peers, 1_000 + REQUEST_DELAY_MS
     assert validator.deadline_ms == due_ms
-    assert validator.next_request(due_ms - 1, peers, lambda body_id: False) is None
-    request = validator.next_request(due_ms, peers, lambda body_id: body_id == IDS[0])
+    assert validator.next_transaction_request(due_ms - 1, peers, lambda body_id: False) is None
+    request = validator.next_transaction_request(due_ms, peers, lambda body_id: body_id == IDS[0])
     assert request is not None
     assert request[1] == tuple(IDS[1:])
     assert (
         validator.deadline_ms == due_ms + REQUEST_DELAY_MS
     )  # the deadline of the transaction in flight
     validator.on_transactions_arrived(IDS[:1])
-    assert validator.next_request(due_ms + REQUEST_DELAY_MS, peers, lambda body_id: False) is None
+    assert (
+        validator.next_transaction_request(due_ms + REQUEST_DELAY_MS, peers, lambda body_id: False)
+        is None
+    )
     assert validator.deadline_ms == due_ms + REQUEST_RETRY_MS
     validator.on_transactions_arrived(IDS)
     assert validator.deadline_ms is None

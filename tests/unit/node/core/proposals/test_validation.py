@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from tallystick.consensus.engine_api import ValidateBlock
 from tallystick.consensus.pbft.messages import Disagree, Proposal, Vote
+from tallystick.network.proofs.merkle import merkle_root
 from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.ids import BodyId, Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.transactions.codec import body_id
@@ -122,6 +123,11 @@ def change_result(**changes: object) -> Change:
     return lambda data: replace(data, result=replace(data.result, **changes))
 
 
+def replace_ids(data: BlockData, ids: list[BodyId]) -> BlockData:
+    """Return the block with other transactions, and a header that matches them."""
+    return replace(change_header(tx_root=merkle_root(ids))(data), ids=b"".join(ids))
+
+
 REFUSED: dict[str, Change] = {
     "another version": change_header(version=2),
     "another chain": change_header(chain=5),
@@ -129,8 +135,7 @@ REFUSED: dict[str, Change] = {
     "another epoch": change_header(epoch=1),
     "a proposer that is no member": change_header(proposer=9),
     "another history": change_header(history_root=b"\x66" * 32),
-    "a root over other transactions": change_header(tx_root=b"\x66" * 32),
-    "one transaction cited twice": lambda data: replace(data, ids=2 * data.ids),
+    "one transaction cited twice": lambda data: replace_ids(data, 2 * data.body_ids()),
 }
 
 
@@ -191,7 +196,7 @@ def test_block_over_execution_cost_budget_is_refused() -> None:
         covered = harness.block(*raws)
         assert covered.body_ids() == [body_id(raws[0])]
         harness.hand_over(*raws)
-        harness.propose(replace(covered, ids=covered.ids + body_id(raws[1])))
+        harness.propose(replace_ids(covered, [body_id(raw) for raw in raws]))
     assert (harness.verdicts, harness.prepared_links) == (["refuse"], [])
 
 
