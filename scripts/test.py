@@ -1,45 +1,43 @@
 """Run all checks that a change must pass: lint, formatting, types, import layers and tests.
 
-Tests run in two parallel groups. Tests that use clocks, sockets or processes spend much of their
-time waiting, and run in the foreground, one stage at a time. CPU-bound tests run in the background
-at low priority.
-
-`--services` runs only the tests that need third-party servers (`tests/services`,
-`tests/lifecycle`), and installs those servers. `--all` adds these tests, the slow tests
-(`tests/slow.txt`) and the campaigns to a normal run. Campaigns start only within `--minutes`, and
-the files of skipped campaigns are listed. `--long` also adds the campaigns marked `long`.
+By default, only the quick tests run. `--all` runs every test function, with a share of the rotating
+cases that depends on the commit. `--long` runs every case. Both include the tests that need
+third-party servers, and install those servers. See docs/internals/testing.md.
 """
 
 import argparse
+import json
 import os
 import signal
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import IO, Any
 
-ROOT = Path(__file__).resolve().parent.parent
+import recorded_costs
+from recorded_costs import ROOT
+
 BIN = Path(sys.executable).parent
-WORKERS = "2"
-"""The number of pytest workers. The time budgets assume a machine with two cores."""
-E2E_WORKERS = "3"
-"""End-to-end tests spend part of their time waiting, so two workers would leave the cores idle."""
-CAMPAIGNS_UNTIL = "TALLYSTICK_CAMPAIGNS_UNTIL"
-"""The environment variable that gives `tests/conftest.py` the Unix time after which no campaign may
-start.
+RELEASED = ROOT.parent / "shared/released"
+"""The interfaces and data of earlier releases, with the programs that check a checkout against
+them.
 """
-FAILURE_LOG = "TALLYSTICK_FAILURE_LOG"
-"""The environment variable that gives `tests/conftest.py` a file in which to list failed tests."""
+LOW_PRIORITY = ("nice", "-n", "10")
+NO_TESTS_SELECTED = 5
+"""An exit status of pytest. `-k` can leave a stage without tests."""
 
-CHECKS: tuple[tuple[str, tuple[str, ...]], ...] = (
-    ("style", ("ruff", "check", "--quiet", ".")),
-    ("format", ("ruff", "format", "--check", "--quiet", ".")),
-    ("layers", ("lint-imports",)),
-    ("types", ("mypy",)),
-)
+STATIC_CHECKS = {
+    "style": ("ruff", "check", "--quiet", "."),
+    "format": ("ruff", "format", "--check", "--quiet", "."),
+    "layers": ("lint-imports",),
+    "types": ("mypy",),
+}
 
 CPU_BOUND_TESTS = (
     "tests/spec",
@@ -50,15 +48,13 @@ CPU_BOUND_TESTS = (
     "tests/unit/consensus",
     "tests/unit/node/core",
 )
-"""CPU-bound tests that use no clocks or waits, so their results do not depend on how slowly they
-run.
-"""
-CPU_BOUND_TIMEOUT_S = 1_800
-"""The timeout for one CPU-bound test, which may get only a tenth of a core."""
-E2E_TESTS = "tests/e2e"
-"""Tests with networks of real nodes. Several modules run in parallel."""
+"""Tests that use no clocks or waits. They run at low priority, whenever other tests wait."""
+CPU_BOUND_TIMEOUT = "--timeout=1800"
+"""A CPU-bound test may get only a tenth of a core."""
+E2E_TESTS = ("tests/lifecycle", "tests/e2e")
+"""Tests with networks of real nodes. The tests of a file share a network, and thus a worker."""
 HEAVY_E2E_TESTS = tuple(
-    f"{E2E_TESTS}/test_{name}.py"
+    f"tests/e2e/test_{name}.py"
     for name in (
         "amlsim",
         "kill",
@@ -70,14 +66,10 @@ HEAVY_E2E_TESTS = tuple(
     )
 )
 """End-to-end tests that saturate the machine, and therefore run one at a time."""
-LIFECYCLE = "tests/lifecycle"
-"""Tests that share one network, and therefore run on one worker. With services enabled, they use a
-real Kafka.
-"""
 SERVICES = "tests/services"
-"""Tests that need brokers, databases, identity providers and other servers, which the first run
-installs.
-"""
+"""Tests that need brokers, identity providers and other servers, which the first run installs."""
+APPLICATION_TESTS = ("tests/unit/services", "tests/unit/cli", "tests/unit/wallet")
+"""About half of the quick unit tests."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,43 +77,86 @@ class Stage:
     """One pytest invocation."""
 
     name: str
-    arguments: tuple[str, ...]
+    paths: tuple[str, ...]
+    ignored: tuple[str, ...] = ()
+    options: tuple[str, ...] = ()
+    launcher: tuple[str, ...] = ()
+    """The command that pytest runs under."""
 
-    def build_command(self, more: list[str]) -> list[str]:
-        """Return the pytest command line. The output ends with the slowest tests, so that new slow
-        tests are noticed.
-        """
-        options = ["-q", "-rsfE", "-p", "no:cacheprovider", "--durations=15", "--durations-min=5"]
-        return [sys.executable, "-m", "pytest", *options, *self.arguments, *more]
-
-
-def _ignore_args(*paths: str) -> list[str]:
-    return [f"--ignore={path}" for path in paths]
-
-
-_IN_ORDER = ("-n", WORKERS, "--dist", "load", "--maxschedchunk", "1")
-_BY_MODULE = ("-n", E2E_WORKERS, "--dist", "loadfile", "--no-loadscope-reorder")
-BACKGROUND = Stage("computing", (*CPU_BOUND_TESTS, *_IN_ORDER, f"--timeout={CPU_BOUND_TIMEOUT_S}"))
-PARALLEL = Stage(
-    "parallel",
-    (
-        "tests",
-        *_ignore_args(*CPU_BOUND_TESTS, E2E_TESTS, LIFECYCLE, SERVICES),
-        "-n",
-        WORKERS,
-        "--dist",
-        "worksteal",
-    ),
-)
-SIDE_BY_SIDE = Stage(
-    "end to end, side by side", (LIFECYCLE, E2E_TESTS, *_ignore_args(*HEAVY_E2E_TESTS), *_BY_MODULE)
-)
-WITH_SERVICES = Stage("services", (SERVICES,))
-UNDER_LOAD = Stage("end to end, under load", HEAVY_E2E_TESTS)
-LONG = Stage("end to end, long campaigns", (LIFECYCLE, E2E_TESTS, "-m", "campaign(long=True)"))
+    def build_command(self, pytest_args: Sequence[str]) -> list[str]:
+        """Return the command line. The output ends with the slowest tests."""
+        return [
+            *self.launcher,
+            *(sys.executable, "-m", "pytest", "-q", "-rsfE", "-p", "no:cacheprovider"),
+            *("--durations=15", "--durations-min=5"),
+            *self.paths,
+            *(f"--ignore={path}" for path in self.ignored),
+            *self.options,
+            *pytest_args,
+        ]
 
 
-def _build_parser() -> argparse.ArgumentParser:
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The foreground stages run in order, with live output. The others run alongside them."""
+
+    foreground: tuple[Stage, ...]
+    background: tuple[Stage, ...] = ()
+
+
+def plan_quick_run(with_e2e: bool) -> Plan:
+    """Give each process its own files, because pytest-xdist's workers each import all of them."""
+    others = (*CPU_BOUND_TESTS, *E2E_TESTS, SERVICES, *APPLICATION_TESTS)
+    own_ports = ("env", "TALLYSTICK_FIRST_PORT=11600")
+    return Plan(
+        foreground=(Stage("core", ("tests",), others),),
+        background=(
+            Stage("applications", APPLICATION_TESTS),
+            *[Stage("end to end", E2E_TESTS, launcher=own_ports)] * with_e2e,
+            Stage("computing", CPU_BOUND_TESTS, (), (CPU_BOUND_TIMEOUT,), LOW_PRIORITY),
+        ),
+    )
+
+
+def plan_full_run(with_e2e: bool) -> Plan:
+    """Plan for two cores. End-to-end tests get three workers, because they often wait.
+
+    The server tests come first, because later tests use the programs that they install.
+    """
+    others = (*CPU_BOUND_TESTS, *E2E_TESTS, SERVICES)
+    parallel = Stage("parallel", ("tests",), others, ("-n", "2", "--dist", "worksteal"))
+    by_file = ("-n", "3", "--dist", "loadfile", "--no-loadscope-reorder")
+    stages = (
+        Stage("services", (SERVICES,)),
+        parallel,
+        Stage("end to end, side by side", E2E_TESTS, HEAVY_E2E_TESTS, by_file),
+        Stage("end to end, under load", HEAVY_E2E_TESTS),
+    )
+    in_order = ("-n", "2", "--dist", "load", "--maxschedchunk", "1", CPU_BOUND_TIMEOUT)
+    computing = Stage("computing", CPU_BOUND_TESTS, (), in_order, LOW_PRIORITY)
+    return Plan(stages if with_e2e else (parallel,), (computing,))
+
+
+def plan_run(options: argparse.Namespace) -> Plan:
+    if options.services:
+        return Plan((Stage("services", (SERVICES, "tests/lifecycle")),))
+    return (plan_full_run if options.all or options.long else plan_quick_run)(not options.fast)
+
+
+def build_selection_args(options: argparse.Namespace) -> list[str]:
+    """Return the options for the plugin `tests/selection.py`."""
+    if options.long:
+        args = ["--select=every"]
+    elif options.all or options.services:
+        args = ["--select=ci", f"--rotation={options.rotation}"]
+    else:
+        return ["--select=quick"]
+    if options.minutes is not None:
+        args.append(f"--rotate-until={time.time() + 60 * options.minutes}")
+    return args
+
+
+def build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="./scripts/test",
         description=__doc__,
@@ -130,125 +165,157 @@ def _build_parser() -> argparse.ArgumentParser:
         allow_abbrev=False,
     )
     parser.add_argument("--fast", action="store_true", help="skip the end-to-end tests")
-    scope_group = parser.add_mutually_exclusive_group()
-    scope_group.add_argument(
-        "--all", action="store_true", help="also run the slow tests, real servers and the campaigns"
-    )
-    scope_group.add_argument(
-        "--services", action="store_true", help="run only the tests with real servers"
-    )
-    scope_group.add_argument(
-        "--long", action="store_true", help="like --all, and also run the long campaigns"
+    scope = parser.add_mutually_exclusive_group()
+    scope.add_argument("--all", action="store_true", help="run every test function, as CI does")
+    scope.add_argument("--services", action="store_true", help="run only tests with real servers")
+    scope.add_argument("--long", action="store_true", help="run every case; this takes hours")
+    parser.add_argument(
+        "--rotation",
+        metavar="COMMIT",
+        default=read_commit_hash(),
+        help="select the rotating cases as for this full commit hash (default: that of HEAD)",
     )
     parser.add_argument(
-        "--minutes",
-        type=int,
-        default=35,
-        help="start no campaign after this many minutes (default: 35)",
+        "--minutes", type=int, help="start no optional rotating case after this many minutes"
+    )
+    parser.add_argument(
+        "--compatibility",
+        action="store_true",
+        help="also check that programs and data of earlier releases still work",
+    )
+    parser.add_argument(
+        "--record-costs", action="store_true", help="with --all or --long: update tests/costs.txt"
     )
     return parser
 
 
-def select_stages(options: argparse.Namespace) -> list[Stage]:
-    """Return the foreground stages in the order in which they run.
-
-    The server tests come first, because later tests use the programs that they install. The stages
-    with the most campaigns come last, because they are cut short when time runs out.
-    """
-    if options.fast:
-        return [PARALLEL]
-    service_stages = [WITH_SERVICES] * (options.all or options.long)
-    long_stages = [LONG] * options.long
-    return [*service_stages, PARALLEL, SIDE_BY_SIDE, UNDER_LOAD, *long_stages]
-
-
-def build_marker_args(stage: Stage, options: argparse.Namespace) -> list[str]:
-    """Return the pytest options that select the slow tests and the campaigns for a stage."""
-    if not (options.all or options.long):
-        return ["-m", "not campaign and not slow"]
-    if options.long and stage not in (SIDE_BY_SIDE, UNDER_LOAD):
-        return []
-    return ["-m", "not campaign(long=True)"]
+def read_commit_hash() -> str:
+    """Return the hash of HEAD, or "0" outside a Git checkout."""
+    result = subprocess.run(
+        ["sh", "-c", "git rev-parse HEAD"], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+    return result.stdout.strip() if result.returncode == 0 else "0"
 
 
 def main() -> int:
-    options, extra_args = _build_parser().parse_known_args()
+    parser = build_parser()
+    options, extra_args = parser.parse_known_args()
+    if options.record_costs and not (options.all or options.long):
+        parser.error("--record-costs needs --all or --long, which run every function of a file")
     os.chdir(ROOT)
     # The tests start hundreds of processes. Without cached bytecode, each would recompile every
     # module.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    os.environ[CAMPAIGNS_UNTIL] = str(time.time() + 60 * options.minutes)
     if options.services or options.all or options.long:
         os.environ["TALLYSTICK_SERVICES"] = "yes"
-    if options.services:
-        return 0 if run_in_foreground(WITH_SERVICES, [LIFECYCLE, *extra_args]) else 1
-    start_s = time.monotonic()
-    # Repeat the failures at the end, because a CI system may keep only the last lines.
-    with tempfile.NamedTemporaryFile("r", errors="replace") as failure_log:
-        os.environ[FAILURE_LOG] = failure_log.name
-        results = run_all_checks(options, extra_args)
-        print(failure_log.read(), end="")
-    failed = [name for name, passed in results.items() if not passed]
-    duration = f"{(time.monotonic() - start_s) / 60:.1f} minutes"
-    print(
-        f"FAILED: {'; '.join(failed)} ({duration})" if failed else f"everything passed ({duration})"
-    )
+    repeat_hint = f"to repeat this selection: ./scripts/test --all --rotation {options.rotation}"
+    if options.all:
+        print(repeat_hint, flush=True)
+    start_s, checks = time.monotonic(), list_checks(options)
+    with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(len(checks) + 1) as executor:
+        futures = {name: executor.submit(run_check, name, check) for name, check in checks.items()}
+        pytest_args = [*build_selection_args(options), f"--report-folder={folder}", *extra_args]
+        failed = run_stages(plan_run(options), pytest_args)
+        errors = {name: error for name, future in futures.items() if (error := future.result())}
+        outcomes = read_reports(Path(folder), "outcomes")
+        if options.record_costs:
+            measured = recorded_costs.summarize_measurements(read_reports(Path(folder), "costs"))
+            merged = recorded_costs.merge_costs(recorded_costs.read_costs(), measured)
+            recorded_costs.write_costs(merged)
+    failed += errors
+    if not failed and not any(stage["passed"] + stage["skipped"] for stage in outcomes):
+        failed.append("no test was selected")
+    # Repeat the failures, because a CI system may keep only the last lines.
+    failures = [*errors.values(), *(line for stage in outcomes for line in stage["failures"])]
+    verdict = f"FAILED: {'; '.join(failed)}" if failed else "everything passed"
+    print(*failures, *[repeat_hint] * options.all, sep="\n")
+    print(f"{verdict} ({(time.monotonic() - start_s) / 60:.1f} minutes)")
+    print(format_totals(outcomes, options.compatibility and "compatibility" not in checks))
     return 1 if failed else 0
 
 
-def run_all_checks(options: argparse.Namespace, rest: list[str]) -> dict[str, bool]:
-    """Run the static checks and both groups of tests. Return whether each check and stage
-    passed.
-    """
-    passed: dict[str, bool] = {}
-    command = [
-        "nice",
-        "-n",
-        "10",
-        *BACKGROUND.build_command([*build_marker_args(BACKGROUND, options), *rest]),
+def list_checks(options: argparse.Namespace) -> dict[str, list[list[str]]]:
+    """Return the commands of each check that runs alongside the tests."""
+    checks = {
+        name: [[*LOW_PRIORITY, str(BIN / program), *args]]
+        for name, (program, *args) in STATIC_CHECKS.items()
+        if not options.services
+    }
+    surface, opens = RELEASED / "surface", RELEASED / "opens"
+    if options.compatibility and surface.is_file() and opens.is_file():
+        tables = sorted(RELEASED.glob("*/surface.json"))
+        comparisons = [[str(surface), "--compare", str(table), "."] for table in tables]
+        checks["compatibility"] = [*comparisons, [str(opens), "."]]
+    return checks
+
+
+def run_check(name: str, commands: list[list[str]]) -> str:
+    """Run a check's commands. Return the end of their output if any fails, or else ""."""
+    start_s = time.monotonic()
+    results = [
+        subprocess.run(command, capture_output=True, text=True, check=False) for command in commands
     ]
+    outputs = [result.stdout + result.stderr for result in results if result.returncode != 0]
+    status = f"{'FAILED' if outputs else 'ok'} ({time.monotonic() - start_s:.1f} s)"
+    print(f"\n{name:8} {status}", *outputs, sep="\n", flush=True)
+    return "\n".join([f"{name}:", *"".join(outputs).splitlines()[-10:]]) if outputs else ""
+
+
+def run_stages(plan: Plan, pytest_args: Sequence[str]) -> list[str]:
+    """Run all stages, and return the names of those that failed."""
+    statuses = {}
+    with ExitStack() as stack:
+        background = [
+            (stage, *stack.enter_context(start_in_background(stage.build_command(pytest_args))))
+            for stage in plan.background
+        ]
+        for stage in plan.foreground:
+            print(f"pytest, {stage.name}", flush=True)
+            statuses[stage.name] = subprocess.call(stage.build_command(pytest_args))
+        for stage, process, output in background:
+            print(f"pytest, {stage.name}", flush=True)
+            statuses[stage.name] = process.wait()
+            output.seek(0)
+            print(output.read(), end="")
+    return [name for name, status in statuses.items() if status not in (0, NO_TESTS_SELECTED)]
+
+
+@contextmanager
+def start_in_background(command: list[str]) -> Iterator[tuple[subprocess.Popen[bytes], IO[str]]]:
+    """Yield the process and the file with its output. Interrupt the process if it outlasts the
+    block.
+    """
     with (
-        ThreadPoolExecutor(len(CHECKS)) as executor,
         tempfile.TemporaryFile("w+", errors="replace") as output,
         subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=output, stderr=output
-        ) as background,
+        ) as process,
     ):
         try:
-            checks = {name: executor.submit(run_static_check, name, args) for name, args in CHECKS}
-            for stage in select_stages(options):
-                passed[stage.name] = run_in_foreground(
-                    stage, [*build_marker_args(stage, options), *rest]
-                )
-            print(f"pytest, {BACKGROUND.name}", flush=True)
-            passed[BACKGROUND.name] = background.wait() == 0
+            yield process, output
         finally:
-            background.send_signal(signal.SIGINT)
-        output.seek(0)
-        print(output.read(), end="")
-    return {name: future.result() for name, future in checks.items()} | passed
+            process.send_signal(signal.SIGINT)
 
 
-def run_static_check(name: str, command: tuple[str, ...]) -> bool:
-    """Run one static check and return whether it passed. Its output is printed only on failure."""
-    start_s = time.monotonic()
-    result = subprocess.run(
-        [str(BIN / command[0]), *command[1:]], capture_output=True, text=True, check=False
+def read_reports(folder: Path, kind: str) -> list[dict[str, Any]]:
+    """Return what the plugin `tests/run_report.py` wrote in each pytest process."""
+    return [json.loads(path.read_text()) for path in sorted(folder.glob(f"*.{kind}"))]
+
+
+def format_totals(outcomes: Sequence[dict[str, Any]], skipped_compatibility: bool) -> str:
+    """Return the last line of a run: the totals, and what was skipped for lack of `../shared`."""
+    passed, skipped, skipped_without_shared = (
+        sum(stage[key] for stage in outcomes)
+        for key in ("passed", "skipped", "skipped_without_shared")
     )
-    status = "ok" if result.returncode == 0 else "FAILED"
-    print(f"\n{name:8} {status} ({time.monotonic() - start_s:.1f} s)", flush=True)
-    if result.returncode != 0:
-        output = result.stdout + result.stderr
-        print(output, flush=True)
-        with Path(os.environ[FAILURE_LOG]).open("a") as failure_log:
-            print(f"{name}:", *output.splitlines()[-10:], sep="\n", file=failure_log)
-    return result.returncode == 0
-
-
-def run_in_foreground(stage: Stage, extra_args: list[str]) -> bool:
-    """Run a stage in the foreground with live output, and return whether it passed."""
-    print(f"pytest, {stage.name}", flush=True)
-    return subprocess.run(stage.build_command(extra_args), check=False).returncode == 0
+    failed = sum(len(stage["failures"]) for stage in outcomes)
+    totals = f"{passed} passed, {failed} failed, {skipped} skipped"
+    omitted = ["the compatibility check"] * skipped_compatibility
+    if skipped_without_shared:
+        omitted.append(f"{skipped_without_shared} tests of published vectors or released data")
+    if omitted:
+        return f"{totals}; SKIPPED because ../shared is missing: {', and '.join(omitted)}"
+    return totals
 
 
 if __name__ == "__main__":

@@ -5,9 +5,7 @@ names.
 import gc
 import io
 import logging
-import os
 import sys
-import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -31,9 +29,6 @@ BARE_NAMES = (
     "server",
     "cli",
     "common",
-)
-SLOW_TESTS = frozenset(
-    line for line in (ROOT / "tests/slow.txt").read_text().splitlines() if line.startswith("tests/")
 )
 DEFAULT_PROCESSORS = tuple(structlog.get_config()["processors"])
 
@@ -79,56 +74,8 @@ def freeze_surviving_objects() -> Iterator[None]:
     gc.freeze()
 
 
-def campaign_rank(item: pytest.Item) -> int:
-    """Return 0 for an ordinary test, 1 for a campaign, and 2 for a test marked
-    `campaign(long=True)`.
-    """
-    return max(
-        (1 + mark.kwargs.get("long", 0) for mark in item.iter_markers("campaign")), default=0
-    )
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not import a slow file if the run would deselect all of its tests."""
-    is_quick_run = config.option.markexpr == "not campaign and not slow"
-    if is_quick_run and os.path.relpath(collection_path, ROOT) in SLOW_TESTS:
-        return True
-    return None  # let `--ignore` decide
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the tests that `tests/slow.txt` lists, by file or by function."""
-    function = item.nodeid.partition("[")[0]
-    if function in SLOW_TESTS or function.partition("::")[0] in SLOW_TESTS:
-        item.add_marker("slow")
-
-
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run campaigns after all other tests, with the long campaigns last."""
-    items.sort(key=campaign_rank)
-
-
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Silence the logs, and skip a campaign if the time budget set by `./scripts/test` is used up.
-    Running pytest directly runs all campaigns.
-    """
+def pytest_runtest_setup() -> None:
     silence_logs()
-    if campaign_rank(item) and time.time() > float(
-        os.environ.get("TALLYSTICK_CAMPAIGNS_UNTIL", "inf")
-    ):
-        pytest.skip(f"{item.path.name}: the time for campaigns is over, --minutes gives more")
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """List the failed tests for `./scripts/test`, which repeats them at the end of its output."""
-    path = os.environ.get("TALLYSTICK_FAILURE_LOG")
-    if path and "PYTEST_XDIST_WORKER" not in os.environ:
-        stats = terminalreporter.stats
-        with Path(path).open("a") as failure_log:
-            for report in (*stats.get("failed", ()), *stats.get("error", ())):
-                errors = [line for line in report.longreprtext.splitlines() if line[:2] == "E "]
-                print("FAILED", report.nodeid, "".join(errors[:1])[:200], file=failure_log)
 
 
 def silence_logs() -> None:

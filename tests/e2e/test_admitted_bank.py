@@ -54,7 +54,7 @@ from tests.e2e.test_web3 import usd_contract
 from tests.verifier.test_package import app, run_command
 
 __all__ = ["app"]  # pytest fixture
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 PASSWORD = "correct horse battery"
 BANK_NUMBERS = itertools.count(20)
@@ -469,7 +469,7 @@ async def test_running_fraud_service_verifies_credential_of_admitted_bank(
         await access.close()
 
 
-@pytest.mark.parametrize("runs_service", [False, pytest.param(True, marks=pytest.mark.campaign)])
+@pytest.mark.parametrize("runs_service", [False, pytest.param(True, marks=pytest.mark.rotating)])
 def test_admitted_bank_sets_up_its_fraud_service(
     runs_service: bool,
     network: RunningNetwork,

@@ -206,7 +206,6 @@ class GraphReplayer:
         await asyncio.gather(*(client.close() for client in self.clients.values()))
 
 
-@pytest.mark.campaign
 @pytest.mark.timeout(900)
 async def test_replayed_graph_balances_match_reference_model(
     graph: tuple[dict[str, int], list[tuple[str, str, int]]], network: LocalNetwork

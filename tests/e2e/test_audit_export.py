@@ -4,7 +4,6 @@ import json
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-import pytest
 from typer.testing import CliRunner
 
 from localnet.certified_month import generate_month
@@ -19,7 +18,6 @@ def run_audit(*args: object) -> tuple[int, str]:
     return result.exit_code, result.output
 
 
-@pytest.mark.slow
 def test_export_from_stopped_observer_resumes_from_running_one(tmp_path: Path) -> None:
     month, folder = generate_month(tmp_path / "network", 30, 6, 2), tmp_path / "export"
     network, today = month.network, datetime.now(UTC).date()

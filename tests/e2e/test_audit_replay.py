@@ -15,8 +15,6 @@ from localnet.network import OBSERVER, LocalNetwork, tallystick_command, wait_un
 from localnet.ray_cluster import ray_cluster, replay_killing_a_worker
 from tallystick.network.wire.errors import OperationalError
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def month(tmp_path_factory: pytest.TempPathFactory) -> Month:

@@ -23,8 +23,6 @@ from tallystick.network.wire.party_descriptor import KeySignature, PartyDescript
 from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.gateway import build_message, run_gateway
 
-pytestmark = pytest.mark.slow
-
 GOVERNOR = "--as central-bank"
 
 

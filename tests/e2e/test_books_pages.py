@@ -20,7 +20,6 @@ from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]
 
-pytestmark = pytest.mark.campaign
 
 AXE = Path(__file__).with_name("axe") / "node_modules" / "axe-core" / "axe.min.js"
 PHONE = {"width": 320, "height": 640}

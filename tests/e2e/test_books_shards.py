@@ -19,8 +19,6 @@ from tallystick.wallet.errors import NotAccepted
 from tallystick.wallet.transport.network_file import NetworkFile
 from tests.e2e.gateway import build_message, fetch_payee_balance, pay_directly, run_gateway
 
-pytestmark = pytest.mark.slow
-
 
 async def _skip_drop_replaced(*_: object) -> None:
     """Skip the ten seconds for which a rebuild waits for readers of the old tables."""

@@ -18,7 +18,6 @@ from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]
 
-pytestmark = pytest.mark.campaign
 expect.set_options(timeout=60_000)
 
 WALLET_SCRIPT = """

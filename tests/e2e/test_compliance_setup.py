@@ -20,8 +20,6 @@ from tallystick.services.fraud.config import load_config
 from tallystick.services.fraud.model_builder import DatasetSize
 from tallystick.testing import RunningNetwork, running_network
 
-pytestmark = pytest.mark.slow
-
 GUIDE = (Path(__file__).resolve().parents[2] / "docs/guides/set-up-compliance.md").read_text()
 OFFICER = f"--officer anna={LocalSigner(bytes(range(32))).key.hex()}"
 PASSWORD = "a long password"

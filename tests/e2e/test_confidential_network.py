@@ -21,8 +21,6 @@ from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.transport.network_file import NetworkFile
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:

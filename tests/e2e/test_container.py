@@ -100,7 +100,6 @@ def start_services(pod: Pod, servers: ExitStack, port: int) -> None:
     servers.enter_context(pod.serve("fraud", "run", "--config", "fraud.toml"))
 
 
-@pytest.mark.campaign(long=True)
 @pytest.mark.timeout(2 * TIMEOUT_S)
 @pytest.mark.parametrize(
     ("mode", "group"), [(0o644, 0), (0o440, USER_ID)], ids=["default", "group"]

@@ -53,7 +53,6 @@ def net(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningNetw
         yield network
 
 
-@pytest.mark.slow
 def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
     net.raise_to_latest_level()
     net.start_books()
@@ -184,7 +183,6 @@ def test_bank_rules_need_endorsement_and_stay_confidential(net: RunningNetwork) 
             bank.record("incoming-findings")
 
 
-@pytest.mark.slow
 def test_books_service_lists_findings_and_simulates_limit_change(net: RunningNetwork) -> None:
     net.raise_to_latest_level()
     shop = net.account("bank-b")
@@ -213,7 +211,6 @@ async def _wait_for_finding_amounts(net: RunningNetwork, bank: str, count: int) 
             await asyncio.sleep(0.25)
 
 
-@pytest.mark.slow
 def test_payer_can_cancel_overdue_hold_before_expiry_sweep(net: RunningNetwork) -> None:
     net.raise_to_latest_level()
     with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
@@ -230,7 +227,6 @@ def test_payer_can_cancel_overdue_hold_before_expiry_sweep(net: RunningNetwork) 
         assert isinstance(payer.wait_for_outcome(held), Expired)
 
 
-@pytest.mark.slow
 def test_non_inclusion_proof_does_not_reveal_adjacent_held_payment(tmp_path: Path) -> None:
     with running_network(tmp_path / "net", 1, parameters=Parameters(window_ms=1_000)) as net:
         net.raise_to_latest_level()

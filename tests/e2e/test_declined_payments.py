@@ -16,8 +16,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.test_controls import connect_new_customer, rejection_reason
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:

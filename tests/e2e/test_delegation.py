@@ -18,7 +18,6 @@ from tests.verifier.test_instructions import CALLS_SCRIPT
 from tests.verifier.test_package import app, run_command
 
 __all__ = ["app"]  # pytest fixture
-pytestmark = pytest.mark.slow
 
 
 class Delegate(NamedTuple):

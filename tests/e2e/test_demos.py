@@ -9,12 +9,10 @@ import pytest
 
 import demo
 from localnet.releases import find_release_unavailable_reason
-from tests.more import mark_long
 
 
-@pytest.mark.campaign
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("engine", ["pbft", mark_long("raft")])
+@pytest.mark.parametrize("engine", ["pbft", pytest.param("raft", marks=pytest.mark.rotating)])
 @pytest.mark.parametrize("name", list(demo.DEMOS))
 def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path: Path) -> None:
     if name == "upgrade" and (reason := find_release_unavailable_reason()):

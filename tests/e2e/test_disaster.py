@@ -29,7 +29,7 @@ from tallystick.consensus.accountability.double_sign_guard import generation_for
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Receipt
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 SURVIVORS, LOST = ("bank-b", "bank-c"), ("bank-a", "bank-d")
 
@@ -153,7 +153,6 @@ def test_freeze_and_apply_refuse_unsuitable_nodes(recovery: Recovery, tmp_path: 
         shutil.rmtree(empty_machine)
 
 
-@pytest.mark.campaign
 def test_lost_validators_download_the_ledger_from_pruned_survivors(tmp_path: Path):
     network = LocalNetwork.init(tmp_path / "network", engine="raft", window_s=2, validity_s=12)
     network.enable_pruning()

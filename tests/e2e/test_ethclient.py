@@ -21,7 +21,7 @@ PROGRAM = Path(__file__).resolve().parent / "ethclient"
 BUILD_TIMEOUT_S = 900
 """The first go-ethereum build takes several minutes. Go caches the result."""
 
-pytestmark = [pytest.mark.campaign(long=True), pytest.mark.timeout(BUILD_TIMEOUT_S + 300)]
+pytestmark = pytest.mark.timeout(BUILD_TIMEOUT_S + 300)
 
 
 @pytest.fixture(scope="module")

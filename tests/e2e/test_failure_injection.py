@@ -7,12 +7,11 @@ from pathlib import Path
 import pytest
 
 import accidents
-from tests.more import mark_long
 
 
-@pytest.mark.campaign
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("engine", ["pbft", mark_long("raft")])
+@pytest.mark.rotating(one_in=2)
+@pytest.mark.parametrize("engine", ["pbft", "raft"])
 def test_injected_failures_lose_no_accepted_payment(engine: str, tmp_path: Path) -> None:
     report = accidents.run_campaign(tmp_path, minutes=0.5, seed=7, engine=engine)
     assert {"kill -9", "stop"} <= set(report.failure_counts)

@@ -12,7 +12,7 @@ from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.test_personal_data import run_cli
 from tests.lifecycle.scene import Site
 
-pytestmark = [pytest.mark.campaign, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 PARAMETERS = Parameters(max_validity_ms=15_000, window_ms=1_000, checkpoint_ms=2_000)
 CONFIG = "--config bank-books/bank-b/books.toml"

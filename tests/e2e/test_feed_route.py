@@ -10,8 +10,6 @@ from tallystick.network.proofs.feed_pages import FEED_PAGE, SIGNED_FEED_SUMMARY,
 from tallystick.testing import RunningNetwork, running_network
 from tests.security.edge import RawHttpsClient
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:

@@ -15,7 +15,7 @@ from localnet.network import BUSY_S, wait_until
 from tallystick.contracts.protocol_levels import NEWEST
 from tests.e2e.party_machines import Machine, create_machines, find_unavailable_reason
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200)]
+pytestmark = pytest.mark.timeout(1_200)
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs/operations/found-a-network.md"
 VALIDATORS = ("bank-a", "bank-b", "bank-c", "bank-d")

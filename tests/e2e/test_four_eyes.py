@@ -28,7 +28,6 @@ from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]
 
-pytestmark = pytest.mark.campaign
 
 SECRETS = {"anna": bytes([21]) * 32, "ben": bytes([22]) * 32}
 

@@ -15,8 +15,6 @@ from tallystick.wallet.core.tx_builder import Terms
 from tests.e2e.test_controls import connect_new_customer, rejection_reason
 from tests.e2e.test_declined_payments import run_cli
 
-pytestmark = pytest.mark.slow
-
 ORDER = b"o" * 32
 
 

@@ -18,7 +18,7 @@ SYSTEMS = {"bookworm": "3.11", "trixie": "3.13"}
 """Maps Debian release names to their Python versions."""
 CLONE = Path("srv/tallystick")
 
-pytestmark = [pytest.mark.campaign(long=True), pytest.mark.timeout(2 * TIMEOUT_S)]
+pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
 
 
 def bootstrap_system(release: str, folder: Path, mirror_url: str) -> str:

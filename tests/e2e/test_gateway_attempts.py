@@ -31,8 +31,6 @@ from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
 from tests.e2e.test_gateway_netting import write_token_file
 from tests.unit.network.iso20022.samples import DAY
 
-pytestmark = pytest.mark.slow
-
 CUSTOMER, BANK, RETURN = "pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09"
 RECALL, STATUS = "camt.056.001.08", "pacs.028.001.03"
 HOUR_MS = 3_600_000

@@ -35,8 +35,6 @@ from tests.unit.network.iso20022.samples import account_xml as account_element
 from tests.unit.network.iso20022.samples import sample_document
 from tests.unit.services.iso.statements import StatementPage, parse_page
 
-pytestmark = pytest.mark.slow
-
 RECALL = "camt.056.001.08"
 REVIEWER = LocalSigner.generate()
 

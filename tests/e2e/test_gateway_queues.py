@@ -27,8 +27,6 @@ from tallystick.wallet.errors import RefundTooLarge
 from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
 from tests.unit.network.iso20022.samples import DAY, sample_document
 
-pytestmark = pytest.mark.slow
-
 RECALL, STATUS, RETURN = "camt.056.001.08", "pacs.028.001.03", "pacs.004.001.09"
 HOUR_MS = 3_600_000
 

@@ -15,8 +15,6 @@ from tests.e2e.gateway import build_message, run_gateway
 from tests.e2e.test_gateway_netting import write_token_file
 from tests.unit.network.iso20022.samples import IBAN, agent_xml, sample_document
 
-pytestmark = pytest.mark.slow
-
 ORDER = sample_document("pain.001.001.09").replace(
     "</Amt>", "</Amt>" + agent_xml("CdtrAgt", BICS["bank-b"])
 )

@@ -18,8 +18,6 @@ from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
 from tests.unit.wallet.test_external_signers import create_key
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:

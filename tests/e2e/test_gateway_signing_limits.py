@@ -12,8 +12,6 @@ from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import approvals
 from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:

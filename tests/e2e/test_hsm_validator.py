@@ -22,7 +22,6 @@ def reports_missing_token(network: LocalNetwork) -> bool:
     return status == 503 and b"the token is not present" in body
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_validator_exits_without_hardware_token_and_resumes_with_it(
     hsm: SoftHsm, tmp_path: Path

@@ -20,8 +20,6 @@ from tallystick.testing import RunningNetwork, running_network
 from tests.books.visitor import PageClient, PageResponse
 from tests.security.edge import RawHttpsClient
 
-pytestmark = pytest.mark.slow
-
 LIMITS = {"one_payment": "500.00", "in_24_hours": "5000.00", "people_decide": "5000.00"}
 
 

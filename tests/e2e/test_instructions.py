@@ -43,8 +43,6 @@ from tallystick.wallet.history.entries import LineAnswer
 from tallystick.wallet.history.receipt_checks import verify_history_line
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
 
-pytestmark = pytest.mark.slow
-
 GUIDES = Path(__file__).resolve().parents[2] / "docs/guides"
 HIGH_LIMITS = {"one_payment": "9000000.00", "in_24_hours": "90000000.00"}
 POLICY = {

@@ -268,7 +268,6 @@ def run_screening_command(hub: LocalGateway, *args: str) -> dict:
     return json.loads(result.stdout)
 
 
-@pytest.mark.slow
 def test_both_banks_flag_sanctioned_name_in_message(
     hubs: tuple[LocalGateway, LocalGateway],
 ) -> None:

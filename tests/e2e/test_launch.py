@@ -26,7 +26,7 @@ from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.transport.descriptor_file import read_descriptor
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 DEADLINE_S = 180
 

@@ -23,7 +23,7 @@ GAP_MS_MAX = 10_000
 """A longer gap means that the network did not recover by itself."""
 
 
-@pytest.mark.campaign(long=True)
+@pytest.mark.rotating(one_in=2)
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 async def test_repeated_leader_kills_lose_no_accepted_payment(engine: str, tmp_path: Path) -> None:

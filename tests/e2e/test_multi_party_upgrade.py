@@ -17,8 +17,6 @@ from tallystick.testing import RunningNetwork, limit_logging_to_errors
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.core.tx_builder import Terms
 
-pytestmark = pytest.mark.slow
-
 OTHER_BANKS = ("bank-b", "bank-c", "bank-d")
 """The banks whose nodes refuse the governor's token. Only bank-a's node accepts it."""
 GOVERNOR = "--as central-bank"

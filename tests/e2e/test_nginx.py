@@ -20,7 +20,6 @@ from tests.unit.cli.test_tiles import run_audit, run_export
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 __all__ = ["network"]  # fixture: a real node that makes checkpoints
-pytestmark = pytest.mark.campaign
 
 
 @contextmanager

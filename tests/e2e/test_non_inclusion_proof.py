@@ -29,7 +29,6 @@ def network(tmp_path: Path) -> Iterator[LocalNetwork]:
         local_network.stop()
 
 
-@pytest.mark.campaign
 @pytest.mark.timeout(300)
 async def test_lost_payment_gets_non_inclusion_proof(network: LocalNetwork, tmp_path: Path) -> None:
     """Another payment from the same account was ordered in the same window, and is the neighbour in

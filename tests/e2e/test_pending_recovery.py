@@ -181,7 +181,6 @@ async def fund_and_configure(parties: Parties) -> None:
     assert all(outcomes)
 
 
-@pytest.mark.campaign
 @pytest.mark.timeout(600)
 async def test_pending_payments_survive_recovery_and_are_paid_once(network: LocalNetwork) -> None:
     async with open_wallets(network, None) as parties:

@@ -100,7 +100,6 @@ def test_guide_commands_export_and_erase_personal_data(net: RunningNetwork) -> N
     assert "already" in run_cli(certify)
 
 
-@pytest.mark.slow
 def test_open_case_blocks_erasure_and_is_not_exported(
     net: RunningNetwork,
 ) -> None:

@@ -105,7 +105,7 @@ def corrupt_ledger(network: LocalNetwork, name: str) -> tuple[int, int]:
     return first_height, middle_height
 
 
-@pytest.mark.campaign
+@pytest.mark.rotating(one_in=2)
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", [BANK, OBSERVER])
 async def test_repair_recovers_all_blocks_of_pruned_node(
@@ -150,7 +150,6 @@ async def test_repair_recovers_all_blocks_of_pruned_node(
     )
 
 
-@pytest.mark.campaign
 @pytest.mark.timeout(600)
 async def test_rejoined_node_continues_its_archive(pruning_network: LocalNetwork) -> None:
     workload = PaymentClients(pruning_network)

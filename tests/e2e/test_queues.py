@@ -23,8 +23,6 @@ from tallystick.network.wire.transactions.queues import date_to_number
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.history.business_closes import fetch_early_closes
 
-pytestmark = pytest.mark.slow
-
 GUIDE = (Path(__file__).resolve().parents[2] / "docs/guides/manage-liquidity.md").read_text("utf-8")
 
 

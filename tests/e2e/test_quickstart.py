@@ -9,8 +9,6 @@ import sys
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
 from localnet.network import find_free_ports
 from tallystick.cli.bootstrap.local_network import run_validators
 from tallystick.contracts.protocol_levels import NEWEST
@@ -76,7 +74,6 @@ def test_quickstart_prints_documented_output_and_survives_a_restart(tmp_path):
         assert "1000052.50" in balance.stdout.replace(",", "")
 
 
-@pytest.mark.slow
 def test_init_can_start_at_the_latest_level(tmp_path):
     options = f"--members 1 --base-port {find_free_ports(5)} --latest-level --json"
     result = run_command(f"tallystick network init network {options}", tmp_path)

@@ -116,7 +116,6 @@ def network(
         archived.stop()
 
 
-@pytest.mark.campaign
 @pytest.mark.timeout(900)
 def test_archived_network_upgrades_to_latest_level(
     network: tuple[ArchivedNetwork, str],

@@ -42,7 +42,7 @@ def earlier_python(tmp_path_factory: pytest.TempPathFactory) -> str:
         pytest.skip(str(error))
 
 
-@pytest.fixture(params=["pbft", pytest.param("raft", marks=pytest.mark.campaign)])
+@pytest.fixture(params=["pbft", pytest.param("raft", marks=pytest.mark.rotating)])
 def network(
     request: pytest.FixtureRequest, earlier_python: str, tmp_path: Path
 ) -> Iterator[MixedNetwork]:

@@ -23,8 +23,6 @@ from tallystick import Deal, LocalSigner, Outcome, RestrictionFlag, Wallet
 from tallystick.common.clock import unix_ms
 from tallystick.testing import RunningNetwork, running_network
 
-pytestmark = pytest.mark.slow
-
 SEED = 47
 LIMITS = {"one_payment": "100.00", "in_24_hours": "90000.00", "people_decide": "5000.00"}
 HELD_AMOUNT = "150.00"

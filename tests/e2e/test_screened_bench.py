@@ -2,11 +2,7 @@
 
 import json
 
-import pytest
-
 from benches import screened
-
-pytestmark = pytest.mark.campaign
 
 
 def test_concurrent_clean_payments_all_settle(tmp_path):

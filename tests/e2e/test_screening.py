@@ -23,8 +23,6 @@ from tallystick.wallet.core.outcomes import Interim, Rejected, Settled
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.submission.attached_credential import attach_payee_credential
 
-pytestmark = pytest.mark.slow
-
 KEY = LocalSigner.generate()
 BANK, SHOP_BANK = "bank-b", "bank-c"
 PASSWORD = "a long password"

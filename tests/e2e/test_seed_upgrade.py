@@ -26,8 +26,6 @@ from tallystick.network.wire.transactions import ReplaceSeed
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.testing import RunningNetwork, running_network
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[RunningNetwork]:

@@ -24,7 +24,6 @@ from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]
 
-pytestmark = pytest.mark.campaign
 
 CRASHING_SHOP_SCRIPT = """
 import os, runpy, sqlite3

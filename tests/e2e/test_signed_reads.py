@@ -150,7 +150,6 @@ def test_released_sdk_is_told_to_upgrade(net):
     assert get(net, "/v1/status", headers=RELEASED_SDK)[0] == 200
 
 
-@pytest.mark.slow
 def test_released_sdk_still_pays_and_verifies_receipts(net, tmp_path):
     if obstacle := find_release_unavailable_reason("9d94f64"):
         pytest.skip(obstacle)
@@ -162,7 +161,6 @@ def test_released_sdk_still_pays_and_verifies_receipts(net, tmp_path):
     assert "Upgrade Tallystick" in process.stdout
 
 
-@pytest.mark.slow
 def test_record_saved_by_the_command_line_verifies_offline(net, tmp_path):
     file, name = tmp_path / "record.json", f"account/{net.account('bank-a').hex()}"
     show = ("record", "show", name, "--out", file, "--network", net.folder, "--as", "bank-a")
@@ -301,7 +299,6 @@ async def test_response_from_single_validator_is_not_sufficient(net):
             await wallet.balance()
 
 
-@pytest.mark.slow
 async def test_feed_based_books_service_proves_statement_with_signed_records(net):
     await asyncio.to_thread(net.start_books, "bank-a")
     config = load_config(net.books_configs["bank-a"])

@@ -18,8 +18,6 @@ from tallystick.wallet.core import approvals
 from tallystick.wallet.history.approvals import ApprovalPending
 from tests.e2e.test_seed_upgrade import run_cli
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:

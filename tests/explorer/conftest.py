@@ -1,4 +1,4 @@
-"""Adds the option for extra runs per engine: `pytest tests/explorer -m campaign --explore N`."""
+"""Adds the option for extra runs per engine: `pytest tests/explorer -k campaign --explore N`."""
 
 import pytest
 

@@ -28,12 +28,8 @@ VIOLATION_ERRORS = (AssertionError, InvariantError)
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 
-QUICK_CHUNKS = 1
-"""The number of chunks per engine that are not campaigns."""
 CHUNKS = [
-    pytest.param(
-        engine, first, marks=[pytest.mark.campaign] if first >= QUICK_CHUNKS * CHUNK_SIZE else []
-    )
+    pytest.param(engine, first, marks=[pytest.mark.rotating(one_in=12)] if first else [])
     for engine in RUNS
     for first in range(0, RUNS[engine], CHUNK_SIZE)
 ]
@@ -66,7 +62,7 @@ def test_validators_agree_under_partial_message_delivery(engine: str, first: int
     explore_chunk(engine, first)
 
 
-@pytest.mark.campaign(long=True)
+@pytest.mark.rotating(one_in=96)
 @pytest.mark.parametrize("engine", RUNS)
 def test_validators_agree_on_campaign_seeds(engine: str, campaign_first: int) -> None:
     explore_chunk(engine, campaign_first)
@@ -196,7 +192,7 @@ def plant_prepare_for_wrong_parent(patch: pytest.MonkeyPatch) -> None:
         ("raft", plant_stale_log_may_lead),
         ("pbft", plant_tip_by_view_only),
         # found by one run in 700
-        pytest.param("pbft", plant_tip_by_height_first, marks=pytest.mark.campaign),
+        pytest.param("pbft", plant_tip_by_height_first, marks=pytest.mark.rotating),
         ("pbft", plant_view_change_without_proof),
         ("pbft", plant_ignored_guard),
         ("pbft", plant_prepare_for_wrong_parent),

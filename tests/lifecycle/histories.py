@@ -4,7 +4,7 @@ All amounts are in minor units. Expected values are written out here, and never 
 code under test.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal, NamedTuple
 
 ASSET = "EUR"
@@ -103,6 +103,17 @@ class History:
     """The payer's tier."""
     before: tuple[Action, ...] = ()
     """The actions that precede the order."""
+    if_payee_bank_is_first: tuple[tuple[Step, ...], tuple[Step, ...]] | None = None
+    """The payer's and the payee's steps if the payee's bank has the lower id. A netting pass lists
+    its payments in the order of their banks.
+    """
+
+    def order_by_bank(self, payer_bank: int, payee_bank: int) -> "History":
+        """Return the row for a network on which the banks have these ids."""
+        if self.if_payee_bank_is_first is None or payer_bank < payee_bank:
+            return self
+        payer, payee = self.if_payee_bank_is_first
+        return replace(self, payer=payer, payees=(payee,))
 
 
 def held_step(amount: int, reason: str = "A_PERSON_DECIDES") -> Step:
@@ -382,6 +393,10 @@ QUEUE_HISTORIES = (
         actions=("offset",),
         payer=(queued_step(50_30), paid_step(50_30)._replace(netted=45_00), *received_steps(45_00)),
         payees=((queued_step(45_00), *received_steps(50_30), paid_step(45_00)),),
+        if_payee_bank_is_first=(
+            (queued_step(50_30), *received_steps(45_00), paid_step(50_30)),
+            (queued_step(45_00), paid_step(45_00)._replace(netted=50_30), *received_steps(50_30)),
+        ),
     ),
     History(
         "revoked",

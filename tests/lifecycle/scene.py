@@ -156,6 +156,8 @@ class LifecycleHarness:
         `reader_source`. With `has_short_holds`, a held payment is decided before the next is sent.
         """
         self.senders = senders
+        bank_ids = self.bank_ids[PAYER_BANK], self.bank_ids[PAYEE_BANK]
+        histories = [history.order_by_bank(*bank_ids) for history in histories]
         self._prepare_network()
         plan = [
             (name, history)

@@ -24,7 +24,7 @@ from tests.lifecycle.scene import (
     Site,
 )
 
-pytestmark = [pytest.mark.campaign(long=True), pytest.mark.timeout(1_200)]
+pytestmark = pytest.mark.timeout(1_200)
 
 
 @dataclass(frozen=True)
@@ -112,9 +112,11 @@ class TestAdmittedPayer(ConformanceChecks):
     run = Run(tuple(ALL_HISTORIES[name] for name in QUICK_NAMES), 20, (ISSUER, PAYEE_BANK), "raft")
 
 
+@pytest.mark.rotating(one_in=24, group="all histories")
 class TestAdmittedPayerAndPayee(ConformanceChecks):
     run = Run(tuple(ALL_HISTORIES.values()), 60)
 
 
+@pytest.mark.rotating(one_in=12, group="still held")
 class TestPaymentThatStaysHeld(ConformanceChecks):
     run = Run((STILL_HELD,), 86_400, (ISSUER, PAYEE_BANK), "raft", is_pruned=False)

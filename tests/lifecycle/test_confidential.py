@@ -9,7 +9,7 @@ from tests.lifecycle.clients import connect_erc20
 from tests.lifecycle.histories import HISTORIES, SLOW_HISTORIES, History
 from tests.lifecycle.scene import PAYEE_BANK, LifecycleHarness
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200)]
+pytestmark = pytest.mark.timeout(1_200)
 
 QUICK_NAMES = (
     "settled",
@@ -105,16 +105,16 @@ class TestPendingPayments(ConformanceChecks):
     histories = tuple(row for row in HISTORIES if row.name in QUICK_NAMES)
 
 
-@pytest.mark.campaign(long=True)
+@pytest.mark.rotating(one_in=12, group="four operators")
 class TestFourOperators(TestPendingPayments):
     operators = 4
 
 
-@pytest.mark.campaign(long=True)
+@pytest.mark.rotating(one_in=12, group="other histories")
 class TestOtherHistories(ConformanceChecks):
     histories = tuple(row for row in HISTORIES if row.name not in QUICK_NAMES)
 
 
-@pytest.mark.campaign(long=True)
+@pytest.mark.rotating(one_in=12, group="slow histories")
 class TestSlowHistories(ConformanceChecks):
     histories = SLOW_HISTORIES

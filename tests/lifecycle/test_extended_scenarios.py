@@ -8,8 +8,6 @@ from tests.lifecycle import conformance
 from tests.lifecycle.histories import SLOW_HISTORIES
 from tests.lifecycle.scene import LifecycleHarness
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LifecycleHarness]:

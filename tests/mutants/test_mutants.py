@@ -41,6 +41,7 @@ CASES = [(mutant, killer) for mutant in MUTANTS for killer in mutant.killers]
 CASE_IDS = [f"{mutant.name}-{killer.__name__}" for mutant, killer in CASES]
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(("mutant", "killer"), CASES, ids=CASE_IDS)
 def test_designated_test_detects_mutant(
     mutant: Mutant, killer: Killer, monkeypatch: pytest.MonkeyPatch
@@ -58,6 +59,7 @@ KILLERS = {name: killer for _, killer in CASES if not (name := killer.__name__).
 """
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("name", KILLERS)
 def test_designated_test_passes_without_mutant(name: str) -> None:
     KILLERS[name]()

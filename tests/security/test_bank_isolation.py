@@ -41,7 +41,7 @@ from tests.security.two_histories import (
     serve_history,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 NEVER_SUCCEEDS = {
     "node": {

@@ -22,7 +22,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     here = Path(__file__).parent
     for item in items:
         if here in item.path.parents:
-            item.add_marker(pytest.mark.skip(reason="run by ./scripts/test --services"))
+            item.add_marker(pytest.mark.skipif(True, reason="run by ./scripts/test --services"))
 
 
 @pytest.fixture(scope="module")

@@ -1,6 +1,6 @@
 """Every extra installs alone into an empty environment and runs its command.
 
-Each is tested with its lowest declared versions, and in a campaign with the locked ones, which
+Each is tested with its lowest declared versions, and with the locked ones, which
 all other tests use. These tests download packages, so they run with the services.
 
 No scenario here talks to Kafka, Redis, PostgreSQL or a PKCS#11 token. The lower bounds of those
@@ -18,7 +18,6 @@ from packaging.utils import canonicalize_name
 from localnet.network import wait_until
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.more import split_quick_and_campaign
 from tests.services.extras import Installation, build_wheel, lower_bound, read_declared_requirements
 from tests.unit.network.iso20022.samples import sample_document
 
@@ -200,7 +199,8 @@ SCENARIOS: dict[str, Callable[[Installation, RunningNetwork], None]] = {"": wall
 }
 
 
-@pytest.mark.parametrize("versions", split_quick_and_campaign(["lowest", "locked"], 1))
+@pytest.mark.rotating(one_in=5)
+@pytest.mark.parametrize("versions", ["lowest", "locked"])
 @pytest.mark.parametrize("extra", read_declared_requirements(), ids=lambda extra: extra or "wallet")
 def test_extra_installs_alone_and_runs_its_command(
     extra: str, versions: str, wheel: Path, network: RunningNetwork, tmp_path: Path

@@ -17,7 +17,6 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 PAGE = ROOT / "docs/operations/external-services.md"
 
 
-@pytest.mark.campaign
 @pytest.mark.timeout(900)
 def test_payments_settle_during_each_service_outage(tmp_path: Path) -> None:
     report_file = tmp_path / "facts.json"

@@ -23,11 +23,11 @@ CASES = {
 @pytest.mark.parametrize(
     ("seed_count", "cases"),
     [
-        pytest.param(3, COMMON_CASES, marks=pytest.mark.slow, id="short"),
+        pytest.param(3, COMMON_CASES, marks=pytest.mark.rotating(one_in=2), id="short"),
         pytest.param(
             24,
             CASES,
-            marks=[pytest.mark.campaign(long=True), pytest.mark.timeout(1_800)],
+            marks=[pytest.mark.rotating(one_in=32), pytest.mark.timeout(1_800)],
             id="long",
         ),
     ],
@@ -45,7 +45,6 @@ def find_first_violation(numbers: range, engine: Engine = "pbft") -> str:
     return str(next(filter(None, violations), None))
 
 
-@pytest.mark.slow
 def test_checker_detects_ignored_suspension(monkeypatch: pytest.MonkeyPatch) -> None:
     decode_flags = controls.decode_bank_flags
     monkeypatch.setattr(
@@ -56,7 +55,6 @@ def test_checker_detects_ignored_suspension(monkeypatch: pytest.MonkeyPatch) -> 
     assert "a suspended bank" in find_first_violation(range(8))
 
 
-@pytest.mark.campaign
 @pytest.mark.timeout(1_800)
 def test_checker_detects_departure_with_funds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(banks, "_has_funds", lambda *_: False)

@@ -30,8 +30,8 @@ CASES = {
     [
         ("pbft", (6,)),
         ("raft", (12,)),
-        pytest.param("pbft", range(8), marks=pytest.mark.campaign),
-        pytest.param("raft", range(8), marks=pytest.mark.campaign),
+        pytest.param("pbft", range(8), marks=pytest.mark.rotating(one_in=16)),
+        pytest.param("raft", range(8), marks=pytest.mark.rotating(one_in=16)),
     ],
 )
 def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine, numbers: Sequence[int]) -> None:
@@ -40,7 +40,6 @@ def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine, numbers: Sequ
     assert not CASES - sum((Counter(result.outcomes) for result in results), Counter[str]()).keys()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "name", "planted", "message"),
     [
@@ -56,7 +55,6 @@ def test_planted_control_bug_is_detected(
     assert str(run_seed(SETTLING_FROM + 20, engine="raft").violation) == f"I10: {message}"
 
 
-@pytest.mark.slow
 def test_reuse_of_pending_id_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "read_pending_record", lambda *_: None)
     violation = run_seed(SETTLING_FROM + 4, engine="raft").violation

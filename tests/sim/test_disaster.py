@@ -45,13 +45,13 @@ CASES = [
         engine,
         validators,
         id=f"{scenario.__name__}-{engine}-{validators}",
-        marks=[pytest.mark.campaign] if index and scenario is not SCENARIOS[0] else [],
+        marks=[pytest.mark.rotating(one_in=10)] if index and scenario is not SCENARIOS[0] else [],
     )
     for scenario in SCENARIOS
     for engine in ENGINES
     for index, validators in enumerate(list_sizes(scenario, engine))
 ]
-"""Every scenario with every size. Most of the larger networks run only in campaigns."""
+"""Every scenario with every size. Most of the larger networks rotate."""
 
 
 @pytest.mark.parametrize(("scenario", "engine", "validators"), CASES)
@@ -61,7 +61,7 @@ def test_recovery_withstands_attack(scenario: Scenario, engine: Engine, validato
     assert world.history.confirmed, "no quorum read completed"
 
 
-@pytest.mark.campaign
+@pytest.mark.rotating(one_in=24)
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("seed", range(2, 14))
 def test_recovery_withstands_random_faults(engine: Engine, seed: int) -> None:

@@ -12,8 +12,8 @@ from tests.sim.test_seeds import describe_failures
 @pytest.mark.parametrize(
     "seed_count",
     [
-        pytest.param(1, marks=pytest.mark.slow, id="short"),
-        pytest.param(30, marks=pytest.mark.campaign(long=True), id="long"),
+        pytest.param(1, id="short"),
+        pytest.param(30, marks=pytest.mark.rotating(one_in=32), id="long"),
     ],
 )
 def test_key_rotations_keep_every_invariant(engine: Engine, seed_count: int) -> None:
@@ -22,7 +22,6 @@ def test_key_rotations_keep_every_invariant(engine: Engine, seed_count: int) -> 
     assert sum(result.rotations for result in results) >= seed_count
 
 
-@pytest.mark.campaign
 def test_checker_detects_votes_with_retired_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RotatingSigner, "select_keys", lambda *_: None)
     assert any(run_seed(KEY_ROTATIONS_FROM + number).violation for number in range(6))

@@ -18,7 +18,7 @@ from tallystick.network.wire.membership import SpareEntry
 from tallystick.network.wire.transactions import ActivateSpare
 from tallystick.node.core.events import Wait
 from tallystick.node.core.replica import Replica
-from tests.more import split_quick_and_campaign
+from tests.selection import rotate_after
 from tests.sim import kernel, run
 from tests.sim.checkers.epochs import VotesByEpoch
 from tests.sim.clock import Clock
@@ -131,7 +131,7 @@ def run_simulation(seed: int) -> SpareSimulation:
     return simulation
 
 
-@pytest.mark.parametrize("seed", split_quick_and_campaign(SEEDS, 3))
+@pytest.mark.parametrize("seed", rotate_after(SEEDS, 1, one_in=5))
 def test_spare_replaces_validator_under_faults(seed: int) -> None:
     simulation = run_simulation(seed)
     votes, voting = simulation.world.votes, simulation._voting_replicas()

@@ -37,14 +37,13 @@ CASES = {
 _net = NettingPass.run_netting
 
 
-@pytest.mark.slow
 def test_queueing_seeds_keep_invariants() -> None:
     results = [run_seed(BUSY_FROM + number) for number in range(3)]
     assert describe_failures(results) == []
     assert not COMMON_CASES.difference(*(result.outcomes for result in results))
 
 
-@pytest.mark.campaign
+@pytest.mark.rotating(one_in=2)
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine) -> None:
     results = [run_seed(BUSY_FROM + number, engine=engine) for number in range(8)]
@@ -54,7 +53,7 @@ def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine) -> None:
     assert CASES - seed_counts.keys() == set()
 
 
-@pytest.mark.campaign
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("owner", "name", "planted", "message"),
     [

@@ -13,7 +13,7 @@ import pytest
 from tallystick.consensus.pbft.view_timer import ViewTimer
 from tallystick.consensus.raft.election_timer import ElectionTimer
 from tallystick.network.wire.genesis import Parameters
-from tests.more import split_quick_and_campaign
+from tests.selection import rotate_after
 from tests.sim.changes import MemberChange
 from tests.sim.hosts import Host
 from tests.sim.plan import IDEAL_CONDITIONS, Engine
@@ -143,7 +143,7 @@ def find_exceeded_bounds(
     return {name: value for name, value in times.items() if value > bounds[name]}
 
 
-@pytest.mark.parametrize("seed", split_quick_and_campaign(range(1, 7), 1))
+@pytest.mark.parametrize("seed", rotate_after(range(1, 7), 1, one_in=16))
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("scenario", BOUNDS)
 def test_network_recovers_within_time_limits(scenario: Scenario, engine: Engine, seed: int) -> None:

@@ -1,8 +1,8 @@
 """Runs simulator seeds, including every seed that has ever failed.
 
-Seeds are grouped into chunks for parallel workers. The default run takes one seed from each chunk,
-and `--long` takes all. A failing seed is fixed or explained, never skipped, and is added to
-`tests/regressions/seeds.txt` with a description.
+Seeds are grouped into chunks, which rotate in CI. The regression seeds always run. A failing seed
+is fixed or explained, never skipped, and is added to `tests/regressions/seeds.txt` with a
+description.
 """
 
 import os
@@ -75,8 +75,8 @@ DEFAULT: list[tuple[Engine, int]] = [
     ("raft", HOLDS_FROM),
 ]
 SELECTION_SEED = 7_621
-"""The random seed that selects the seeds of a run without `--long`. It was chosen by trial to cover
-nearly every kind of network, fault and Byzantine behaviour.
+"""The random seed that samples one seed from each chunk. It was chosen by trial to cover nearly
+every kind of network, fault and Byzantine behaviour.
 """
 _SELECTION_RNG = Random(SELECTION_SEED)
 QUICK: list[tuple[Engine, int]] = [
@@ -133,13 +133,14 @@ def run_passing_seeds(engine: Engine, seeds: range) -> list[Result]:
     return results
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(("engine", "seed"), QUICK)
 def test_invariants_hold_for_sampled_seeds(engine: Engine, seed: int) -> None:
     (result,) = run_passing_seeds(engine, range(seed, seed + 1))
     assert "final" in result.answers
 
 
-@pytest.mark.campaign
+@pytest.mark.rotating(one_in=64)
 @pytest.mark.parametrize(("engine", "first"), DEFAULT)
 def test_invariants_hold_in_default_seeds(engine: Engine, first: int) -> None:
     results = run_passing_seeds(engine, range(first, first + CHUNK))
@@ -152,7 +153,7 @@ def test_invariants_hold_in_default_seeds(engine: Engine, first: int) -> None:
         assert sum(result.epochs for result in results) >= epochs_min
 
 
-@pytest.mark.campaign(long=True)
+@pytest.mark.rotating(one_in=256)
 @pytest.mark.parametrize(("engine", "first"), CAMPAIGN)
 def test_invariants_hold_in_long_run_seeds(engine: Engine, first: int) -> None:
     run_passing_seeds(engine, range(first, first + LONG_CHUNK))

@@ -18,14 +18,12 @@ def test_pbft_is_safe_with_two_views_and_two_heights() -> None:
     assert result.states > 20_000
 
 
-@pytest.mark.campaign
 def test_pbft_is_safe_with_three_views_and_two_heights() -> None:
     result = search(pbft_spec.PbftModel(views=3), 2_000_000)
     assert result.violation == ""
     assert result.states > 300_000
 
 
-@pytest.mark.campaign
 def test_pbft_is_safe_with_six_views_and_one_height() -> None:
     result = search(pbft_spec.PbftModel(views=6, heights=1), 1_000_000)
     assert result.violation == ""
@@ -40,7 +38,7 @@ def test_pbft_is_safe_with_six_views_and_one_height() -> None:
         (pbft_spec.TipByHeightFirst, 3),
         (pbft_spec.FirstPrepareForAncestor, 2),
         (pbft_spec.FirstPrepareForFreshBlock, 2),
-        pytest.param(pbft_spec.PreparesOfTwoViewsAdd, 2, marks=pytest.mark.campaign),
+        pytest.param(pbft_spec.PreparesOfTwoViewsAdd, 2, marks=pytest.mark.rotating),
         (pbft_spec.VotesInAbandonedView, 2),
         (pbft_spec.PrepareWithoutParent, 2),
         (pbft_spec.OmitsCommittedCertificate, 2),
@@ -53,7 +51,6 @@ def test_weakened_pbft_commits_conflicting_blocks(rules: type[pbft_spec.Rules], 
     assert result.trace[-1].startswith("COMMIT")
 
 
-@pytest.mark.campaign
 def test_pbft_mixing_commits_across_views_is_unsafe() -> None:
     """The shortest counterexample needs three views, and works even if the last two leaders are
     honest.
@@ -84,7 +81,6 @@ def test_raft_is_safe_with_two_terms_and_two_entries() -> None:
     assert result.states > 30_000
 
 
-@pytest.mark.campaign
 def test_raft_is_safe_after_figure_8_setup() -> None:
     model = raft_spec.RaftModel(terms=4, entries=1, after=FIGURE_8)
     assert search(model, 2_000_000).violation == ""
@@ -107,7 +103,6 @@ def test_weakened_raft_is_unsafe(rules: type[raft_spec.Rules], story: str) -> No
     assert story in result.violation
 
 
-@pytest.mark.campaign
 def test_raft_counting_old_term_entries_fails_figure_8() -> None:
     rules = raft_spec.CountsEntriesOfOlderTerms()
     model = raft_spec.RaftModel(rules, terms=4, entries=1, after=FIGURE_8)

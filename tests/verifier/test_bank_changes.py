@@ -2,8 +2,6 @@
 
 from pathlib import Path
 
-import pytest
-
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
@@ -13,7 +11,6 @@ from tests.books.member_banks import ELM, ELM_NAME, key_fields, shared_bank_scen
 from tests.verifier.other import JsVerifier, encode_base64, genesis_request
 
 
-@pytest.mark.slow
 async def test_receipts_verify_and_name_the_change(other: JsVerifier, tmp_path: Path) -> None:
     scenario = shared_bank_scenario()
     expected_rows = {

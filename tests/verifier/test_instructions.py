@@ -3,7 +3,6 @@
 import json
 from pathlib import Path
 
-import pytest
 from eth_account.messages import encode_typed_data
 from eth_utils.crypto import keccak
 from msgspec.structs import replace
@@ -16,7 +15,6 @@ from tests.verifier.test_package import app, run_command
 from vectors.examples import sign_digest
 
 __all__ = ["app"]  # pytest fixture
-pytestmark = pytest.mark.slow
 
 CALLS_SCRIPT = """
 import { open, verdictOf } from "tallystick";

@@ -37,8 +37,6 @@ from vectors.examples import ExampleNetwork
 from vectors.instructions import ExampleTransactions
 from vectors.non_inclusion import example_entries, make_block_proof, make_closed_window_state
 
-pytestmark = pytest.mark.campaign
-
 GENESIS = PUBLISHED["genesis"]["file"].encode()
 ABSENCES = PUBLISHED["absence"]
 FILES = {

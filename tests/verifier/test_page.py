@@ -29,7 +29,6 @@ from tests.verifier.published import (
 from vectors.examples import ExampleNetwork
 from vectors.non_inclusion import make_block_proof
 
-pytestmark = pytest.mark.campaign
 expect.set_options(timeout=60_000)
 
 DROP_SCRIPT = """async ([selector, name, base64]) => {

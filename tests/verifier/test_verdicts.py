@@ -39,7 +39,7 @@ from tests.verifier.published import (
     to_published_form,
 )
 
-pytestmark = [pytest.mark.campaign, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 
 def test_every_published_case_gives_expected_result(other: JsVerifier) -> None:

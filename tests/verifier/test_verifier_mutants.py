@@ -21,8 +21,6 @@ from tests.verifier.published import (
     to_published_form,
 )
 
-pytestmark = pytest.mark.campaign
-
 MUTANTS = {
     "a-vote-is-checked-with-the-cofactor": (
         "keys.js",

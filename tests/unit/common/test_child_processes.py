@@ -19,7 +19,6 @@ def marker(tmp_path, monkeypatch):
     return tmp_path / "executed"
 
 
-@pytest.mark.slow
 def test_tallystick_command_ignores_current_folder(marker):
     subprocess.run(tallystick_command("--version"), capture_output=True, check=True)
     assert not marker.exists()

@@ -42,7 +42,6 @@ def list_accepted_keys(folder: Path, options: str) -> list[str]:
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
 
 
-@pytest.mark.slow
 def test_shared_key_files_are_accepted_only_as_mounted_secrets(tmp_path: Path) -> None:
     if os.geteuid() != 0 or subprocess.run(["unshare", "--mount", "true"], check=False).returncode:
         pytest.skip("only root can mount a folder")

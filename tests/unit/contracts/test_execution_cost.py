@@ -73,9 +73,8 @@ def test_linking_customer_limits_number_of_merged_counters(holders, reason):
     assert ledger.execute(ledger.link, ledger.time_ms, 0, [link]).changes.reasons == [reason]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
-    "shape", ["24 payee rules", pytest.param("24 payer rules", marks=pytest.mark.campaign)]
+    "shape", ["24 payee rules", pytest.param("24 payer rules", marks=pytest.mark.rotating)]
 )
 def test_transaction_size_is_bounded_by_its_cost(shape):
     crafted = CraftedLedger(7, AccountProfile(40, rows=SHAPES[shape].rows), SMALL)
@@ -88,7 +87,6 @@ def test_transaction_size_is_bounded_by_its_cost(shape):
             assert cost.size_bytes <= BYTES_PER_UNIT_MAX * cost.work, kind
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", [ChangePolicy, Resolve])
 def test_block_at_largest_parameters_can_be_served(kind):
     largest = Parameters(block_transactions_max=4_096, block_work_max=1_000_000)

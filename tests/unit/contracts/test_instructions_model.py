@@ -221,7 +221,7 @@ BLOCKS = st.lists(
 )
 
 
-@pytest.mark.parametrize("examples", [15, pytest.param(150, marks=pytest.mark.campaign)])
+@pytest.mark.parametrize("examples", [15, pytest.param(150, marks=pytest.mark.rotating(one_in=8))])
 def test_ledger_balances_match_double_entry_model(examples: int) -> None:
     @settings(max_examples=examples, deadline=None)
     @given(BLOCKS)

@@ -140,7 +140,7 @@ def generate_case(rng: Random, banks: int, count: int) -> tuple[list[int], list[
     ("number", "at_once"),
     [(0, False), (1, True)]
     + [
-        pytest.param(n, once, marks=pytest.mark.slow)
+        pytest.param(n, once, marks=pytest.mark.rotating)
         for n, once in ((0, True), (1, False), (2, True), (2, False))
     ],
 )

@@ -253,12 +253,13 @@ def run_random_blocks(seed: int, blocks: int, upgrade_at: int | None = None) -> 
     return run.seen
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 2, 3))])
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.rotating) for n in (1, 2, 3))]
+)
 def test_every_outcome_verifies_and_nothing_is_left_pending(seed: int) -> None:
     assert len(run_random_blocks(seed, 100)) > 20
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [4, 5])
 def test_payments_pending_at_level_6_end_after_the_upgrade(seed: int) -> None:
     assert len(run_random_blocks(seed, 120, upgrade_at=30)) > 20

@@ -20,8 +20,6 @@ from tallystick.node.storage.key_files import read_storage_key_id
 from tallystick.testing import RunningNetwork, running_network
 from tests.unit.public_api.test_members import wait_for_epoch, wait_until
 
-pytestmark = pytest.mark.slow
-
 PARAMETERS = Parameters(idle_block_ms=300, checkpoint_ms=500)
 
 

@@ -21,8 +21,6 @@ from tests.unit.public_api.test_key_rotation import PARAMETERS, rotate, run_cli
 from tests.unit.public_api.test_members import wait_until
 from tests.verifier.test_package import app, run_command  # noqa: F401
 
-pytestmark = pytest.mark.slow
-
 LAST_EPOCH = 70
 
 

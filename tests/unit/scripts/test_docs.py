@@ -39,7 +39,6 @@ def test_generated_pages_are_up_to_date() -> None:
     assert code == 0, output
 
 
-@pytest.mark.campaign
 def test_stale_page_is_reported_with_fix_command(tmp_path: Path) -> None:
     shutil.copytree(REFERENCE, tmp_path, dirs_exist_ok=True)
     (tmp_path / "reason-codes.md").write_text("stale")
@@ -104,7 +103,6 @@ def test_line_wrapping_does_not_create_markdown_list() -> None:
     assert wrap("x" * 98 + " f - 1").splitlines()[-1] == "f - 1"
 
 
-@pytest.mark.campaign
 @needs_mkdocs
 def test_site_builds_without_external_resources(tmp_path: Path) -> None:
     code, output = run_python("scripts/docs.py", "--out", tmp_path)
@@ -117,7 +115,6 @@ def test_site_builds_without_external_resources(tmp_path: Path) -> None:
         assert ('class="mermaid"' in html) == ('mermaid.min.js"></script>' in html), page
 
 
-@pytest.mark.campaign
 @needs_mkdocs
 @pytest.mark.parametrize(
     ("target", "builds"),

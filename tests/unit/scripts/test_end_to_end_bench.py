@@ -35,7 +35,6 @@ async def test_lost_declined_or_duplicated_payment_fails_the_run(tmp_path, statu
     payment.cancel()
 
 
-@pytest.mark.campaign
 @pytest.mark.timeout(300)
 def test_small_run_measures_both_channels(tmp_path):
     arguments = "--payments 20 --in-flight 5 --creditors 5 --names 100 --seconds 1 --members 1"

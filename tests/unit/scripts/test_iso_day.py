@@ -14,7 +14,7 @@ from tallystick.network.iso20022.messages import read
 @pytest.mark.parametrize("schemas", [PUBLISHED_SCHEMAS, Path("nowhere")])
 def test_demo_messages_parse_and_errors_are_detected(schemas: Path) -> None:
     if schemas == PUBLISHED_SCHEMAS and not PUBLISHED_SCHEMAS.is_dir():
-        pytest.skip("the published schemas are not beside this checkout")
+        pytest.skip(f"no published schemas at {PUBLISHED_SCHEMAS}")
     day, reader = DayGenerator(), MessageValidator(schemas)
     text = day.file(day.payments(BICS[0], 3))
     assert [message.faults for message in read([text.encode()])] == [()] * 3

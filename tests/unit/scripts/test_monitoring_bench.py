@@ -1,12 +1,9 @@
 """The starter monitoring rules stay within their alert budget on the reference month."""
 
-import pytest
-
 from benches.monitoring import backtest_starter_rules
 from tallystick.services.fraud.reference_month import generate_month
 
 
-@pytest.mark.slow
 def test_starter_rules_detect_patterns_within_alert_budget():
     month = generate_month()
     backtest, detected = backtest_starter_rules(month)

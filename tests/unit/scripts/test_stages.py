@@ -1,4 +1,4 @@
-"""Tests that `./scripts/test` runs every test file exactly once."""
+"""Tests that `./scripts/test` runs every test file exactly once, and reports what it skipped."""
 
 import runpy
 from collections import Counter
@@ -10,56 +10,59 @@ ROOT = Path(__file__).resolve().parents[3]
 SCRIPT = runpy.run_path(str(ROOT / "scripts" / "test.py"))
 
 
-def iter_test_files(paths):
-    for path in (ROOT / name for name in paths):
-        assert path.exists()
-        yield from path.rglob("test_*.py") if path.is_dir() else [path]
+def parse_options(*words):
+    return SCRIPT["build_parser"]().parse_args(words)
 
 
-def list_stage_files(stage):
-    included = [argument for argument in stage.arguments if argument.startswith("tests")]
-    ignored = [
-        argument.partition("=")[2]
-        for argument in stage.arguments
-        if argument.startswith("--ignore=")
-    ]
-    return set(iter_test_files(included)) - set(iter_test_files(ignored))
+def find_test_files(names):
+    paths = [ROOT / name for name in names]
+    assert [path for path in paths if not path.exists()] == []
+    return {
+        file for path in paths for file in (path.rglob("test_*.py") if path.is_dir() else [path])
+    }
 
 
 @pytest.mark.parametrize(
     ("words", "left_out"),
     [
         (["--all"], []),
+        (["--long"], []),
         ([], ["tests/services"]),
         (["--fast"], ["tests/services", "tests/e2e", "tests/lifecycle"]),
+        (["--fast", "--all"], ["tests/services", "tests/e2e", "tests/lifecycle"]),
     ],
 )
 def test_each_file_is_in_exactly_one_stage(words, left_out):
-    stages = [
-        SCRIPT["BACKGROUND"],
-        *SCRIPT["select_stages"](SCRIPT["_build_parser"]().parse_args(words)),
-    ]
-    expected = set(iter_test_files(["tests"])) - set(iter_test_files(left_out))
-    assert Counter(file for stage in stages for file in list_stage_files(stage)) == Counter(
-        expected
+    plan = SCRIPT["plan_run"](parse_options(*words))
+    files = Counter(
+        file
+        for stage in (*plan.foreground, *plan.background)
+        for file in find_test_files(stage.paths) - find_test_files(stage.ignored)
+    )
+    assert files == Counter(find_test_files(["tests"]) - find_test_files(left_out))
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ([], ["--select=quick"]),
+        (["--all", "--rotation", "abc"], ["--select=ci", "--rotation=abc"]),
+        (["--long"], ["--select=every"]),
+    ],
+)
+def test_options_choose_the_selection(words, expected):
+    assert SCRIPT["build_selection_args"](parse_options(*words)) == expected
+
+
+def test_last_line_names_what_was_skipped_without_shared_folder():
+    stage = {"passed": 5, "skipped": 3, "skipped_without_shared": 0, "failures": ["FAILED a"]}
+    assert SCRIPT["format_totals"]([stage, stage], False) == "10 passed, 2 failed, 6 skipped"
+    assert SCRIPT["format_totals"]([stage | {"skipped_without_shared": 2}], True) == (
+        "5 passed, 1 failed, 3 skipped; SKIPPED because ../shared is missing: the compatibility "
+        "check, and 2 tests of published vectors or released data"
     )
 
 
-def test_every_slow_entry_names_existing_test():
-    entries = [line for line in (ROOT / "tests/slow.txt").read_text().splitlines() if line]
-    parsed = [line.partition("::") for line in entries if not line.startswith("#")]
-    missing = [
-        (file, function)
-        for file, _, function in parsed
-        if not (ROOT / file).is_file()
-        or (function and f"def {function}(" not in (ROOT / file).read_text())
-    ]
-    assert parsed
-    assert missing == []
-
-
-@pytest.mark.parametrize("option", ["--all", "--long"])
-def test_complete_runs_include_slow_tests(option):
-    options = SCRIPT["_build_parser"]().parse_args([option])
-    for stage in [SCRIPT["BACKGROUND"], *SCRIPT["select_stages"](options)]:
-        assert "slow" not in " ".join(SCRIPT["build_marker_args"](stage, options))
+def test_check_fails_if_any_command_fails_even_silently():
+    assert SCRIPT["run_check"]("example", [["true"], ["true"]]) == ""
+    assert SCRIPT["run_check"]("example", [["false"], ["true"]]) == "example:"

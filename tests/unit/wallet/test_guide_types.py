@@ -32,7 +32,6 @@ def write_examples(page: Path, folder: Path) -> list[Path]:
     return files
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_payment_examples_pass_strict_mypy(tmp_path: Path) -> None:
     files = [file for page in PAGES for file in write_examples(ROOT / "docs" / page, tmp_path)]

@@ -8,8 +8,6 @@ import pytest
 
 import verifier
 
-pytestmark = pytest.mark.slow
-
 PYTHON_PROGRAM = """
 from typing import assert_type
 

@@ -3,10 +3,7 @@
 import subprocess
 import sys
 
-import pytest
 
-
-@pytest.mark.slow
 def test_testing_module_can_be_imported_without_pytest() -> None:
     program = (
         "import sys; sys.modules['pytest'] = None; from tallystick.testing import running_network"

@@ -125,8 +125,10 @@ class History:
 @pytest.fixture(
     scope="module",
     params=[
-        pytest.param(70, marks=pytest.mark.slow),
-        pytest.param(1_100, marks=[pytest.mark.campaign, pytest.mark.timeout(1_200)]),
+        70,
+        pytest.param(
+            1_100, marks=[pytest.mark.rotating(one_in=16, group="long"), pytest.mark.timeout(1_200)]
+        ),
     ],
 )
 def history(request: pytest.FixtureRequest) -> History:

@@ -7,8 +7,6 @@ import subprocess
 import sys
 from collections.abc import Sequence
 
-import pytest
-
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.events import BodyVerdict, InvalidBody
@@ -57,7 +55,6 @@ async def test_large_jobs_use_workers_and_fall_back_to_inline_execution() -> Non
         await verifiers.close()
 
 
-@pytest.mark.slow
 def test_workers_exit_when_node_is_killed() -> None:
     program = (
         "import asyncio, os\n"

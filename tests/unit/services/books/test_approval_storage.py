@@ -3,7 +3,6 @@
 import asyncio
 from pathlib import Path
 
-import pytest
 from sqlalchemy import select
 
 from tallystick.network.wire.transactions import Transfer
@@ -20,8 +19,6 @@ from tallystick.services.books.payments.approvals.queries import list_approvals
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
 from tests.books.customers import BANK_VIEWER
 from tests.unit.services.books.test_backup import Installation
-
-pytestmark = pytest.mark.slow
 
 
 async def store_approval(site: Installation, number: int) -> StoredApproval:

@@ -109,7 +109,6 @@ async def test_erasing_counterparty_or_officer_keeps_case(books, vault):
     assert (await key_reconciliation.find_key_store_differences(books)).alert_messages() == {}
 
 
-@pytest.mark.slow
 async def test_case_follows_account_when_subjects_are_separated(books, vault):
     share_one_key(vault, ledger_account_identifier(STORY.other.account), MULE)
     await open_case(books, ANNA, STORY.mule.account, "A victim called.", NOW)
@@ -120,7 +119,6 @@ async def test_case_follows_account_when_subjects_are_separated(books, vault):
     assert (await books.run_query(load_case_file, ANNA, 1)).history[0].text == "A victim called."
 
 
-@pytest.mark.slow
 async def test_restore_recovers_cases_and_audit_log_head_reveals_lost_entries(url, tmp_path):
     site = Installation(url, tmp_path)
     async with site.running() as books:

@@ -200,7 +200,6 @@ async def test_case_list_filters_and_paginates(books, vault):
     assert await list_case_numbers(books, now_ms=NOW + 3 * DAY_MS, state="overdue") == [3]
 
 
-@pytest.mark.slow
 async def test_rebuild_keeps_cases(books):
     await change_case(books, ANNA, 1, CLOSE, NOW)
     before = await books.run_query(load_case_file, ANNA, 1)

@@ -69,7 +69,6 @@ async def test_proven_statement_verifies_and_matches_books(
         assert books_totals == proven_totals
 
 
-@pytest.mark.slow
 async def test_statement_with_marker_transactions_verifies_and_counts_only_payments(
     database: Database,
 ) -> None:

@@ -3,8 +3,6 @@
 import json
 from pathlib import Path
 
-import pytest
-
 from tallystick.services.fraud.history.examples import build_history_examples
 from tallystick.services.fraud.history.reader import read_history
 from tallystick.services.fraud.history_evaluation import evaluate_history, format_history_evaluation
@@ -27,7 +25,6 @@ def write_history(folder: Path, payments: int, labels: tuple[str, str] = ("no", 
     return path
 
 
-@pytest.mark.slow
 def test_model_trained_on_history_detects_later_fraud(office: Path) -> None:
     with (office / "fraud.toml").open("a") as file:
         file.write("[thresholds]\nUSD = 10000\n")

@@ -12,7 +12,6 @@ GUIDE = Path(__file__).parents[5] / "docs/guides/audit-export.md"
 EXAMPLES = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fixture", ["folder", "mixed_export"])
 @pytest.mark.parametrize("library", ["pandas", "polars"])
 def test_example_gives_latest_balances_and_utc_times(

@@ -162,7 +162,6 @@ def test_only_intraday_deadlines_count_as_time_specific_obligations(deadlines: P
     ]
 
 
-@pytest.mark.slow
 def test_level_7_export_has_both_blocked_assets_after_a_seed_is_replaced(tmp_path: Path) -> None:
     play = HistoryBuilder(1)
     upgrade_to(play, 2, 3, 4, 5, 6, 7)

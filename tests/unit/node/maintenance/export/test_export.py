@@ -156,7 +156,6 @@ def test_rows_are_flushed_in_row_groups(
     ExportVerifier(tmp_path, genesis()).run()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("level", sorted(SCENARIOS))
 def test_balances_reconcile_in_every_golden_scenario(level: int, tmp_path: Path) -> None:
     play = HistoryBuilder(1)

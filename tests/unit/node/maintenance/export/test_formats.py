@@ -67,7 +67,6 @@ def test_views_match_across_formats(original_export: Path, mixed_export: Path) -
             assert views[0].fetchall() == views[1].fetchall()
 
 
-@pytest.mark.slow
 def test_query_ignores_local_time_zone(mixed_export: Path, records: list[BlockRecord]) -> None:
     sql = "SELECT epoch_ms(block_time::TIMESTAMPTZ) FROM blocks ORDER BY height"
     command = [sys.executable, "-m", "tallystick", "audit", "query", mixed_export, sql, "--json"]

@@ -32,6 +32,7 @@ def make_raft_network() -> EpochNetwork:
     return network
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("change", [False, True])
 @pytest.mark.parametrize("lost_from_top", [0, 1, 2])
 @pytest.mark.parametrize("node", [0, 2, 3])

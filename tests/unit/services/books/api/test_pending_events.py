@@ -138,7 +138,6 @@ def test_blocking_wallet_streams_events(stage):
         events.close()
 
 
-@pytest.mark.slow
 def test_open_stream_reports_cancellation_and_expiry(tmp_path):
     ledger = SettlementScenario()
     town, alice, shop = ledger.town, ledger.alice, ledger.shop

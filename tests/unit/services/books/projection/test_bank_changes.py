@@ -25,8 +25,6 @@ from tests.books.member_banks import (
     shared_bank_scenario,
 )
 
-pytestmark = pytest.mark.slow
-
 
 def check_against_ledger(snapshot: ReadSnapshot) -> None:
     scenario, tables = shared_bank_scenario(), snapshot.tables

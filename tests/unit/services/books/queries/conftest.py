@@ -46,7 +46,8 @@ class PopulatedBooks:
 
 
 @pytest.fixture(
-    scope="module", params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)]
+    scope="module",
+    params=["sqlite", pytest.param("postgresql", marks=pytest.mark.rotating(group="postgresql"))],
 )
 def filled(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory

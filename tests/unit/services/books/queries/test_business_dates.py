@@ -130,7 +130,6 @@ def make_changing_calendar_ledger() -> FakeLedger:
     return scenario.town
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("zone", ["UTC", "Asia/Tokyo"])
 async def test_ended_business_date_never_changes(database, zone):
     ledger, writer, ended = make_changing_calendar_ledger(), BlockWriter(), {}

@@ -60,7 +60,7 @@ GUARDED_ROUTES: Final = [
 ]
 BANKS: Final = [
     ALDER,
-    *(pytest.param(b, marks=pytest.mark.slow) for b in SHARD_BY_BANK if b != ALDER),
+    *(pytest.param(b, marks=pytest.mark.rotating) for b in SHARD_BY_BANK if b != ALDER),
 ]
 
 
@@ -82,7 +82,10 @@ def harnesses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harnesses]:
         }
 
 
-@pytest.fixture(scope="module", params=["shard", pytest.param("feed", marks=pytest.mark.campaign)])
+@pytest.fixture(
+    scope="module",
+    params=["shard", pytest.param("feed", marks=pytest.mark.rotating(one_in=5, group="feed"))],
+)
 def pairs(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Pairs]:
@@ -232,7 +235,7 @@ _PER_INSTANCE: Final = ("/v1/access-log", "/v1/clients", "/v1/cases/{number}/exp
     ("bank", "stride"),
     [
         (ALDER, 7),
-        *(pytest.param(*each, marks=pytest.mark.slow) for each in ((BIRCH, 3), (CENTRAL, 7))),
+        *(pytest.param(*each, marks=pytest.mark.rotating) for each in ((BIRCH, 3), (CENTRAL, 7))),
     ],
 )
 def test_shard_api_responses_match_unsharded_service(pairs: Pairs, bank: int, stride: int) -> None:
@@ -260,7 +263,6 @@ def test_shard_api_responses_match_unsharded_service(pairs: Pairs, bank: int, st
     assert {"open_case", "get_case", "change_case"} <= succeeded
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("bank", [ALDER, BIRCH])
 def test_shard_pages_match_unsharded_service(pairs: Pairs, bank: int) -> None:
     harness_pair = pairs[bank]
@@ -286,7 +288,6 @@ def test_shard_pages_match_unsharded_service(pairs: Pairs, bank: int) -> None:
             assert len(texts) == 1, path
 
 
-@pytest.mark.slow
 def test_customer_gets_same_responses_from_shard(pairs: Pairs) -> None:
     shop, harness_pair = shared_mixed_scenario().shop, pairs[BIRCH]
     tokens = [harness.customer(shop) for harness in harness_pair]
@@ -327,7 +328,6 @@ def test_every_route_refuses_bank_of_other_shard_and_names_that_shard(harnesses:
         assert (page.status, "https://east.invalid" in page.text) == (421, True), path
 
 
-@pytest.mark.slow
 def test_supervisor_gets_full_response_or_refusal(harnesses: Harnesses) -> None:
     harness_pair, answered = (harnesses["full"], harnesses["west"]), set()
     for route in (

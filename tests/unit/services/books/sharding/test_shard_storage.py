@@ -123,11 +123,11 @@ async def test_changed_bank_setting_is_refused_and_suggests_rebuild(
 @pytest.mark.parametrize(
     ("before", "after", "nodes"),
     [
-        pytest.param((ALDER,), (ALDER,), _forbid_nodes, marks=pytest.mark.slow),
-        pytest.param((ALDER, BIRCH), (BIRCH,), _forbid_nodes, marks=pytest.mark.slow),
-        pytest.param((), (BIRCH,), _forbid_nodes, marks=pytest.mark.slow),
+        pytest.param((ALDER,), (ALDER,), _forbid_nodes, marks=pytest.mark.rotating),
+        pytest.param((ALDER, BIRCH), (BIRCH,), _forbid_nodes, marks=pytest.mark.rotating),
+        pytest.param((), (BIRCH,), _forbid_nodes, marks=pytest.mark.rotating),
         ((ALDER,), (ALDER, BIRCH), _open_nodes),
-        pytest.param((BIRCH,), (), _open_nodes, marks=pytest.mark.slow),
+        pytest.param((BIRCH,), (), _open_nodes, marks=pytest.mark.rotating),
     ],
 )
 async def test_rebuild_matches_fresh_database(
@@ -170,7 +170,6 @@ async def test_rebuild_matches_fresh_database(
             await running_books.run_query(lambda _: None)
 
 
-@pytest.mark.slow
 async def test_receipts_and_statement_proofs_match_unsharded_service(
     database: Database, other_database: Database
 ) -> None:

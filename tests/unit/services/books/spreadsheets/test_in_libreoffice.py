@@ -15,8 +15,6 @@ from tests.books.ledgers import EverydayScenario, build_everyday_scenario
 from tests.books.visitor import PageClient, PagesHarness
 from tests.books.workbooks import GERMAN_CSV_FILTER, Cell, read_with_libreoffice
 
-pytestmark = pytest.mark.campaign
-
 REFERENCE = "Müller, Miete; =1+1"
 
 

@@ -30,8 +30,6 @@ from tests.books.ledgers import ALDER, BIRCH, CENTRAL
 from tests.books.visitor import PageClient, PageResponse
 from tests.unit.services.books.web.test_payment_form import make_payment_request
 
-pytestmark = pytest.mark.slow
-
 DAY_MS = 86_400_000
 
 

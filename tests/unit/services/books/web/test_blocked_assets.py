@@ -37,8 +37,6 @@ from tests.books.settlement import SCREENING_ROW
 from tests.books.visitor import PagesHarness
 from tests.unit.services.books.web.test_control_pages import FakeBank, controls_path
 
-pytestmark = pytest.mark.slow
-
 BLOCK = RestrictionFlag.BLOCK_AMOUNT
 ALDER_STAFF = Viewer("bank", participant=ALDER)
 

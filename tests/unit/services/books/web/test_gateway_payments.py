@@ -62,7 +62,8 @@ def ledger() -> QueueScenario:
 
 
 @pytest.fixture(
-    scope="module", params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)]
+    scope="module",
+    params=["sqlite", pytest.param("postgresql", marks=pytest.mark.rotating(group="postgresql"))],
 )
 def harness(request, ledger, tmp_path_factory) -> Iterator[PagesHarness]:
     is_sqlite = request.param == "sqlite"
@@ -255,7 +256,6 @@ async def test_account_history_skips_markers_and_shows_uetrs(harness, ledger, ca
     assert "0.01" not in table
 
 
-@pytest.mark.slow
 def test_messages_of_an_earlier_release_are_indexed(ledger, tmp_path, url):
     with serve_gateway_books(tmp_path, ledger, url) as harness:
         token = harness.bank(ledger.alder)
@@ -272,7 +272,6 @@ def test_messages_of_an_earlier_release_are_indexed(ledger, tmp_path, url):
             assert search_api(harness, token, payment.end_to_end_id)[0].uetr == payment.uetr
 
 
-@pytest.mark.slow
 def test_erasure_removes_the_message_and_keeps_others_searchable(ledger, tmp_path, url):
     with serve_gateway_books(tmp_path, ledger, url) as harness:
         token, vault = harness.bank(ledger.alder), harness.vault

@@ -8,8 +8,6 @@ from tests.books.ledgers import ALDER, BIRCH
 from tests.books.member_banks import ELM, ELM_NAME, NEW_CAP_MINOR, shared_bank_scenario
 from tests.books.visitor import PageClient, PagesHarness
 
-pytestmark = pytest.mark.slow
-
 BIRCH_NAME = "Birch & Sons <Bank>"
 
 

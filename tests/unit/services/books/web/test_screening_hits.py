@@ -49,8 +49,6 @@ from tests.books.ledgers import ALDER, BIRCH
 from tests.books.settlement import SCREENING_ROW
 from tests.books.visitor import PageClient
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module", params=["sqlite", "postgresql"])
 def bank(request, tmp_path_factory):

@@ -154,7 +154,6 @@ def test_only_intraday_deadline_counts_as_timed_obligation(treasurer):
     assert (flow.timed, flow.timed_minor, flow.missed) == (1, 2 * MILLION, 1)
 
 
-@pytest.mark.slow
 def test_home_page_shows_business_date_totals(tmp_path):
     ledger = shared_queue_scenario()
     with PagesHarness(tmp_path, ledger.town, "UTC") as pages:

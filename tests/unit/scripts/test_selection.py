@@ -1,0 +1,150 @@
+"""Tests that CI covers every function, that rotation reaches every case, and that the quick tests
+follow their recorded costs.
+"""
+
+import json
+import subprocess
+import sys
+from dataclasses import dataclass
+
+import pytest
+
+from recorded_costs import ROOT, Cost, find_over_budget, merge_costs, summarize_measurements
+from tests import selection
+from tests.run_report import SHARED
+
+COMMITS = [f"{number:040x}" for number in range(200)]
+
+
+@dataclass(frozen=True)
+class FakeCase:
+    nodeid: str
+    marks: tuple[pytest.MarkDecorator, ...] = ()
+
+    def iter_markers(self, name):
+        return (mark for mark in self.marks if mark.name == name)
+
+    def get_closest_marker(self, name):
+        return next(self.iter_markers(name), None)
+
+
+def make_cases(count, *marks, function="tests/test_a.py::test_a"):
+    return [FakeCase(f"{function}[{index}-{len(marks)}]", marks) for index in range(count)]
+
+
+def run_pytest(folder, source, *args):
+    (folder / "test_example.py").write_text(f"import pytest, time\n{source}")
+    command = [sys.executable, "-m", "pytest", "-c", ROOT / "pyproject.toml", "--rootdir", folder]
+    command += ["-q", "-p", "no:cacheprovider", f"--report-folder={folder}", *args, folder]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def test_fixed_cases_always_run_and_every_rotating_case_comes_up():
+    fixed, rotating = make_cases(2), make_cases(20, pytest.mark.rotating(one_in=5))
+    runs = [selection.select_for_ci(fixed + rotating, commit) for commit in COMMITS]
+    assert all(run[:2] == fixed and len(run) == 6 for run in runs)
+    assert {case.nodeid for run in runs for case in run[2:]} == {case.nodeid for case in rotating}
+
+
+def test_function_with_only_rotating_cases_keeps_one():
+    cases = make_cases(3, pytest.mark.rotating(one_in=100))
+    assert {len(selection.select_for_ci(cases, commit)) for commit in COMMITS} == {1}
+
+
+def test_group_runs_together_across_functions():
+    mark, counts = pytest.mark.rotating(group="database"), set()
+    for commit in COMMITS:
+        functions = (
+            make_cases(1, function=name) + make_cases(3, mark, function=name)
+            for name in ("tests/test_a.py::test_a", "tests/test_a.py::test_b")
+        )
+        counts.add(tuple(len(selection.select_for_ci(cases, commit)) for cases in functions))
+    assert counts == {(1, 1), (4, 4)}
+
+
+def test_golden_histories_cannot_rotate():
+    cases = make_cases(2, pytest.mark.rotating, function="tests/vectors/levels/test_a.py::test_a")
+    (error,) = selection.find_errors(cases, cases[:1])
+    assert "Remove its `rotating` marker" in error
+
+
+def test_collection_fails_if_function_has_no_case_in_ci(tmp_path):
+    source = (
+        "@pytest.mark.skip\ndef test_skipped(): pass\n"
+        "@pytest.mark.parametrize('number', [])\ndef test_empty(number): pass\n"
+    )
+    result = run_pytest(tmp_path, source)
+    assert result.returncode == pytest.ExitCode.USAGE_ERROR
+    assert "test_skipped has no case in CI" in result.stderr
+    assert "test_empty has no case in CI" in result.stderr
+
+
+def test_run_reports_outcomes_and_costs(tmp_path):
+    source = (
+        "@pytest.fixture(scope='module')\ndef network(): pass\n"
+        "def test_fails(network): assert 1 == 2\n"
+        f"def test_needs_vectors(): pytest.skip('nothing at {SHARED}')\n"
+        "@pytest.mark.rotating(one_in=2)\n@pytest.mark.parametrize('seed', range(6))\n"
+        "def test_seeds(seed): pass\n"
+    )
+    run_pytest(tmp_path, source, "--select=ci", "--rotate-until=0")
+    outcomes, costs = (
+        json.loads(next(tmp_path.glob(f"*.{kind}")).read_text()) for kind in ("outcomes", "costs")
+    )
+    (failure,) = outcomes.pop("failures")
+    assert "test_fails E   assert 1 == 2" in failure
+    assert outcomes == {"passed": 1, "skipped": 3, "skipped_without_shared": 1}
+    assert {name.partition("::")[2] for name in costs} == {"", "test_fails", "test_needs_vectors"}
+
+
+def test_listed_tests_exist_and_long_ones_are_documented():
+    assert len(selection.LONG_TESTS) <= selection.LONG_TESTS_MAX
+    for name in (*selection.ESSENTIAL_TESTS, *selection.LONG_TESTS):
+        file, _, function = name.partition("[")[0].partition("::")
+        assert f"def {function or 'test_'}{'(' if function else ''}" in (ROOT / file).read_text()
+    assert all((ROOT / path).exists() for path in selection.NEVER_ROTATED)
+    page = (ROOT / "docs/internals/testing.md").read_text()
+    assert [name for name in selection.LONG_TESTS if name.partition("::")[0] not in page] == []
+
+
+def test_quick_run_takes_cheapest_unrecorded_and_essential_tests():
+    essential = selection.ESSENTIAL_TESTS[0]
+    costs = {
+        "many.py": Cost(30, 3.0),
+        "many.py::test_costly": Cost(1, 2.0),
+        "few.py": Cost(2, 1.0),
+        essential: Cost(1, 9.0),
+    }
+    over_budget = find_over_budget(costs, 3.5)
+    names = ["many.py::test_a", "new.py::test_a", f"{essential}::test_a"]
+    assert all(selection.is_quick(FakeCase(name), over_budget) for name in names)
+    names = ["many.py::test_costly[1]", "few.py::test_a"]
+    assert not any(selection.is_quick(FakeCase(name), over_budget) for name in names)
+
+
+def test_shared_fixture_counts_once_and_costly_function_gets_its_own_line():
+    first = {
+        "a.py": 0.5,
+        "a.py::test_a": 0.2,
+        "a.py::test_b": 2.0,
+        "b.py": 8.0,
+        "b.py::test_a": 0.1,
+    }
+    second = {"a.py": 0.4, "a.py::test_a": 0.1, "b.py::test_b": 4.0}
+    assert summarize_measurements([first, second]) == {
+        "a.py": Cost(1, 0.8),
+        "a.py::test_b": Cost(1, 2.0),
+        "b.py": Cost(2, 12),
+    }
+
+
+def test_recording_ignores_noise_and_drops_removed_tests():
+    steady, slower, unmeasured = "tests/conftest.py", "tests/selection.py", "tests/run_report.py"
+    recorded = dict.fromkeys(
+        (steady, slower, unmeasured, f"{slower}::test_renamed", "tests/removed.py"), Cost(5, 2.0)
+    )
+    assert merge_costs(recorded, {steady: Cost(5, 2.5), slower: Cost(5, 4.0)}) == {
+        steady: Cost(5, 2.0),
+        slower: Cost(5, 4.0),
+        unmeasured: Cost(5, 2.0),
+    }
