@@ -56,7 +56,7 @@ from tallystick.network.wire.transactions.controls import (
     RestrictionFlag,
 )
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tests.deciding import payment_fields
+from tests.decision_fields import payment_fields
 
 T = TypeVar("T", bound=Transaction)
 R = TypeVar("R")

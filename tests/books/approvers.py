@@ -21,7 +21,7 @@ from tallystick.wallet.errors import OutcomeUnknown
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.submission.attached_credential import get_attached_credential
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger
-from tests.books.visitor import PageClient, PageResponse, PagesHarness
+from tests.books.page_client import PageClient, PageResponse, PagesHarness
 from tests.sim.crypto import derive_spend_key, derive_spend_public_key
 
 ANNA, BEN, CLARA, STRANGER = 901, 902, 903, 904

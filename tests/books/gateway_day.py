@@ -21,8 +21,8 @@ from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.stored_messages import encrypt_messages
 from tallystick.services.iso.store.tables import GATEWAY
 from tests.books.ledgers import ALDER, BIRCH
+from tests.books.page_client import PagesHarness
 from tests.books.queues import MILLION, QueueScenario
-from tests.books.visitor import PagesHarness
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
 
 COMMITMENT = b"\x01" * 32
@@ -71,7 +71,7 @@ SENT = SETTLED, BANK_TRANSFER, QUEUED, REJECTED, FIRST_ATTEMPT, SECOND_ATTEMPT
 def build_gateway_ledger() -> QueueScenario:
     """Return a ledger with one real rejection of 654,321.00, followed by the gateway's day."""
     ledger = QueueScenario()
-    network, alder, birch = ledger.town, ledger.alder, ledger.birch
+    network, alder, birch = ledger.fake_ledger, ledger.alder, ledger.birch
 
     def make_transfer(payment: GatewayPayment, payer=alder, payee=birch) -> bytes:
         amount_minor = payment.amount_minor
@@ -117,7 +117,7 @@ def serve_gateway_books(
     folder: Path, ledger: QueueScenario, url: str = ""
 ) -> Iterator[PagesHarness]:
     """Serve the ledger from the database in which Alder's gateway stores its messages."""
-    with PagesHarness(folder, ledger.town, "UTC", url=url) as harness:
+    with PagesHarness(folder, ledger.fake_ledger, "UTC", url=url) as harness:
         harness.books.messages = GatewayMessages()
         rows = encrypt_messages(harness.vault, [payment.message for payment in SENT], {})
         sent_rows = [replace(row, key=payment.id) for row, payment in zip(rows, SENT, strict=True)]

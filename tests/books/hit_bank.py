@@ -15,8 +15,8 @@ from tallystick.services.fraud.screening.enforcement import Control, HitEnforcem
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list
 from tests.books.ledgers import ALDER, AccountHolder
-from tests.books.visitor import PageClient, PagesHarness
-from tests.unit.services.books.web.test_control_pages import FakeBank
+from tests.books.page_client import PageClient, PagesHarness
+from tests.unit.services.books.web.fake_bank import FakeBank
 from tests.unit.services.fraud.screening.screening_bank import ScreeningBank
 
 DAY_MS = 86_400_000
@@ -28,8 +28,8 @@ class HitBank(FakeBank):
     is_cut_off = False
 
     def start(self, harness: PagesHarness) -> None:
-        self.stage, self.entries = harness, []
-        self.screening = ScreeningBank(self.town, harness.books, harness.vault)
+        self.harness, self.entries = harness, []
+        self.screening = ScreeningBank(self.fake_ledger, harness.books, harness.vault)
         self.restart_service()
 
     def restart_service(self) -> None:
@@ -37,48 +37,48 @@ class HitBank(FakeBank):
             self.screening.screener,
             self.made.attester.account,
             self._submit,
-            lambda: self.town.now_ms,
+            lambda: self.fake_ledger.now_ms,
         )
 
     async def _submit(self, drafts: Sequence[Control]) -> list[RejectReason | None]:
         if self.is_cut_off:
             raise OperationalError("no validator responded")
-        signed = [self.town.purse.sign(draft, self.made.attester.key) for draft in drafts]
-        outcomes = self.town.seal(*signed)[: len(signed)] if signed else []
+        signed = [self.fake_ledger.purse.sign(draft, self.made.attester.key) for draft in drafts]
+        outcomes = self.fake_ledger.seal(*signed)[: len(signed)] if signed else []
         return [
             None if outcome.status == Status.SETTLED else BY_NUMBER[outcome.reason]
             for outcome in outcomes
         ]
 
     def name(self, holder: AccountHolder, name: str) -> None:
-        self.stage.index_new_blocks()
-        self.stage.run(self.screening.name(holder, name))
+        self.harness.index_new_blocks()
+        self.harness.run(self.screening.name(holder, name))
 
     def publish(self, name: str, **details: object) -> None:
         """Add a name to the bank's list, and let the service act on it."""
         self.import_name(name, **details)
-        self.stage.run(self.screening.run_until_idle())
+        self.harness.run(self.screening.run_until_idle())
         self.enforce()
 
     def import_name(self, name: str, **details: object) -> None:
         """Add a name to the bank's list, and let the service load it."""
         self.entries.append(ListEntry(str(len(self.entries) + 1), "person", name, **details))
-        self.town.now_ms += 1
-        content, now_ms = SanctionsList(tuple(self.entries)), self.town.now_ms
-        self.stage.run(
-            self.stage.database.write_durably(import_list, ALDER, "test", content, now_ms)
+        self.fake_ledger.now_ms += 1
+        content, now_ms = SanctionsList(tuple(self.entries)), self.fake_ledger.now_ms
+        self.harness.run(
+            self.harness.database.write_durably(import_list, ALDER, "test", content, now_ms)
         )
-        self.stage.run(self.screening.screener.reload_lists())
+        self.harness.run(self.screening.screener.reload_lists())
 
     def enforce(self) -> None:
-        self.stage.index_new_blocks()
-        while self.stage.run(self.enforcement.run_round()):
+        self.harness.index_new_blocks()
+        while self.harness.run(self.enforcement.run_round()):
             pass
-        self.stage.index_new_blocks()
-        self.stage.run(file_alerts(self.stage.books, self.town.now_ms))
+        self.harness.index_new_blocks()
+        self.harness.run(file_alerts(self.harness.books, self.fake_ledger.now_ms))
 
     def authorize(self, payer: AccountHolder, payee: AccountHolder, amount_minor: int) -> bytes:
-        terms = {"capturer": payee.account, "settle_by_ms": self.town.now_ms + DAY_MS}
+        terms = {"capturer": payee.account, "settle_by_ms": self.fake_ledger.now_ms + DAY_MS}
         raw = self.made.make_instruction(payer, (payer, payee, "USD", amount_minor), **terms)
         self.made.seal("authorized", raw)
         return raw
@@ -89,19 +89,19 @@ class HitBank(FakeBank):
             self.root,
             (self.root, payee, "USD", amount_minor),
             options=int(InstructionOption.MAY_QUEUE),
-            earliest_ms=self.town.now_ms + 3_600_000,
-            settle_by_ms=self.town.now_ms + DAY_MS,
+            earliest_ms=self.fake_ledger.now_ms + 3_600_000,
+            settle_by_ms=self.fake_ledger.now_ms + DAY_MS,
         )
         self.made.seal("queued", raw)
         return raw
 
     def sign_in(self, user: str = "anna.keller", scopes: str = "compliance") -> PageClient:
-        token = self.stage.token(f"read:own submit {scopes}", ALDER, sub=user)
-        return PageClient(self.stage).sign_in(token)
+        token = self.harness.token(f"read:own submit {scopes}", ALDER, sub=user)
+        return PageClient(self.harness).sign_in(token)
 
     def read_json(self, path: str) -> dict:
-        token = self.stage.token("read:own compliance", ALDER)
-        return json.loads(self.stage.get(path, token).body)
+        token = self.harness.token("read:own compliance", ALDER)
+        return json.loads(self.harness.get(path, token).body)
 
     def find_hit(self, name: str) -> tuple[str, dict]:
         """Return the path of the newest case with a hit on this name, and the hit."""
@@ -120,9 +120,9 @@ class HitBank(FakeBank):
 @contextmanager
 def open_hit_bank(folder: Path, url: str = "") -> Iterator[HitBank]:
     bank = HitBank()
-    bank.town.raise_level(6)
-    bank.town.raise_level(7)
-    harness = PagesHarness(folder, bank.town, submitter=bank, url=url)
+    bank.fake_ledger.raise_level(6)
+    bank.fake_ledger.raise_level(7)
+    harness = PagesHarness(folder, bank.fake_ledger, submitter=bank, url=url)
     harness.app[USAGE] = bank.usage
     with harness:
         bank.start(harness)

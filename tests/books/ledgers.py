@@ -2,13 +2,13 @@
 
 Transactions are signed, executed by the core's ledger, and certified with the validators' keys.
 
-    town = Town()
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.issues(alice, 100_00))
-    town.seal(town.pays(alice, bob, 25_00), town.pays(alice, bob, 900_00))  # second: rejected
+    ledger = FakeLedger()
+    alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
+    ledger.seal(ledger.make_issue(alice, 100_00))
+    ledger.seal(ledger.make_transfer(alice, bob, 25_00))
 
 Two ready-made networks exist: `build_everyday_scenario()`, in which each outcome that banks
-encounter occurs once, and `build_random_ledger(seed, …)`. `load_books(database, town)` loads a
+encounter occurs once, and `build_random_ledger(seed, …)`. `load_books(database, ledger)` loads a
 network into a database.
 """
 
@@ -62,7 +62,7 @@ from tallystick.services.books.index.projection.table_generations import initial
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.db.connections import Database
 from tallystick.services.personal_data.vault import Vault
-from tests.deciding import payment_fields
+from tests.decision_fields import payment_fields
 from tests.sim.crypto import TransactionSigner, VoteKeys, derive_spend_public_key
 
 START_MS: Final = 1_767_600_000_000
@@ -360,7 +360,7 @@ class EverydayScenario:
     each kind of outcome.
     """
 
-    town: FakeLedger
+    fake_ledger: FakeLedger
     alice: AccountHolder
     """A customer of Alder Bank who makes every kind of mistake."""
     bob: AccountHolder
@@ -486,7 +486,9 @@ async def load_books(
     """Load a test network's ledger into an empty books database, with the records that receipts and
     rebuilds need. With `banks`, the database is a shard.
     """
-    from tests.books.runs import iter_encoded_ranges  # avoids a circular import of `FakeLedger`
+    from tests.books.block_ranges import (
+        iter_encoded_ranges,  # avoids a circular import of `FakeLedger`
+    )
 
     await database.write(migrate)
     await database.write(initialize_books, network.genesis)

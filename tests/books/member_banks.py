@@ -36,15 +36,15 @@ class BankScenario(SettlementScenario):
     ) -> None:
         """Order a `ChangeBank` in a block of its own. The governor sends it by default."""
         if action in STATUS_ACTIONS:
-            entries = decode_banks(self.town.ledger.state.record(BANKS_KEY))
+            entries = decode_banks(self.fake_ledger.ledger.state.record(BANKS_KEY))
             fields["replaces"] = bank_digest({entry.id: entry for entry in entries}.get(bank))
-        sender = sender or self.town.get_root_holder(CENTRAL)
+        sender = sender or self.fake_ledger.get_root_holder(CENTRAL)
         change = self.make_transaction(ChangeBank, sender, bank=bank, action=int(action), **fields)
         self.seal(name, change)
 
     def make_admission(self, bank: ParticipantId, name: str) -> bytes:
         fields = {"bank": bank, "action": int(BankAction.ADMIT), "name": name, "seed": b"s" * 16}
-        governor = self.town.get_root_holder(CENTRAL)
+        governor = self.fake_ledger.get_root_holder(CENTRAL)
         return self.make_transaction(ChangeBank, governor, **fields, **key_fields(bank))
 
 
@@ -55,10 +55,12 @@ def key_fields(key: int) -> dict[str, Any]:
 def start_bank_scenario() -> BankScenario:
     """Return a network at level 7 in which Alder and Birch have funded customers."""
     scenario = BankScenario()
-    town = scenario.town
+    fake_ledger = scenario.fake_ledger
     for level in range(2, 8):
-        town.raise_level(level)
-    town.seal(*(town.make_issue(holder, 900_00) for holder in (scenario.alice, scenario.shop)))
+        fake_ledger.raise_level(level)
+    fake_ledger.seal(
+        *(fake_ledger.make_issue(holder, 900_00) for holder in (scenario.alice, scenario.shop))
+    )
     return scenario
 
 
@@ -68,47 +70,47 @@ def shared_bank_scenario() -> BankScenario:
     suspended, Cedar is leaving, and new root keys are proposed for Alder and Birch.
     """
     scenario = start_bank_scenario()
-    town, alice, shop = scenario.town, scenario.alice, scenario.shop
-    elm_root = town.get_root_holder(ELM)
-    scenario.seal("!premature", town.make_transfer(alice, elm_root, 1_00))
+    fake_ledger, alice, shop = scenario.fake_ledger, scenario.alice, scenario.shop
+    elm_root = fake_ledger.get_root_holder(ELM)
+    scenario.seal("!premature", fake_ledger.make_transfer(alice, elm_root, 1_00))
     scenario.seal(
         "admit-elm paid-in-same-block admit-fir !duplicate",
         scenario.make_admission(ELM, ELM_NAME),
-        town.make_transfer(alice, elm_root, 2_00),
+        fake_ledger.make_transfer(alice, elm_root, 2_00),
         scenario.make_admission(FIR, "Fir Bank"),
         scenario.make_admission(ParticipantId(7), "FIR BANK"),
     )
-    scenario.people.append(elm_customer := town.open(ELM))
-    scenario.seal("to-elm", town.make_transfer(shop, elm_customer, 30_00))
+    scenario.people.append(elm_customer := fake_ledger.open(ELM))
+    scenario.seal("to-elm", fake_ledger.make_transfer(shop, elm_customer, 30_00))
     _add_status_changes(scenario)
     _add_recoveries(scenario)
     terms = {"asset": "USD", "issuer": ELM, "supply_cap_minor": NEW_CAP_MINOR}
     replaces = asset_terms_digest("USD", CENTRAL, SUPPLY_CAP_MINOR)
-    governor = town.get_root_holder(CENTRAL)
+    governor = fake_ledger.get_root_holder(CENTRAL)
     scenario.seal(
         "asset", scenario.make_transaction(ChangeAsset, governor, **terms, replaces=replaces)
     )
     issuer = AccountHolder(elm_root.account, ELM, RECOVERED_KEY)
-    scenario.seal("issued-by-elm", town.make_issue(elm_customer, 5_00, issuer=issuer))
+    scenario.seal("issued-by-elm", fake_ledger.make_issue(elm_customer, 5_00, issuer=issuer))
     return scenario
 
 
 def _add_status_changes(scenario: BankScenario) -> None:
-    town, alice = scenario.town, scenario.alice
+    fake_ledger, alice = scenario.fake_ledger, scenario.alice
     scenario.change_bank("suspend-alder", ALDER, BankAction.SUSPEND)
-    scenario.seal("!from-suspended", town.make_transfer(alice, scenario.shop, 1_00))
+    scenario.seal("!from-suspended", fake_ledger.make_transfer(alice, scenario.shop, 1_00))
     scenario.change_bank("reinstate-alder", ALDER, BankAction.REINSTATE)
     scenario.change_bank("fir-leaving", FIR, BankAction.START_LEAVING)
     scenario.change_bank("fir-left", FIR, BankAction.COMPLETE_LEAVING)
     scenario.change_bank("cedar-leaving", CEDAR, BankAction.START_LEAVING)
-    scenario.seal("!to-leaving", town.make_transfer(alice, scenario.carol, 1_00))
+    scenario.seal("!to-leaving", fake_ledger.make_transfer(alice, scenario.carol, 1_00))
 
 
 def _add_recoveries(scenario: BankScenario) -> None:
-    town = scenario.town
-    birch = town.get_root_holder(BIRCH)
+    fake_ledger = scenario.fake_ledger
+    birch = fake_ledger.get_root_holder(BIRCH)
     scenario.change_bank("propose-elm", ELM, BankAction.PROPOSE_KEYS, **key_fields(RECOVERED_KEY))
-    town.now_ms += RECOVERY_DELAY_MS
+    fake_ledger.now_ms += RECOVERY_DELAY_MS
     scenario.change_bank(
         "recover-elm", ELM, BankAction.COMPLETE_RECOVERY, **key_fields(RECOVERED_KEY)
     )
@@ -117,5 +119,5 @@ def _add_recoveries(scenario: BankScenario) -> None:
     )
     for name, bank in (("propose-alder", ALDER), ("propose-birch", BIRCH)):
         scenario.change_bank(name, bank, BankAction.PROPOSE_KEYS, **key_fields(PROPOSED_KEY))
-    scenario.seal("birch-rekeyed", town.make_key_replacement(birch, 779))
+    scenario.seal("birch-rekeyed", fake_ledger.make_key_replacement(birch, 779))
     scenario.change_bank("suspend-birch", BIRCH, BankAction.SUSPEND)

@@ -54,14 +54,14 @@ class QueueScenario(SettlementScenario):
 
     def __post_init__(self) -> None:
         self.central, self.alder, self.birch, self.cedar = (
-            self.town.get_root_holder(bank) for bank in (CENTRAL, ALDER, BIRCH, CEDAR)
+            self.fake_ledger.get_root_holder(bank) for bank in (CENTRAL, ALDER, BIRCH, CEDAR)
         )
         for level in range(2, 7):
-            self.town.raise_level(level)
+            self.fake_ledger.raise_level(level)
 
     def wait(self, day: int, hour: float) -> None:
         """Make the next block have this time."""
-        self.town.now_ms = january_time_ms(day, hour) - 500
+        self.fake_ledger.now_ms = january_time_ms(day, hour) - 500
 
     def make_queued_payment(
         self, name: str, payer: AccountHolder, payee: AccountHolder, millions: int, **overrides: Any
@@ -89,7 +89,7 @@ class QueueScenario(SettlementScenario):
         )
 
     def calendar(self) -> CalendarRecord:
-        stored = self.town.ledger.state.record(calendar_key("USD"))
+        stored = self.fake_ledger.ledger.state.record(calendar_key("USD"))
         return NO_CALENDAR if stored is None else CALENDAR_RECORD.decode(stored)
 
     def make_set_calendar(self, *days: BusinessDay) -> bytes:
@@ -99,7 +99,7 @@ class QueueScenario(SettlementScenario):
         )
 
     def get_queue(self, bank: int) -> tuple[QueueEntry, ...]:
-        stored = self.town.ledger.state.record(queue_key(bank, "USD"))
+        stored = self.fake_ledger.ledger.state.record(queue_key(bank, "USD"))
         return () if stored is None else QUEUE_RECORD.decode(stored).entries
 
 
@@ -111,7 +111,7 @@ def shared_queue_scenario() -> QueueScenario:
 
 def build_queue_scenario() -> QueueScenario:
     scenario = QueueScenario()
-    network, banks = scenario.town, (scenario.alder, scenario.birch, scenario.cedar)
+    network, banks = scenario.fake_ledger, (scenario.alder, scenario.birch, scenario.cedar)
     scenario.seal("calendar", scenario.make_set_calendar(*map(make_business_day, (5, 7, 8))))
     network.seal(
         *(network.make_issue(bank, 10 * MILLION, code) for bank in banks for code in ("USD", "EUR"))
@@ -122,7 +122,12 @@ def build_queue_scenario() -> QueueScenario:
 
 
 def _run_monday(scenario: QueueScenario) -> None:
-    network, alder, birch, cedar = scenario.town, scenario.alder, scenario.birch, scenario.cedar
+    network, alder, birch, cedar = (
+        scenario.fake_ledger,
+        scenario.alder,
+        scenario.birch,
+        scenario.cedar,
+    )
     scenario.wait(5, 9)
     scenario.seal(
         "ab bc",
@@ -161,7 +166,7 @@ def _run_monday(scenario: QueueScenario) -> None:
 
 
 def _extend_business_day(scenario: QueueScenario) -> None:
-    operator = scenario.town.open(CENTRAL)
+    operator = scenario.fake_ledger.open(CENTRAL)
     cutoffs = {
         "customer_cutoff_ms": january_time_ms(5, 16),
         "interbank_cutoff_ms": january_time_ms(5, 18),
@@ -185,7 +190,12 @@ def _extend_business_day(scenario: QueueScenario) -> None:
 
 
 def _run_wednesday(scenario: QueueScenario) -> None:
-    network, alder, birch, cedar = scenario.town, scenario.alder, scenario.birch, scenario.cedar
+    network, alder, birch, cedar = (
+        scenario.fake_ledger,
+        scenario.alder,
+        scenario.birch,
+        scenario.cedar,
+    )
     scenario.wait(6, 12)
     network.seal()
     for hour, payer, payee, millions in (

@@ -52,26 +52,26 @@ class SettlementScenario:
     Cedar. `places` has the position of each named outcome.
     """
 
-    town: FakeLedger = field(default_factory=FakeLedger)
+    fake_ledger: FakeLedger = field(default_factory=FakeLedger)
     places: dict[str, LedgerPosition] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         banks = ALDER, ALDER, ALDER, ALDER, BIRCH, BIRCH, CEDAR
-        self.people = [self.town.open(bank) for bank in banks]
+        self.people = [self.fake_ledger.open(bank) for bank in banks]
         self.alice, self.second, self.attester, self.blocked, self.shop, self.seller, self.carol = (
             self.people
         )
-        self.authority = self.town.open(CENTRAL)
+        self.authority = self.fake_ledger.open(CENTRAL)
 
     def make_transaction(self, kind: Any, sender: AccountHolder, **fields: Any) -> bytes:
         """Return a signed transaction of any kind."""
-        return self.town.purse.sign(
-            kind(**self.town._next_common_fields(sender) | fields), sender.key
+        return self.fake_ledger.purse.sign(
+            kind(**self.fake_ledger._next_common_fields(sender) | fields), sender.key
         )
 
     def seal(self, names: str, *transactions: bytes) -> list[Outcome]:
         """Order a block, and name its outcomes. A name that starts with ! must be a rejection."""
-        outcomes = self.town.seal(*transactions)
+        outcomes = self.fake_ledger.seal(*transactions)
         for name, outcome in zip(names.split(), outcomes, strict=True):
             assert (outcome.status == Status.REJECTED) == name.startswith("!"), (
                 name,
@@ -93,13 +93,16 @@ class SettlementScenario:
         return self.make_transaction(Instruction, sender, legs=built_legs, **overrides)
 
     def make_authorization(self, amount_minor: int, **overrides: Any) -> bytes:
-        overrides |= {"capturer": self.shop.account, "settle_by_ms": self.town.now_ms + DAY_MS}
+        overrides |= {
+            "capturer": self.shop.account,
+            "settle_by_ms": self.fake_ledger.now_ms + DAY_MS,
+        }
         return self.make_instruction(
             self.alice, (self.alice, self.shop, "USD", amount_minor), **overrides
         )
 
     def digest(self, raw: bytes) -> bytes:
-        return self.town.purse.digest(decode_canonical(raw))
+        return self.fake_ledger.purse.digest(decode_canonical(raw))
 
     def make_resolve(
         self, sender: AccountHolder, raw: bytes, action: ResolveAction, amount_minor: int
@@ -124,7 +127,7 @@ class SettlementScenario:
     ) -> bytes:
         fields = {"limits": (), "tiers": (), "assets": (), "roles": roles, "limit_sets": limit_sets}
         return self.make_transaction(
-            ChangePolicy, self.town.get_root_holder(bank), for_bank=bank != CENTRAL, **fields
+            ChangePolicy, self.fake_ledger.get_root_holder(bank), for_bank=bank != CENTRAL, **fields
         )
 
     def make_restriction(
@@ -140,7 +143,7 @@ class SettlementScenario:
 def shared_settlement_scenario() -> SettlementScenario:
     """Return the shared network. Callers must not add blocks to it."""
     scenario = SettlementScenario()
-    network = scenario.town
+    network = scenario.fake_ledger
     for level in range(2, 6):
         network.raise_level(level)
     funded = scenario.alice, scenario.second, scenario.carol, network.get_root_holder(CENTRAL)
@@ -158,7 +161,12 @@ def shared_settlement_scenario() -> SettlementScenario:
 
 
 def _add_instructions(scenario: SettlementScenario) -> None:
-    network, alice, shop, seller = scenario.town, scenario.alice, scenario.shop, scenario.seller
+    network, alice, shop, seller = (
+        scenario.fake_ledger,
+        scenario.alice,
+        scenario.shop,
+        scenario.seller,
+    )
     legs = (alice, seller, "USD", 90_00), (alice, shop, "USD", 10_00), (alice, shop, "EUR", 5_00)
     scenario.seal("split", scenario.make_instruction(alice, *legs))
     refund_root = encode_refund_reference(scenario.places["split"].height, 0, bytes(12))
@@ -193,7 +201,7 @@ def _add_instructions(scenario: SettlementScenario) -> None:
 
 def _add_deals(scenario: SettlementScenario) -> None:
     alice, carol = scenario.alice, scenario.carol
-    deadline = {"settle_by_ms": scenario.town.now_ms + DAY_MS}
+    deadline = {"settle_by_ms": scenario.fake_ledger.now_ms + DAY_MS}
     legs = (carol, alice, "EUR", 50_00), (alice, carol, "USD", 55_00)
     sides = [
         scenario.make_instruction(sender, *legs, request=b"1" * 32, **deadline)
@@ -210,10 +218,10 @@ def _add_deals(scenario: SettlementScenario) -> None:
 
 def _add_controls(scenario: SettlementScenario) -> None:
     network, alice, shop, alder = (
-        scenario.town,
+        scenario.fake_ledger,
         scenario.alice,
         scenario.shop,
-        scenario.town.get_root_holder(ALDER),
+        scenario.fake_ledger.get_root_holder(ALDER),
     )
     limit_set = LimitSet("USD", 2, NO_ACCOUNT, (VISIBLE_ROW, HIDDEN_ROW, SCREENING_ROW), ZERO)
     attester = NewRole("attester", scenario.attester.account, 0, ZERO)

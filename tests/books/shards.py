@@ -20,7 +20,7 @@ def shared_mixed_scenario() -> QueueScenario:
     """Return a network with queues, instructions, deals, controls and random plain payments."""
     scenario = build_queue_scenario()
     settlement.SettlementScenario.__post_init__(scenario)
-    network, rng = scenario.town, Random(4)
+    network, rng = scenario.fake_ledger, Random(4)
     funded = scenario.alice, scenario.second, scenario.carol, scenario.central
     network.seal(
         *(
@@ -67,4 +67,4 @@ def make_sharded_network_file(scenario: QueueScenario) -> NetworkFile:
         for name, banks in SHARD_BANKS.items()
     )
     full = EndpointEntry("full", "https://full.invalid", "0" * 64)
-    return NetworkFile("town", scenario.town.genesis, (), books=(full,), book_shards=shards)
+    return NetworkFile("town", scenario.fake_ledger.genesis, (), books=(full,), book_shards=shards)

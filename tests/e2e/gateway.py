@@ -7,7 +7,13 @@ from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from pathlib import Path
 
+from typer.testing import CliRunner
+
+from localnet.gateway import LocalGateway
+from tallystick.cli.bootstrap.commands import network_app
 from tallystick.common.clock import unix_ms
+from tallystick.network.iso20022.messages import read
+from tallystick.network.iso20022.values import StatusReport
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.service import RunningGateway, open_gateway
@@ -52,10 +58,10 @@ class GatewayDriver:
 
 
 @asynccontextmanager
-async def run_gateway(office: Path, **settings: object) -> AsyncIterator[GatewayDriver]:
-    source = office / "iso.toml"
+async def run_gateway(gateway_dir: Path, **settings: object) -> AsyncIterator[GatewayDriver]:
+    source = gateway_dir / "iso.toml"
     async with open_gateway(replace(load_config(source), **settings), source) as gateway:
-        yield GatewayDriver(gateway, office)
+        yield GatewayDriver(gateway, gateway_dir)
 
 
 def execute_sql(folder: Path, statement: str) -> None:
@@ -74,3 +80,24 @@ async def pay_directly(net: RunningNetwork, uetr: str, to: str = "bank-b") -> No
         assert await bank.pay(
             net.account(to), "1.00", "EUR", id=derive_payment_id("pacs.008", uetr)
         )
+
+
+def write_token_file(net: RunningNetwork, folder: Path, *options: str) -> Path:
+    args = ["token", str(net.folder), "--subject", "hub", "--participant", "bank-a", *options]
+    result = CliRunner().invoke(network_app, args)
+    assert result.exit_code == 0, result.output
+    (folder / "token").write_text(result.stdout.strip())
+    return folder / "token"
+
+
+def read_statuses(hub: LocalGateway) -> dict[str, list[str]]:
+    """Map each UETR to the statuses reported for it in all response files."""
+    statuses_by_uetr: dict[str, list[str]] = {}
+    for file in hub.answers():
+        (message,) = read([file.read_bytes()])
+        if isinstance(message.content, StatusReport):
+            (payment_status,) = message.content.payments
+            statuses_by_uetr.setdefault(payment_status.original.ids.uetr or "", []).append(
+                payment_status.status or ""
+            )
+    return statuses_by_uetr

@@ -16,8 +16,8 @@ from tallystick.testing import RunningNetwork
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
 from tests.e2e.later_bank_changes import BANK_SCENARIOS
-from tests.unit.public_api.test_key_rotation import rotate
-from tests.vectors.levels.play import vote_key
+from tests.unit.public_api.validator_commands import rotate
+from tests.vectors.levels.history_builder import vote_key
 
 Scenario = Callable[[RunningNetwork, BlockingWallet, AccountId], Outcome]
 """Takes the network, the wallet of bank A's root account, and a funded customer of that bank."""

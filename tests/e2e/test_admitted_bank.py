@@ -47,11 +47,11 @@ from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import Terms
+from tests.e2e.compliance_guide import OFFICER, enter_bank_folder, run, run_until
+from tests.e2e.credentials import http_get
+from tests.e2e.erc20 import usd_contract
 from tests.e2e.gateway import build_message
-from tests.e2e.test_compliance_setup import OFFICER, enter_bank_folder, run, run_until
-from tests.e2e.test_seed_upgrade import http_get
-from tests.e2e.test_web3 import usd_contract
-from tests.verifier.test_package import app, run_command
+from tests.verifier.npm_package import app, run_command
 
 __all__ = ["app"]  # pytest fixture
 pytestmark = pytest.mark.timeout(600)

@@ -10,7 +10,7 @@ from localnet.certified_month import generate_month
 from localnet.network import OBSERVER, wait_until
 from tallystick.cli.audit.commands import audit_app
 from tallystick.network.wire.genesis import genesis_to_json
-from tests.vectors.levels.play import genesis
+from tests.vectors.levels.history_builder import genesis
 
 
 def run_audit(*args: object) -> tuple[int, str]:

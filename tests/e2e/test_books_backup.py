@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 from tallystick.__main__ import app
 from tallystick.testing import running_network
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.e2e.test_personal_data import run_cli
+from tests.e2e.commands import run_documented_command
 
 PAGE = Path(__file__).parents[2] / "docs/operations/books-backup.md"
 IBAN, CONFIG = "DE89370400440532013000", "--config books/books.toml"
@@ -26,20 +26,24 @@ def test_erasure_survives_restore_of_earlier_backup(tmp_path, monkeypatch):
             net.open_account("bank-a", LocalSigner.generate()).hex() for _ in range(2)
         )
         for account in (wrong_account, right_account):
-            run_cli(
+            run_documented_command(
                 f"tallystick payees add Erika {account} --iban {IBAN} --replace --as bank-a --network ."
             )
         split = json.loads(
-            run_cli(f"tallystick personal-data separate {wrong_account} {CONFIG} --json")
+            run_documented_command(
+                f"tallystick personal-data separate {wrong_account} {CONFIG} --json"
+            )
         )
         assert split["separated"] == [f"account:{wrong_account}"]
 
-        folder = json.loads(run_cli(f"{backup} --json"))["backup"]
+        folder = json.loads(run_documented_command(f"{backup} --json"))["backup"]
         restore = restore.replace("backups/books-TIME-ID", folder) + " --yes"
-        run_cli(f"tallystick personal-data erase {IBAN} {CONFIG} --certificate erased.json --yes")
-        assert "is in use" in run_cli(restore, 1)
+        run_documented_command(
+            f"tallystick personal-data erase {IBAN} {CONFIG} --certificate erased.json --yes"
+        )
+        assert "is in use" in run_documented_command(restore, 1)
 
-    assert json.loads(run_cli(f"{restore} --json"))["records_erased"] == 2
+    assert json.loads(run_documented_command(f"{restore} --json"))["records_erased"] == 2
     result = CliRunner().invoke(app, ["people", "show", IBAN, *CONFIG.split(), "--json"])
     assert result.exit_code == 1
     assert json.loads(result.stdout)["error"].keys() == {"code", "sentence", "hint"}
@@ -48,7 +52,7 @@ def test_erasure_survives_restore_of_earlier_backup(tmp_path, monkeypatch):
 
     for path in Path("books").glob("*.sqlite*"):
         path.unlink()
-    assert "erasure logs were lost" in run_cli(restore)
-    run_cli(f"tallystick personal-data show {IBAN} {CONFIG}")
-    run_cli(f"{repair} --certificate erased.json")
-    run_cli(f"tallystick personal-data show {IBAN} {CONFIG}", 1)
+    assert "erasure logs were lost" in run_documented_command(restore)
+    run_documented_command(f"tallystick personal-data show {IBAN} {CONFIG}")
+    run_documented_command(f"{repair} --certificate erased.json")
+    run_documented_command(f"tallystick personal-data show {IBAN} {CONFIG}", 1)

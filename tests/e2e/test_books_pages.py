@@ -8,22 +8,17 @@ drives Debian's Chromium, which can reach only this machine. axe-core checks acc
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
 
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
-from tests.books.visitor import PagesHarness
+from tests.books.page_client import PagesHarness
+from tests.e2e.browser import AXE, DESKTOP, PHONE, find_axe_violations
 from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]
-
-
-AXE = Path(__file__).with_name("axe") / "node_modules" / "axe-core" / "axe.min.js"
-PHONE = {"width": 320, "height": 640}
-DESKTOP = {"width": 1280, "height": 900}
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +30,7 @@ def day() -> EverydayScenario:
 def pages(
     day: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[PagesHarness]:
-    with PagesHarness(tmp_path_factory.mktemp("books"), day.town) as harness:
+    with PagesHarness(tmp_path_factory.mktemp("books"), day.fake_ledger) as harness:
         yield harness
 
 
@@ -106,19 +101,6 @@ def list_page_paths(day: EverydayScenario) -> list[str]:
         f"{account_path}/statement?period=2026-01-05",
         "/search?q=birch",
         "/",
-    ]
-
-
-def find_axe_violations(tab: Page) -> list[str]:
-    """Return the accessibility violations that axe-core finds on the page."""
-    report = tab.evaluate(
-        f"{AXE.read_text('utf-8')}; axe.run(document, {{resultTypes: ['violations']}})"
-    )
-    return [
-        f"{tab.url}: {violation['id']}: {node['html'][:200]}"
-        for violation in report["violations"]
-        if violation["impact"] in {"serious", "critical"}
-        for node in violation["nodes"]
     ]
 
 
@@ -244,7 +226,7 @@ def test_pages_work_without_javascript(
 def test_live_update_waits_while_text_is_selected(
     browser: Browser, pages: PagesHarness, day: EverydayScenario
 ) -> None:
-    ledger = day.town
+    ledger = day.fake_ledger
     with signed_in_tab(browser, pages, pages.bank(day.alice)) as tab:
         tab.goto(page_url(pages, f"/accounts/{day.alice.account.hex()}"))
         tab.locator("#who-paid").evaluate("(place) => getSelection().selectAllChildren(place)")

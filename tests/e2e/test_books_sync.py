@@ -17,7 +17,6 @@ from sqlalchemy import Connection, func, select, update
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
@@ -35,29 +34,9 @@ from tallystick.services.books.sync.reconciliation import BalanceReconciler
 from tallystick.services.db.connections import Database, SqliteDatabase
 from tallystick.testing import RunningNetwork, running_network
 from tests.books.ledgers import make_test_genesis
+from tests.e2e.follower_process import make_config
 
-FOLLOWER_SCRIPT = """
-import asyncio, sys
-from pathlib import Path
-from tallystick.services.db.connections import SqliteDatabase
-from tallystick.services.books.sync.block_follower import follow
-from tests.e2e.test_books_sync import config_of
-
-asyncio.run(follow(config_of(Path(sys.argv[1])), SqliteDatabase(Path(sys.argv[2])), asyncio.Event()))
-"""
 KILL_COUNT = 5
-
-
-def config_of(folder: Path) -> BooksConfig:
-    """Return a minimal configuration. The follower reads only the network file."""
-    unused = folder / "network.json"
-    return BooksConfig(
-        network=folder / "network.json",
-        token=folder / "tokens" / "regulator.jwt",
-        tls_key=unused,
-        tls_certificate=unused,
-        jwks=unused,
-    )
 
 
 @pytest.fixture
@@ -70,7 +49,7 @@ def network(tmp_path: Path) -> Iterator[RunningNetwork]:
 def run_follower(network: RunningNetwork, path: Path) -> Iterator[None]:
     """Run the follower in a separate process, and kill it on exit."""
     process = subprocess.Popen(
-        [sys.executable, "-c", FOLLOWER_SCRIPT, str(network.folder), str(path)]
+        [sys.executable, "-m", "tests.e2e.follower_process", str(network.folder), str(path)]
     )
     try:
         yield
@@ -142,7 +121,7 @@ async def test_balances_are_reconciled_with_node_proofs(
 ) -> None:
     account = network.account("bank-a")
     await asyncio.to_thread(network.fund, account, "12.50")
-    config = config_of(network.folder)
+    config = make_config(network.folder)
     connections = NodeConnections(config, network.file)
     proven = await connections.account(account)
     assert proven.minor == {"USD": 1250}
@@ -179,7 +158,7 @@ async def test_monitor_reports_only_stopped_validator(
     database = SqliteDatabase(tmp_path / "books.sqlite")
     await database.write(initialize_books, network.file.genesis)
     books, bank = Books(database, network.file.genesis), Viewer("a bank", participant=1)
-    statuses = HttpStatusSource(config_of(network.folder), network.file)
+    statuses = HttpStatusSource(make_config(network.folder), network.file)
     monitor = NodeMonitor(database, statuses)
     await monitor.poll_once()
     assert [member.is_up for member in await books.run_query(list_validator_statuses, bank)] == [
@@ -202,7 +181,7 @@ async def test_monitor_reports_only_stopped_validator(
 async def test_follower_reports_config_errors_at_startup(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
-    config, stop = config_of(network.folder), asyncio.Event()
+    config, stop = make_config(network.folder), asyncio.Event()
     (tmp_path / "empty").write_text("\n")
     database = SqliteDatabase(tmp_path / "other.sqlite")
     await database.write(initialize_books, make_test_genesis())

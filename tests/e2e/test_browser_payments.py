@@ -5,60 +5,18 @@ The wallet is simulated with eth-account behind `window.ethereum`, in a real bro
 network.
 """
 
-import json
-
 import pytest
-from eth_account import Account
 from playwright.sync_api import expect, sync_playwright
 
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.testing import running_network
 from tallystick.wallet.keys.signers import LocalSigner
+from tests.e2e.browser import WALLET_SCRIPT, BrowserWallet, sign_and_pay
 from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]
 
 expect.set_options(timeout=60_000)
-
-WALLET_SCRIPT = """
-window.ethereum = {
-  request: async ({ method, params = [] }) => {
-    const answer = JSON.parse(await window.walletAsked(method, JSON.stringify(params)));
-    if (answer.error) throw answer.error;
-    return answer.result;
-  },
-};
-"""
-
-
-class BrowserWallet:
-    """Simulates a browser wallet's responses to a page, following the vendor's documentation."""
-
-    def __init__(self, secret, chain):
-        self.account = Account.from_key(secret)
-        self.chain = chain
-        self.signed_messages = []
-
-    def handle_request(self, method, params):
-        args = json.loads(params)
-        match method:
-            case "eth_chainId":
-                return json.dumps({"result": self.chain})
-            case "eth_requestAccounts":
-                return json.dumps({"result": [self.account.address]})
-            case "eth_signTypedData_v4" if args[0] == self.account.address:
-                document = json.loads(args[1])
-                self.signed_messages.append(document["message"])
-                signed = self.account.sign_typed_data(full_message=document)
-                return json.dumps({"result": signed.signature.to_0x_hex()})
-        return json.dumps({"error": {"code": 4902, "message": f"no {method} here"}})
-
-
-def sign_and_pay(tab):
-    """Click the pay button once the page has detected the wallet, and wait for the payment page."""
-    expect(tab.locator("#said")).to_be_empty()
-    tab.click("text=Sign and pay")
-    tab.wait_for_url("**/payments/*")
 
 
 @pytest.fixture(scope="module")

@@ -2,26 +2,20 @@
 
 import json
 import re
-import shlex
-import shutil
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from string import Template
 
 import pytest
-from typer.testing import CliRunner
 
 from localnet.network import ChildProcess, find_free_ports, tallystick_command
 from tallystick import LocalSigner, open_signer
-from tallystick import __main__ as main
 from tallystick.cli.compliance import bank_setup
 from tallystick.services.fraud.config import load_config
 from tallystick.services.fraud.model_builder import DatasetSize
 from tallystick.testing import RunningNetwork, running_network
+from tests.e2e.compliance_guide import GUIDE, OFFICER, enter_bank_folder, run, run_until
 
-GUIDE = (Path(__file__).resolve().parents[2] / "docs/guides/set-up-compliance.md").read_text()
-OFFICER = f"--officer anna={LocalSigner(bytes(range(32))).key.hex()}"
 PASSWORD = "a long password"
 
 
@@ -31,36 +25,6 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
         network.raise_to_latest_level()
         network.start_books()
         yield network
-
-
-def enter_bank_folder(net: RunningNetwork, bank: str, folder: Path, monkeypatch) -> None:
-    """Work in a directory that has the public files, one bank's secrets and the guide's files."""
-    for path in (
-        *net.folder.glob("*.json"),
-        *net.folder.glob(f"wallets/{bank}.*"),
-        net.folder / "tokens" / f"{bank}.jwt",
-    ):
-        target = folder / path.relative_to(net.folder)
-        target.parent.mkdir(exist_ok=True)
-        shutil.copy(path, target)
-    (folder / "books").symlink_to(net.folder / "books")
-    for name, content in re.findall(r"```csv (\S+)\n(.*?)```", GUIDE, re.DOTALL):
-        (folder / name).write_text(content)
-    monkeypatch.chdir(folder)
-
-
-def run(command: str) -> tuple[int, str]:
-    result = CliRunner().invoke(main.app, shlex.split(command), catch_exceptions=False)
-    return result.exit_code, result.output
-
-
-def run_until(command: str, lines: list[str]) -> str:
-    """Repeat a read-only command until it prints these lines, because the services may lag."""
-    deadline_s = time.monotonic() + 90
-    while any(line not in (output := run(command)[1]) for line in lines):
-        assert time.monotonic() < deadline_s, output
-        time.sleep(0.5)
-    return output
 
 
 def write_secret(name: str, text: str) -> None:

@@ -12,16 +12,16 @@ from string import Template
 import pytest
 from typer.testing import CliRunner
 
-from tallystick import LocalSigner, RestrictionFlag
+from tallystick import RestrictionFlag
 from tallystick.__main__ import app
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.outcomes import Expired, Interim, Rejected
+from tallystick.outcomes import Expired, Interim
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.errors import Denied, NotSent
 from tallystick.wallet.history.limit_replay import call_books
+from tests.e2e.payments import connect_new_customer, rejection_reason
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/aml-controls.md"
 REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "people_decide": "50000.00"}
@@ -30,20 +30,6 @@ REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "people_decide": "
 def run_cli(*args: str) -> str:
     result = CliRunner().invoke(app, args, catch_exceptions=False)
     return f"exit {result.exit_code}\n{result.output}"
-
-
-def connect_new_customer(
-    net: RunningNetwork, bank: str = "bank-a", tier: int = 1
-) -> BlockingWallet:
-    """Open a funded account, and connect with a token that is bound to it."""
-    key = LocalSigner.generate()
-    account = net.open_account(bank, key, tier)
-    net.fund(account, "5000.00")
-    return BlockingWallet.connect(net.file, key, account, net.account_token(bank, account))
-
-
-def rejection_reason(outcome: object) -> RejectReason | None:
-    return outcome.reason if isinstance(outcome, Rejected) else None
 
 
 @pytest.fixture

@@ -7,14 +7,13 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
 from tallystick import RestrictionFlag, Settled, verify_receipt
-from tallystick.__main__ import app
 from tallystick.errors import NotFound, NotSent
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.testing import RunningNetwork, running_network
-from tests.e2e.test_controls import connect_new_customer, rejection_reason
+from tests.e2e.commands import run_wallet_command
+from tests.e2e.payments import connect_new_customer, rejection_reason
 
 
 @pytest.fixture(scope="module")
@@ -23,12 +22,6 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
         network.raise_to_latest_level()
         network.start_books()
         yield network
-
-
-def run_cli(*args: object, code: int = 0) -> str:
-    result = CliRunner().invoke(app, [str(arg) for arg in args], catch_exceptions=False)
-    assert result.exit_code == code, result.output
-    return result.output
 
 
 def test_reported_limit_matches_enforced_limit(net: RunningNetwork, tmp_path: Path) -> None:
@@ -55,12 +48,12 @@ def test_reported_limit_matches_enforced_limit(net: RunningNetwork, tmp_path: Pa
         )
         payer.history()  # waits until the books service has indexed the payments
         replay = "rules", "replay", file, "--bank", "Bank-A"
-        output = run_cli(*replay, "--books", net.folder / "books/books.toml")
+        output = run_wallet_command(*replay, "--books", net.folder / "books/books.toml")
         assert "would have rejected 1 payment (30.00 USD)" in output
-        assert "pass --books" in run_cli(*replay, "--config", "node.toml", code=1)
+        assert "pass --books" in run_wallet_command(*replay, "--config", "node.toml", code=1)
         assert bank.change(file)
         options = "--as", "bank-a", "--network", net.folder
-        assert run_cli("account", "balance", account, *options).split()[-1] == "25.00"
+        assert run_wallet_command("account", "balance", account, *options).split()[-1] == "25.00"
 
 
 def test_repeated_void_returns_first_result(net: RunningNetwork) -> None:
@@ -129,20 +122,24 @@ def test_refund_of_an_unsettled_outcome_is_not_sent(net: RunningNetwork) -> None
 def test_cli_reports_void_and_cancelled_request(net: RunningNetwork, tmp_path: Path) -> None:
     shop, payer = (("--as", bank, "--network", net.folder) for bank in ("bank-b", "bank-a"))
     net.fund(net.account("bank-a"), "7.00")
-    request = run_cli(
+    request = run_wallet_command(
         "request", "7.00", "USD", "--for", "order 4", "--capture", "manual", *shop
     ).strip()
-    assert "reserved   yes" in run_cli("pay", request, *payer, code=3)
-    void = json.loads(run_cli("void", request, *shop, "--json"))
-    run_cli("receipt", "show", void["account"], void["id"], "-o", tmp_path / "void.json", *shop)
-    verified = run_cli("receipt", "verify", tmp_path / "void.json", "--genesis", net.genesis_file)
+    assert "reserved   yes" in run_wallet_command("pay", request, *payer, code=3)
+    void = json.loads(run_wallet_command("void", request, *shop, "--json"))
+    run_wallet_command(
+        "receipt", "show", void["account"], void["id"], "-o", tmp_path / "void.json", *shop
+    )
+    verified = run_wallet_command(
+        "receipt", "verify", tmp_path / "void.json", "--genesis", net.genesis_file
+    )
     assert "voided. This receipt does not prove a payment" in verified
     assert "paid       no" in verified
-    assert "--again" in run_cli("pay", request, *payer, code=1)
-    assert "reserved   yes" in run_cli("pay", request, "--again", *payer, code=3)
-    status = json.loads(run_cli("request-cancel", request, *shop, "--json"))
+    assert "--again" in run_wallet_command("pay", request, *payer, code=1)
+    assert "reserved   yes" in run_wallet_command("pay", request, "--again", *payer, code=3)
+    status = json.loads(run_wallet_command("request-cancel", request, *shop, "--json"))
     assert (status["state"], status["authorizations"]) == ("cancelled", [])
-    assert "cancelled" in run_cli("request-status", request, *shop, code=1)
+    assert "cancelled" in run_wallet_command("request-status", request, *shop, code=1)
 
 
 def test_declined_refund_is_retried_and_paid_once(net: RunningNetwork) -> None:
@@ -175,10 +172,10 @@ def test_seizure_appears_in_histories_and_export_hides_controls(
         net.blocking_wallet("bank-a") as bank,
     ):
         options = "--as", "bank-a", "--network", net.folder
-        run_cli("waiting", "appoint", reviewer.account.hex(), *options)
+        run_wallet_command("waiting", "appoint", reviewer.account.hex(), *options)
         assert bank.restrict(blocked.account, RestrictionFlag.NO_DEBITS)
         assert bank.restrict(holder.account, RestrictionFlag.REVIEW)
-        run_cli("controls", "block", holder.account.hex(), "600.00", "USD", *options)
+        run_wallet_command("controls", "block", holder.account.hex(), "600.00", "USD", *options)
         assert (
             rejection_reason(holder.pay(reviewer.account, "1.00", "USD")) is RejectReason.DECLINED
         )
@@ -196,11 +193,13 @@ def test_seizure_appears_in_histories_and_export_hides_controls(
             for receipts in (False, True):
                 (entry,) = wallet.history(limit=1, receipts=receipts)
                 assert (entry.kind, entry.moved, entry.received) == ("seize", moved, moved > 0)
-        assert "seized" in run_cli("account", "history", holder.account.hex(), *options)
+        assert "seized" in run_wallet_command("account", "history", holder.account.hex(), *options)
 
-        run_cli("payees", "add", "Carla Beispiel", holder.account.hex(), *options)
+        run_wallet_command("payees", "add", "Carla Beispiel", holder.account.hex(), *options)
         file, config = tmp_path / "export.json", net.folder / "books/books.toml"
-        run_cli("people", "export", holder.account.hex(), "--config", config, "--output", file)
+        run_wallet_command(
+            "people", "export", holder.account.hex(), "--config", config, "--output", file
+        )
         (account,) = json.loads(file.read_text())["accounts"]
         assert [payment["status"] for payment in account["payments"]] == [
             "settled",

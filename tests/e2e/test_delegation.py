@@ -13,9 +13,8 @@ from tallystick.common.atomic_files import create_private_file
 from tallystick.errors import NotSent
 from tallystick.network.wire.ids import AccountId
 from tallystick.testing import RunningNetwork, running_network
-from tests.e2e.test_seed_upgrade import run_cli
-from tests.verifier.test_instructions import CALLS_SCRIPT
-from tests.verifier.test_package import app, run_command
+from tests.e2e.commands import run_command_line
+from tests.verifier.npm_package import CALLS_SCRIPT, app, run_command
 
 __all__ = ["app"]  # pytest fixture
 
@@ -40,7 +39,7 @@ def assign_role(network: RunningNetwork, bank: str, role: str, holder: AccountId
     """Apply a change file as the root account, and return the command's output."""
     holder_text = "none" if holder is None else holder.hex()
     Path("role.toml").write_text(f'[[bank_role]]\nrole = "{role}"\nholder = "{holder_text}"\n')
-    output = run_cli(f"change role.toml --as {bank} --yes").output
+    output = run_command_line(f"change role.toml --as {bank} --yes").output
     network.fund(network.account(bank), "0.01")  # returns once every node has the change
     return output
 
@@ -94,7 +93,7 @@ def test_payers_accept_credential_signer_until_revoked(network: RunningNetwork, 
         f"account badge {shop.hex()} Shop --as bank-b --account {delegate.account.hex()} "
         "--keystore signer.json --password-file signer.password --json"
     )
-    credential = json.loads(run_cli(sign_command).stdout)["badge"]
+    credential = json.loads(run_command_line(sign_command).stdout)["badge"]
     with network.blocking_wallet("bank-b", shop, shop_key) as wallet:
         first, second, third = (
             str(wallet.request("1.00", "USD", f"order-{number}", badge=credential))
@@ -117,7 +116,10 @@ def test_payers_accept_credential_signer_until_revoked(network: RunningNetwork, 
     with network.blocking_wallet("bank-a") as payer, pytest.raises(NotSent, match="current keys"):
         payer.pay_request(third)
     assert pay_with_javascript(third)["code"] == "BAD_SIGNATURE"
-    assert "does not belong to the bank's credential signer" in run_cli(sign_command, (2,)).output
+    assert (
+        "does not belong to the bank's credential signer"
+        in run_command_line(sign_command, (2,)).output
+    )
 
 
 async def test_only_settlement_account_can_represent_a_bank(network: RunningNetwork) -> None:

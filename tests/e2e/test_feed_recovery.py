@@ -9,8 +9,8 @@ from localnet.network import BUSY_S, LocalNetwork, wait_until
 from tallystick.network.wire.genesis import Parameters
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.testing import RunningNetwork, running_network
-from tests.e2e.test_personal_data import run_cli
-from tests.lifecycle.scene import Site
+from tests.e2e.commands import run_documented_command
+from tests.lifecycle.harness import Site
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -39,7 +39,7 @@ def test_restored_books_service_needs_enough_unpruned_validators_to_catch_up(
         monkeypatch.chdir(network.folder)
         books = Site(network, LocalNetwork(network.folder), "bank-b").indexer
         scopes = "--scope read:own --scope compliance"
-        token = run_cli(
+        token = run_documented_command(
             f"tallystick network token . --subject officer --participant bank-b {scopes}"
         ).strip()
         account = network.account("bank-b")
@@ -62,12 +62,14 @@ def test_restored_books_service_needs_enough_unpruned_validators_to_catch_up(
                 "POST", "/v1/cases", body, token, {"Content-Type": "application/json"}
             )
             assert case.status == 200, case.body
-            backup = json.loads(run_cli(f"tallystick books backup {CONFIG} --to backups --json"))
+            backup = json.loads(
+                run_documented_command(f"tallystick books backup {CONFIG} --to backups --json")
+            )
             payment = network._wait_until_replicated(payer.pay(account, "2.50", "USD"))
 
         def restore_backup() -> None:
             network.stop_books("bank-b")
-            run_cli(f"tallystick books restore {backup['backup']} {CONFIG} --yes")
+            run_documented_command(f"tallystick books restore {backup['backup']} {CONFIG} --yes")
             network.start_books("bank-b")
 
         prune_past(network, payment.height, "operator-d", "operator-a")  # the first two asked

@@ -8,7 +8,7 @@ import pytest
 from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.network.proofs.feed_pages import FEED_PAGE, SIGNED_FEED_SUMMARY, summarize_blocks
 from tallystick.testing import RunningNetwork, running_network
-from tests.security.edge import RawHttpsClient
+from tests.security.raw_client import RawHttpsClient
 
 
 @pytest.fixture(scope="module")

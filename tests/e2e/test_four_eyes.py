@@ -21,9 +21,8 @@ from tallystick.server.auth.tokens import Scope
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.keys import keystore
-from tests.e2e.test_books_pages import AXE, DESKTOP, PHONE, find_axe_violations
-from tests.e2e.test_browser_payments import WALLET_SCRIPT, BrowserWallet
-from tests.unit.wallet.desk import make_wallet_app
+from tests.e2e.browser import AXE, DESKTOP, PHONE, WALLET_SCRIPT, BrowserWallet, find_axe_violations
+from tests.unit.wallet.cli_harness import make_wallet_app
 from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]

@@ -12,8 +12,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import Terms
-from tests.e2e.test_controls import connect_new_customer, rejection_reason
-from tests.e2e.test_declined_payments import run_cli
+from tests.e2e.commands import run_wallet_command
+from tests.e2e.payments import connect_new_customer, rejection_reason
 
 ORDER = b"o" * 32
 
@@ -57,15 +57,19 @@ def test_authority_recalls_reserved_funds_and_seizes_them(net: RunningNetwork) -
         )
         options += "--token-file", token
         listed = json.loads(
-            run_cli("controls", "reserved", holder.account.hex(), "--json", *options)
+            run_wallet_command("controls", "reserved", holder.account.hex(), "--json", *options)
         )
         assert [(entry["digest"], entry["amounts"]) for entry in listed["reserved"]] == [
             (authorized.reference.digest.hex(), {"USD": "300.00"}),
             (held.reference.digest.hex(), {"USD": "200.00"}),
         ]
-        assert "300.00 USD" in run_cli("controls", "reserved", holder.account.hex(), *options)
+        assert "300.00 USD" in run_wallet_command(
+            "controls", "reserved", holder.account.hex(), *options
+        )
         for entry in listed["reserved"]:
-            run_cli("controls", "recall", holder.account.hex(), entry["digest"], *options)
+            run_wallet_command(
+                "controls", "recall", holder.account.hex(), entry["digest"], *options
+            )
         assert bank.reserved_payments(holder.account) == []
         assert rejection_reason(holder.wait_for_outcome(held)) is RejectReason.DENIED
 
@@ -106,7 +110,7 @@ def test_rules_with_same_number_have_distinct_labels(net: RunningNetwork) -> Non
     with net.blocking_wallet("central-bank") as governor:
         assert governor.change({"rule": [rule | {"per": period} for period in ("day", "month")]})
     net.fund(net.account("bank-a"), "2.00")
-    output = run_cli(
+    output = run_wallet_command(
         "pay", net.account("bank-b").hex(), "2.00", "USD", "--as", "bank-a", "--network", net.folder
     )
     assert [line.split()[0] for line in output.splitlines() if line.startswith("R151")] == [

@@ -27,8 +27,7 @@ from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.store import message_store
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import RefundTooLarge
-from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
-from tests.e2e.test_gateway_netting import write_token_file
+from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway, write_token_file
 from tests.unit.network.iso20022.samples import DAY
 
 CUSTOMER, BANK, RETURN = "pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09"
@@ -73,12 +72,12 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 
 
 @pytest.fixture
-def new_office(net: RunningNetwork, tmp_path: Path) -> Callable[..., Path]:
+def new_gateway_dir(net: RunningNetwork, tmp_path: Path) -> Callable[..., Path]:
     """Return a function that restores a gateway's folder, by default from an empty backup."""
     numbers = itertools.count()
 
     def restore(backup: Path = net.folder / "hubs" / "bank-a") -> Path:
-        return Path(shutil.copytree(backup, tmp_path / f"office-{next(numbers)}"))
+        return Path(shutil.copytree(backup, tmp_path / f"gateway-{next(numbers)}"))
 
     return restore
 
@@ -97,78 +96,80 @@ async def wait_until_indexed(hub, id_: bytes) -> None:
 
 @pytest.mark.parametrize("name", [CUSTOMER, BANK])
 async def test_retry_with_later_value_date_settles_once_after_any_restore(
-    net, new_office, uetr, name
+    net, new_gateway_dir, uetr, name
 ):
     first, second, before = (
         payment_on(uetr, -1, name),
         payment_on(uetr, 0, name),
         await fetch_payee_balance(net),
     )
-    office = new_office()
-    async with run_gateway(office) as hub:
+    gateway_dir = new_gateway_dir()
+    async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(first) == ["RJCT TM01"]
-    between_attempts = new_office(office)
-    async with run_gateway(office) as hub:
+    between_attempts = new_gateway_dir(gateway_dir)
+    async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(second) == ["ACSC"]
         await hub.take(second.replace("M-1", "M-2"))
         assert await hub.process_messages() == []  # it is a duplicate, not a new message
         assert await hub.answers(payment_on(uetr, 1, name)) == ["RJCT AM05"]
-    for restored in (between_attempts, new_office()):
+    for restored in (between_attempts, new_gateway_dir()):
         async with run_gateway(restored, allow_past_dates=True) as hub:
             assert await hub.answers(about(uetr, STATUS, name)) == ["ACSC"]
             assert "<ClrSysRef>" in hub.responses[0]
             assert await hub.answers(second) == ["ACSC"]
-    async with run_gateway(new_office(), allow_past_dates=True) as hub:
+    async with run_gateway(new_gateway_dir(), allow_past_dates=True) as hub:
         assert await hub.answers(first) == ["RJCT TM01"]
     assert await fetch_payee_balance(net) == before + 1_00
 
 
-async def test_rejected_message_is_not_retried_after_restore(net, new_office, uetr):
+async def test_rejected_message_is_not_retried_after_restore(net, new_gateway_dir, uetr):
     before = await fetch_payee_balance(net)
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
-    async with run_gateway(new_office(), allow_past_dates=True) as hub:
+    async with run_gateway(new_gateway_dir(), allow_past_dates=True) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
         assert await hub.answers(payment_on(uetr, -1).replace(">1.00<", ">2.00<")) == ["RJCT AM05"]
         assert "may have settled" not in hub.responses[0]
     assert await fetch_payee_balance(net) == before
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, 0).replace(">1.00<", ">2.00<")) == ["ACSC"]
     assert await fetch_payee_balance(net) == before + 2_00
 
 
-async def test_file_is_rejected_if_retry_is_dated_too_far_ahead(net, new_office, uetr):
+async def test_file_is_rejected_if_retry_is_dated_too_far_ahead(net, new_gateway_dir, uetr):
     async def file_rejection(hub, text: str) -> str | None:
         rejection = (await hub.gateway.inbox._intake.ingest_file([text.encode()])).rejection
         return rejection and rejection.reason
 
-    office = new_office()
-    async with run_gateway(office) as hub:
+    gateway_dir = new_gateway_dir()
+    async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
-    for folder in (new_office(), office):
+    for folder in (new_gateway_dir(), gateway_dir):
         async with run_gateway(folder) as hub:
             assert await file_rejection(hub, payment_on(uetr, 365)) == "DT04"
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(payment_on(uetr, 0)) == ["ACSC"]
         assert await hub.answers(payment_on(uetr, 365)) == ["RJCT AM05"]
 
 
-async def test_attempts_that_are_resent_in_reverse_order_keep_their_statuses(net, new_office, uetr):
+async def test_attempts_that_are_resent_in_reverse_order_keep_their_statuses(
+    net, new_gateway_dir, uetr
+):
     first, second, before = (
         payment_on(uetr, -1),
         payment_on(uetr, 0),
         await fetch_payee_balance(net),
     )
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(first, second) == ["ACSC", "RJCT TM01"]
-    async with run_gateway(new_office(), allow_past_dates=True) as hub:
+    async with run_gateway(new_gateway_dir(), allow_past_dates=True) as hub:
         assert await hub.answers(second, first) == ["ACSC", "RJCT TM01"]
     assert await fetch_payee_balance(net) == before + 1_00
 
 
-async def test_two_restored_gateways_pay_a_later_attempt_once(net, new_office, uetr):
+async def test_two_restored_gateways_pay_a_later_attempt_once(net, new_gateway_dir, uetr):
     before = await fetch_payee_balance(net)
-    async with run_gateway(new_office()) as hub, run_gateway(new_office()) as other:
+    async with run_gateway(new_gateway_dir()) as hub, run_gateway(new_gateway_dir()) as other:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
         answers = await asyncio.gather(
             hub.answers(payment_on(uetr, 0)), other.answers(payment_on(uetr, 0))
@@ -177,38 +178,38 @@ async def test_two_restored_gateways_pay_a_later_attempt_once(net, new_office, u
     assert await fetch_payee_balance(net) == before + 1_00
 
 
-async def test_new_value_date_is_a_retry_only_after_missed_date(net, new_office, uetr):
+async def test_new_value_date_is_a_retry_only_after_missed_date(net, new_gateway_dir, uetr):
     before = await fetch_payee_balance(net)
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, -2).replace("BANKFRPP", "NOBKFRPP")) == [
             "RJCT RC04"
         ]
         assert await hub.answers(payment_on(uetr, 0)) == ["RJCT AM05"]
     paid = str(uuid.uuid4())
-    async with run_gateway(new_office(), allow_past_dates=True) as hub:
+    async with run_gateway(new_gateway_dir(), allow_past_dates=True) as hub:
         assert await hub.answers(payment_on(paid, -1)) == ["ACSC"]
         assert await hub.answers(payment_on(paid, 0)) == ["RJCT AM05"]
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(paid, 0)) == ["ACSC"]
     assert await fetch_payee_balance(net) == before + 1_00
 
 
 async def test_missed_value_date_is_reported_only_after_it_is_recorded(
-    net, new_office, uetr, monkeypatch
+    net, new_gateway_dir, uetr, monkeypatch
 ):
     async def record_nothing(self, dates):
         return {}
 
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         with monkeypatch.context() as patch:
             patch.setattr(RefusalRecorder, "record_missed_dates", record_nothing)
             assert await hub.answers(payment_on(uetr, -1), payment_on(uetr, 0)) == ["PDNG", "PDNG"]
         assert await hub.process_messages() == ["ACSC", "RJCT TM01"]
 
 
-async def test_status_request_does_not_report_tm01_for_a_later_attempt(net, new_office, uetr):
+async def test_status_request_does_not_report_tm01_for_a_later_attempt(net, new_gateway_dir, uetr):
     reference = f"<OrgnlTxRef><IntrBkSttlmDt>{TODAY}</IntrBkSttlmDt></OrgnlTxRef></TxInf>"
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
         assert await hub.answers(about(uetr, STATUS)) == ["RJCT TM01"]
         assert await hub.answers(about(uetr, STATUS).replace("</TxInf>", reference)) == ["PDNG"]
@@ -218,7 +219,7 @@ async def test_status_request_does_not_report_tm01_for_a_later_attempt(net, new_
         assert "<FctvIntrBkSttlmDt>" in hub.responses[0]
 
 
-async def test_http_lookup_reports_the_latest_attempt(net, new_office, uetr):
+async def test_http_lookup_reports_the_latest_attempt(net, new_gateway_dir, uetr):
     async def look_up(hub) -> str:
         port = await hub.gateway.server.start("127.0.0.1", 0)
         url = f"https://127.0.0.1:{port}/v1/iso20022/{uetr}"
@@ -229,61 +230,61 @@ async def test_http_lookup_reports_the_latest_attempt(net, new_office, uetr):
         finally:
             await hub.gateway.server.stop()
 
-    office = new_office()
-    async with run_gateway(office) as hub:
+    gateway_dir = new_gateway_dir()
+    async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
         assert await look_up(hub) == "RJCT"
-    between_attempts = new_office(office)
-    async with run_gateway(office) as hub:
+    between_attempts = new_gateway_dir(gateway_dir)
+    async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(payment_on(uetr, 0)) == ["ACSC"]
         assert await look_up(hub) == "ACSC"
     async with run_gateway(between_attempts) as hub:
         assert await look_up(hub) == "ACSC"
 
 
-async def test_recall_prevents_further_payment_attempts(net, new_office, uetr):
+async def test_recall_prevents_further_payment_attempts(net, new_gateway_dir, uetr):
     before = await fetch_payee_balance(net)
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
         assert await hub.answers(payment_on(uetr, 0), about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, 0)) == ["RJCT DS02"]
     assert await fetch_payee_balance(net) == before
 
 
-async def test_recall_of_a_settled_later_attempt_is_not_confirmed(net, new_office, uetr):
-    async with run_gateway(new_office()) as hub:
+async def test_recall_of_a_settled_later_attempt_is_not_confirmed(net, new_gateway_dir, uetr):
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, -1), payment_on(uetr, 0)) == ["ACSC", "RJCT TM01"]
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(about(uetr, RECALL)) == ["RJCR NARR"]
 
 
 async def test_retry_for_next_business_date_is_pending_after_cutoff_rejection(
-    net, new_office, uetr
+    net, new_gateway_dir, uetr
 ):
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, 0, currency="USD")) == ["RJCT TM01"]
         assert "cut-off" in hub.responses[0]
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, 1, currency="USD")) == ["PDNG"]
         assert "earliest settlement time" in hub.responses[0]
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(about(uetr, RECALL)) == ["CNCL"]
         assert await hub.answers(payment_on(uetr, 1, currency="USD")) == ["RJCT DS02"]
 
 
-async def test_number_of_payment_attempts_is_limited(net, new_office, uetr):
-    async with run_gateway(new_office()) as hub:
+async def test_number_of_payment_attempts_is_limited(net, new_gateway_dir, uetr):
+    async with run_gateway(new_gateway_dir()) as hub:
         for offset in range(-ATTEMPTS_MAX, 0):
             assert await hub.answers(payment_on(uetr, offset)) == ["RJCT TM01"]
         assert await hub.answers(payment_on(uetr, 0)) == ["RJCT AM05"]
 
 
-async def test_retried_return_reduces_refundable_amount(net, new_office, uetr):
+async def test_retried_return_reduces_refundable_amount(net, new_gateway_dir, uetr):
     paid_id, books = derive_payment_id(CUSTOMER, uetr, 2), net.folder / "books" / "books.toml"
     async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
         assert await payer.pay(bank.account, "1.00", "EUR", id=paid_id)
-        async with run_gateway(new_office(), books=books) as hub:
+        async with run_gateway(new_gateway_dir(), books=books) as hub:
             await wait_until_indexed(hub, paid_id)
             (payment,) = await bank.history(limit=1)
             assert await hub.answers(payment_on(uetr, -1, RETURN)) == ["RJCT TM01"]
@@ -303,11 +304,13 @@ async def test_retried_return_reduces_refundable_amount(net, new_office, uetr):
         )
 
 
-async def test_pending_payment_gets_one_warning_at_its_requested_deadline(net, new_office, uetr):
+async def test_pending_payment_gets_one_warning_at_its_requested_deadline(
+    net, new_gateway_dir, uetr
+):
     till = f"{datetime.now(UTC) + timedelta(minutes=5):%H:%M:%S}Z"
     times = f"</IntrBkSttlmDt><SttlmTmReq><TillTm>{till}</TillTm></SttlmTmReq>"
     unfunded = payment_on(uetr, 0).replace(">1.00<", ">900.00<").replace("</IntrBkSttlmDt>", times)
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(unfunded) == ["PDNG"]
         assert await hub.process_messages() == ["PDNG"]
         assert f"TillTm {till}" in hub.responses[0]
@@ -315,13 +318,15 @@ async def test_pending_payment_gets_one_warning_at_its_requested_deadline(net, n
         assert await hub.answers(about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
 
 
-async def test_settlement_account_can_queue_at_level_7_without_reading_its_role(net, new_office):
+async def test_settlement_account_can_queue_at_level_7_without_reading_its_role(
+    net, new_gateway_dir
+):
     account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
-    office, other = new_office(), new_office()
+    gateway_dir, other = new_gateway_dir(), new_gateway_dir()
     token = await asyncio.to_thread(write_token_file, net, other, "--scope=submit")
     async with (
         net.wallet("bank-a") as bank,
-        run_gateway(office, account=account.hex()) as stale,
+        run_gateway(gateway_dir, account=account.hex()) as stale,
         run_gateway(other, account=account.hex(), token=token) as narrow,
     ):
         assert await stale.answers(payment_on(str(uuid.uuid4()), 0)) == ["RJCT AM04"]
@@ -330,19 +335,21 @@ async def test_settlement_account_can_queue_at_level_7_without_reading_its_role(
             assert await hub.answers(payment_on(str(uuid.uuid4()), 0)) == ["PDNG"]
 
 
-async def test_payment_outside_business_day_misses_value_date(net, new_office, uetr):
+async def test_payment_outside_business_day_misses_value_date(net, new_gateway_dir, uetr):
     async with net.wallet("bank-a") as bank:
         outcome = await bank.pay(
             net.account("bank-b"), "1.00", "USD", id=derive_payment_id(BANK, uetr)
         )
         assert outcome.reason.code == "NOT_PERMITTED"
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, 0, BANK, "USD")) == ["RJCT TM01"]
 
 
-async def test_payment_for_a_new_holiday_is_revoked_and_can_be_sent_again(net, new_office, uetr):
+async def test_payment_for_a_new_holiday_is_revoked_and_can_be_sent_again(
+    net, new_gateway_dir, uetr
+):
     """This test runs last, because it changes the calendar."""
-    async with run_gateway(new_office()) as hub, net.wallet("central-bank") as issuer:
+    async with run_gateway(new_gateway_dir()) as hub, net.wallet("central-bank") as issuer:
         assert await hub.answers(payment_on(uetr, 1)) == ["PDNG"]
         assert await hub.process_messages() == []
         plan = await issuer.plan_calendar("EUR", [business_day(2, 28, 29, 30)])
@@ -350,6 +357,6 @@ async def test_payment_for_a_new_holiday_is_revoked_and_can_be_sent_again(net, n
         assert await hub.process_messages() == ["RJCT TM01"]
         assert "no longer a business day" in parse_status(hub.responses[0].encode()).text
         assert not await hub.database.read(message_store.read_due_messages, unix_ms() + HOUR_MS, 1)
-    async with run_gateway(new_office()) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(about(uetr, STATUS)) == ["RJCT TM01"]
         assert await hub.answers(payment_on(uetr, 2)) == ["PDNG"]

@@ -30,8 +30,8 @@ from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.payment_requests.refunds import fetch_refund_totals
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word
+from tests.e2e.credentials import issue_bound_token
 from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
-from tests.e2e.test_token_scopes import issue_bound_token
 
 LIMITS = {"tier": 3, "one_payment": "100.00", "in_24_hours": "100000.00"}
 REVIEWER = LocalSigner.generate()
@@ -63,8 +63,8 @@ def reviewer(net: RunningNetwork) -> bytes:
 
 
 @pytest.fixture
-def office(net: RunningNetwork, tmp_path: Path) -> Path:
-    return Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "office"))
+def gateway_dir(net: RunningNetwork, tmp_path: Path) -> Path:
+    return Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "gateway"))
 
 
 @pytest.fixture
@@ -103,13 +103,13 @@ async def receive_payment(
     ],
 )
 async def test_held_payment_is_reported_pending_until_final_outcome(
-    net, reviewer, office, tmp_path, uetr, end, answers, moved_minor
+    net, reviewer, gateway_dir, tmp_path, uetr, end, answers, moved_minor
 ):
-    backup = Path(shutil.copytree(office, tmp_path / "backup"))
+    backup = Path(shutil.copytree(gateway_dir, tmp_path / "backup"))
     order, before = build_message(uetr, amount="200.00"), await fetch_payee_balance(net)
     settings = {"may_wait": True, "hold_for_s": 6 if end == "expired" else 0}
     async with (
-        run_gateway(office, **settings) as gateway,
+        run_gateway(gateway_dir, **settings) as gateway,
         net.wallet("bank-a") as bank,
         net.wallet("bank-a", reviewer, REVIEWER) as reviewer_wallet,
     ):
@@ -132,7 +132,7 @@ async def test_held_payment_is_reported_pending_until_final_outcome(
     assert await fetch_payee_balance(net) == before + moved_minor
 
 
-async def test_held_payment_carries_message_root_and_announced_deadline(net, office, uetr):
+async def test_held_payment_carries_message_root_and_announced_deadline(net, gateway_dir, uetr):
     root, announced = b"\1" * 32, []
 
     class FakeInterbankSender:
@@ -140,7 +140,7 @@ async def test_held_payment_carries_message_root_and_announced_deadline(net, off
             announced.extend(payments)
             return [root]
 
-    async with run_gateway(office, may_wait=True) as gateway, net.wallet("bank-a") as bank:
+    async with run_gateway(gateway_dir, may_wait=True) as gateway, net.wallet("bank-a") as bank:
         gateway.gateway.worker._parts.processor._sender = FakeInterbankSender()
         assert await gateway.answers(build_message(uetr, amount="200.00")) == ["PDNG"]
         held = await bank.resolve(bank.account, derive_payment_id("pacs.008", uetr))
@@ -148,20 +148,22 @@ async def test_held_payment_carries_message_root_and_announced_deadline(net, off
     assert (get_payment_reference(signed), signed.valid_until_ms) == (root, announced[0].until_ms)
 
 
-async def test_payment_above_limit_is_rejected_unless_holds_are_allowed(office, uetr):
-    async with run_gateway(office) as gateway:
+async def test_payment_above_limit_is_rejected_unless_holds_are_allowed(gateway_dir, uetr):
+    async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(build_message(uetr, amount="200.00")) == ["RJCT AM02"]
 
 
 @pytest.mark.parametrize(("amount", "answer"), [("30.01", "RJCT AM09"), ("30.00", "ACSC")])
-async def test_earlier_refunds_reduce_returnable_amount(net, office, books, uetr, amount, answer):
-    async with run_gateway(office, books=books) as gateway, net.wallet("bank-a") as bank:
+async def test_earlier_refunds_reduce_returnable_amount(
+    net, gateway_dir, books, uetr, amount, answer
+):
+    async with run_gateway(gateway_dir, books=books) as gateway, net.wallet("bank-a") as bank:
         assert await bank.refund(await receive_payment(net, bank, uetr), "20.00")
         assert await gateway.answers(build_message(uetr, RETURN, amount)) == [answer]
 
 
-async def test_earlier_return_reduces_refundable_amount(net, office, books, uetr):
-    async with run_gateway(office, books=books) as gateway, net.wallet("bank-a") as bank:
+async def test_earlier_return_reduces_refundable_amount(net, gateway_dir, books, uetr):
+    async with run_gateway(gateway_dir, books=books) as gateway, net.wallet("bank-a") as bank:
         payment = await receive_payment(net, bank, uetr)
         assert await gateway.answers(build_message(uetr, RETURN, "20.00")) == ["ACSC"]
         with pytest.raises(RefundTooLarge):
@@ -171,7 +173,7 @@ async def test_earlier_return_reduces_refundable_amount(net, office, books, uetr
         assert await fetch_refund_totals(bank, payment, None) == (50_00, 0)
 
 
-async def test_refund_cannot_overtake_reserved_return(net, office, books, uetr, monkeypatch):
+async def test_refund_cannot_overtake_reserved_return(net, gateway_dir, books, uetr, monkeypatch):
     reserve = ReturnReserver.reserve
 
     async def reserve_then_refund(*arguments):
@@ -179,32 +181,32 @@ async def test_refund_cannot_overtake_reserved_return(net, office, books, uetr, 
         with pytest.raises(RefundTooLarge):
             await bank.refund(payment)
 
-    async with run_gateway(office, books=books) as gateway, net.wallet("bank-a") as bank:
+    async with run_gateway(gateway_dir, books=books) as gateway, net.wallet("bank-a") as bank:
         payment = await receive_payment(net, bank, uetr)
         monkeypatch.setattr(ReturnReserver, "reserve", reserve_then_refund)
         assert await gateway.answers(build_message(uetr, RETURN, "50.00")) == ["ACSC"]
 
 
-async def test_return_cannot_overtake_refund(net, office, books, uetr, monkeypatch):
+async def test_return_cannot_overtake_refund(net, gateway_dir, books, uetr, monkeypatch):
     mark = ReturnReserver._submit_reservation
 
     async def refund_then_mark(*arguments):
         assert await bank.refund(payment)
         return await mark(*arguments)
 
-    async with run_gateway(office, books=books) as gateway, net.wallet("bank-a") as bank:
+    async with run_gateway(gateway_dir, books=books) as gateway, net.wallet("bank-a") as bank:
         payment = await receive_payment(net, bank, uetr)
         monkeypatch.setattr(ReturnReserver, "_submit_reservation", refund_then_mark)
         assert await gateway.answers(build_message(uetr, RETURN, "50.00")) == ["PDNG"]
         assert await gateway.process_messages() == ["RJCT AM09"]
 
 
-async def test_customer_payment_is_not_both_refunded_and_returned(net, office, books):
+async def test_customer_payment_is_not_both_refunded_and_returned(net, gateway_dir, books):
     key, first, second = LocalSigner.generate(), str(uuid.uuid4()), str(uuid.uuid4())
     account = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
     token = await asyncio.to_thread(issue_bound_token, net, account, "submit")
     async with (
-        run_gateway(office, books=books) as gateway,
+        run_gateway(gateway_dir, books=books) as gateway,
         net.wallet("bank-a", account, key) as customer,
         Wallet.connect(net.file, key, account, token) as shop,
     ):
@@ -219,14 +221,14 @@ async def test_customer_payment_is_not_both_refunded_and_returned(net, office, b
 
 @pytest.mark.parametrize(("end", "returned_minor"), [("let_go", 150_00), ("deny", 0)])
 async def test_refund_with_account_bound_token_accounts_for_held_partial_return(
-    net, reviewer, office, books, uetr, end, returned_minor
+    net, reviewer, gateway_dir, books, uetr, end, returned_minor
 ):
     key = LocalSigner.generate()
     account = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
     token = await asyncio.to_thread(issue_bound_token, net, account, "submit")
     payer_reviewer = await asyncio.to_thread(net.open_account, "bank-b", key)
     async with (
-        run_gateway(office, books=books, may_wait=True) as gateway,
+        run_gateway(gateway_dir, books=books, may_wait=True) as gateway,
         net.wallet("bank-a") as bank,
         net.wallet("bank-a", reviewer, REVIEWER) as reviewer_wallet,
         net.wallet("bank-b") as payer,
@@ -270,14 +272,14 @@ async def test_refund_with_account_bound_token_fails_if_returns_cannot_be_checke
         assert await customer.refund(payment)
 
 
-async def test_incoming_return_cannot_be_returned(net, office, books, uetr):
-    async with run_gateway(office, books=books) as gateway, net.wallet("bank-a") as bank:
+async def test_incoming_return_cannot_be_returned(net, gateway_dir, books, uetr):
+    async with run_gateway(gateway_dir, books=books) as gateway, net.wallet("bank-a") as bank:
         await receive_payment(net, bank, uetr, "pacs.004")
         assert await gateway.answers(build_message(uetr, RETURN, "50.00")) == ["RJCT AG09"]
 
 
 async def test_books_service_still_reports_refusal_after_pruning(
-    net, office, books, uetr, monkeypatch
+    net, gateway_dir, books, uetr, monkeypatch
 ):
     async def report_all_used(*arguments):
         return set(arguments[-1])
@@ -290,19 +292,19 @@ async def test_books_service_still_reports_refusal_after_pruning(
         build_message(uetr).replace("BANKFRPP", "NEWBFRPP"),
         build_message(above_limit, amount="200.00"),
     )
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(*orders) == ["RJCT AM02", "RJCT RC04"]
     await wait_until_indexed(net)
     monkeypatch.setattr(duplicate_check, "find_possibly_used", report_all_used)
     monkeypatch.setattr(UsedIds, "outcome_ever", report_pruned)
     monkeypatch.delattr(Wallet, "submit_many")  # the ledger no longer reserves the ids
-    async with run_gateway(office, books=books) as gateway:
+    async with run_gateway(gateway_dir, books=books) as gateway:
         assert await gateway.answers(*orders) == ["RJCT AM02", "RJCT RC04"]
 
 
-async def test_gateway_can_pay_in_asset_added_after_genesis(net, office, uetr):
+async def test_gateway_can_pay_in_asset_added_after_genesis(net, gateway_dir, uetr):
     asset = {"code": "NOK", "issuer": "central-bank", "supply_cap": "1000.00"}
-    async with run_gateway(office) as gateway, net.wallet("central-bank") as governor:
+    async with run_gateway(gateway_dir) as gateway, net.wallet("central-bank") as governor:
         assert await gateway.answers(build_message(str(uuid.uuid4())).replace("EUR", "NOK")) == [
             "RJCT AM03"
         ]
@@ -312,7 +314,7 @@ async def test_gateway_can_pay_in_asset_added_after_genesis(net, office, uetr):
 
 
 async def test_gateway_reports_replaced_key_and_pays_with_new_key(net, tmp_path, uetr, monkeypatch):
-    config_dir = Path(shutil.copytree(net.folder / "hubs" / "bank-c", tmp_path / "office"))
+    config_dir = Path(shutil.copytree(net.folder / "hubs" / "bank-c", tmp_path / "gateway"))
     key, keystore, password = (
         LocalSigner.generate(),
         config_dir / "key.json",
@@ -341,10 +343,10 @@ async def test_gateway_reports_replaced_key_and_pays_with_new_key(net, tmp_path,
         assert await gateway.process_messages() == ["ACSC"]
 
 
-async def test_rejected_token_is_reported_and_renewed_token_is_read(net, office, uetr):
-    token = office / "token.jwt"
+async def test_rejected_token_is_reported_and_renewed_token_is_read(net, gateway_dir, uetr):
+    token = gateway_dir / "token.jwt"
     token.write_text(net.token("bank-a").strip()[:-8] + "AAAAAAAA")
-    async with run_gateway(office, token=token) as gateway:
+    async with run_gateway(gateway_dir, token=token) as gateway:
         with capture_logs() as logs:
             await gateway.gateway.monitor.check()
         assert "rejected the token" in gateway.gateway.worker.blocking_error
@@ -355,7 +357,7 @@ async def test_rejected_token_is_reported_and_renewed_token_is_read(net, office,
         assert await gateway.answers(build_message(uetr)) == ["ACSC"]
 
 
-async def test_unresponsive_bank_does_not_delay_other_payments(office, uetr):
+async def test_unresponsive_bank_does_not_delay_other_payments(gateway_dir, uetr):
     answered = asyncio.Event()
 
     class BlockingInterbankSender:
@@ -364,7 +366,7 @@ async def test_unresponsive_bank_does_not_delay_other_payments(office, uetr):
                 await answered.wait()
             return [b"\1" * 32]
 
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         parts = gateway.gateway.worker._parts
         parts.processor._sender = BlockingInterbankSender()
         await gateway.take(
@@ -377,26 +379,26 @@ async def test_unresponsive_bank_does_not_delay_other_payments(office, uetr):
         assert await work_task == ["ACSC", "ACSC"]
 
 
-async def test_second_gateway_cannot_use_same_store(net, office, tmp_path):
-    same_store = office / "books.toml"
+async def test_second_gateway_cannot_use_same_store(net, gateway_dir, tmp_path):
+    same_store = gateway_dir / "books.toml"
     other_bank = Path(shutil.copytree(net.folder / "hubs" / "bank-b", tmp_path / "other"))
-    async with run_gateway(office):
+    async with run_gateway(gateway_dir):
         with pytest.raises(OperationalError, match="another gateway is using the store"):
-            async with run_gateway(office, folder=tmp_path / "second"):
+            async with run_gateway(gateway_dir, folder=tmp_path / "second"):
                 pass
     with pytest.raises(OperationalError, match="belongs to the gateway of bank"):
         async with run_gateway(other_bank, books=same_store):
             pass
-    async with run_gateway(office, folder=tmp_path / "second"):
+    async with run_gateway(gateway_dir, folder=tmp_path / "second"):
         pass
 
 
-async def test_descriptor_can_be_trusted_before_store_exists(net, office):
+async def test_descriptor_can_be_trusted_before_store_exists(net, gateway_dir):
     other = load_config(net.folder / "hubs" / "bank-b" / "iso.toml")
     async with open_gateway_admin(other) as admin:
         await admin.create_descriptor("https://127.0.0.1:7691", new_keys=False, add_to=None)
-    for file in office.glob("*.sqlite*"):
+    for file in gateway_dir.glob("*.sqlite*"):
         file.unlink()
-    async with open_gateway_admin(load_config(office / "iso.toml")) as admin:
+    async with open_gateway_admin(load_config(gateway_dir / "iso.toml")) as admin:
         card, name = await admin.trust_descriptor(other.card)
         assert await admin.known() == [(card, "bank-b")] == [(card, name)]

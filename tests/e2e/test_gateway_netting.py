@@ -11,11 +11,9 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
 from localnet.gateway import BICS, LocalGateway
 from localnet.network import LocalNetwork
-from tallystick.cli.bootstrap.commands import network_app
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -29,8 +27,13 @@ from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.reports.account_reports import ReportFile
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
-from tests.e2e.test_iso import read_statuses
+from tests.e2e.gateway import (
+    build_message,
+    fetch_payee_balance,
+    read_statuses,
+    run_gateway,
+    write_token_file,
+)
 from tests.unit.network.iso20022.samples import account_xml as account_element
 from tests.unit.network.iso20022.samples import sample_document
 from tests.unit.services.iso.statements import StatementPage, parse_page
@@ -52,8 +55,8 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 
 
 @pytest.fixture
-def office(net: RunningNetwork, tmp_path: Path) -> Path:
-    return Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "office"))
+def gateway_dir(net: RunningNetwork, tmp_path: Path) -> Path:
+    return Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "gateway"))
 
 
 @pytest.fixture
@@ -61,30 +64,26 @@ def uetr() -> str:
     return str(uuid.uuid4())
 
 
-def write_token_file(net: RunningNetwork, folder: Path, *options: str) -> Path:
-    args = ["token", str(net.folder), "--subject", "hub", "--participant", "bank-a", *options]
-    result = CliRunner().invoke(network_app, args)
-    assert result.exit_code == 0, result.output
-    (folder / "token").write_text(result.stdout.strip())
-    return folder / "token"
-
-
 @pytest.mark.parametrize("is_root", [True, False])
 @pytest.mark.parametrize("is_bound", [True, False])
-async def test_gateway_can_pay_with_narrowly_scoped_token(net, office, uetr, is_root, is_bound):
+async def test_gateway_can_pay_with_narrowly_scoped_token(
+    net, gateway_dir, uetr, is_root, is_bound
+):
     account = net.account("bank-a")
     if not is_root:
         account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
     await asyncio.to_thread(net.fund, account, "1.00", "EUR")
     scope_options = ["--scope=read:accounts", "--account", account.hex()] if is_bound else []
-    token = await asyncio.to_thread(write_token_file, net, office, "--scope=submit", *scope_options)
-    async with run_gateway(office, token=token, account=account.hex()) as gateway:
+    token = await asyncio.to_thread(
+        write_token_file, net, gateway_dir, "--scope=submit", *scope_options
+    )
+    async with run_gateway(gateway_dir, token=token, account=account.hex()) as gateway:
         assert await gateway.answers(build_message(uetr)) == ["ACSC"]
         await gateway.answers(sample_document("camt.018.001.05"))
         assert ("<Cd>ACTV<" if is_bound else "may not read calendars") in gateway.responses[0]
 
 
-async def test_may_wait_option_holds_funded_payment_and_queues_unfunded_one(net, office):
+async def test_may_wait_option_holds_funded_payment_and_queues_unfunded_one(net, gateway_dir):
     account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
     reviewer = await asyncio.to_thread(net.open_account, "bank-a", REVIEWER)
     row = {"asset": "EUR", "account": account.hex(), "measure": "amount sent", "per": "payment"}
@@ -98,7 +97,7 @@ async def test_may_wait_option_holds_funded_payment_and_queues_unfunded_one(net,
         assert await bank.assign_bank_role("settlement-account", account)
         assert await bank.change({"bank_rule": [row]})
         before = await fetch_payee_balance(net)
-        async with run_gateway(office, account=account.hex(), may_wait=True) as gateway:
+        async with run_gateway(gateway_dir, account=account.hex(), may_wait=True) as gateway:
             assert await gateway.answers(build_message(queued)) == ["PDNG"]
             assert "queued until" in gateway.responses[0]
             assert await gateway.answers(build_message(both, amount="6.00")) == ["RJCT MS03"]
@@ -119,13 +118,13 @@ async def test_may_wait_option_holds_funded_payment_and_queues_unfunded_one(net,
     assert await fetch_payee_balance(net) == before + 6_00
 
 
-async def test_full_queue_rejects_payment_until_recall_frees_slot(net, office):
+async def test_full_queue_rejects_payment_until_recall_frees_slot(net, gateway_dir):
     last, overflow, retried = (str(uuid.uuid4()) for _ in range(3))
 
     def usd_order(uetr: str) -> str:
         return build_message(uetr).replace("EUR", "USD")
 
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         signer, now_ms = gateway.gateway.worker._parts.processor._ledger.signing, unix_ms()
         queue = QueueTerms(now_ms + 3_600_000, 0, Priority.NORMAL, is_for_customer=False)
         terms = SigningTerms(now_ms, 600_000, may_hold=False, queue=queue)
@@ -138,7 +137,7 @@ async def test_full_queue_rejects_payment_until_recall_frees_slot(net, office):
         assert await gateway.answers(usd_order(overflow)) == ["RJCT QUEUE_FULL"]
         assert await gateway.answers(build_message(last, RECALL)) == ["CNCL", "RJCT DS02"]
         assert await gateway.answers(usd_order(retried)) == ["PDNG"]
-    restored = shutil.copytree(net.folder / "hubs" / "bank-a", office.with_name("restored"))
+    restored = shutil.copytree(net.folder / "hubs" / "bank-a", gateway_dir.with_name("restored"))
     async with run_gateway(restored) as gateway:
         assert await gateway.answers(usd_order(overflow)) == ["RJCT QUEUE_FULL"]
 

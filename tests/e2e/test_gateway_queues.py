@@ -50,14 +50,14 @@ def net(level_5: RunningNetwork) -> RunningNetwork:
 
 
 @pytest.fixture
-def office(level_5: RunningNetwork, tmp_path: Path) -> Path:
-    return Path(shutil.copytree(level_5.folder / "hubs" / "bank-a", tmp_path / "office"))
+def gateway_dir(level_5: RunningNetwork, tmp_path: Path) -> Path:
+    return Path(shutil.copytree(level_5.folder / "hubs" / "bank-a", tmp_path / "gateway"))
 
 
 @pytest.fixture
-def backup(office: Path) -> Path:
+def backup(gateway_dir: Path) -> Path:
     """A gateway that is restored from a backup in which it has received nothing."""
-    return Path(shutil.copytree(office, office.with_name("backup")))
+    return Path(shutil.copytree(gateway_dir, gateway_dir.with_name("backup")))
 
 
 @pytest.fixture
@@ -86,14 +86,14 @@ def with_settlement_time(text: str, tag: str, at: datetime) -> str:
 
 
 async def test_payment_in_flight_during_upgrade_is_paid_once(
-    level_5, office, backup, uetr, monkeypatch
+    level_5, gateway_dir, backup, uetr, monkeypatch
 ):
     """This test must run first, because it performs the upgrade."""
 
     async def skip_submit(*_, **__):
         return
 
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(build_message(str(uuid.uuid4()))) == ["RJCT AM04"]
         with monkeypatch.context() as patch:
             patch.setattr(PaymentSubmitter, "submit", skip_submit)
@@ -111,7 +111,7 @@ async def test_payment_in_flight_during_upgrade_is_paid_once(
     assert await fetch_payee_balance(level_5) == before + 1_00
 
 
-async def test_queued_payment_is_pending_then_settles_once(net, office, backup, uetr):
+async def test_queued_payment_is_pending_then_settles_once(net, gateway_dir, backup, uetr):
     root, announced, before = b"\1" * 32, [], await fetch_payee_balance(net)
 
     class FakeInterbankSender:
@@ -122,7 +122,7 @@ async def test_queued_payment_is_pending_then_settles_once(net, office, backup, 
     order = build_message(uetr).replace(
         "</IntrBkSttlmDt>", "</IntrBkSttlmDt><SttlmPrty>URGT</SttlmPrty>"
     )
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         gateway.gateway.worker._parts.processor._sender = FakeInterbankSender()
         assert await gateway.answers(order) == ["PDNG"]
         assert "queued until the account has enough funds" in gateway.responses[0]
@@ -138,16 +138,16 @@ async def test_queued_payment_is_pending_then_settles_once(net, office, backup, 
     assert await fetch_payee_balance(net) == before + 1_00
 
 
-async def test_recall_revokes_queued_payment_after_restore(net, office, backup, uetr):
-    async with run_gateway(office) as gateway, run_gateway(backup) as restored:
+async def test_recall_revokes_queued_payment_after_restore(net, gateway_dir, backup, uetr):
+    async with run_gateway(gateway_dir) as gateway, run_gateway(backup) as restored:
         assert await gateway.answers(build_message(uetr)) == ["PDNG"]
         assert await restored.answers(build_message(uetr, RECALL)) == ["CNCL"]
         assert await gateway.process_messages() == ["RJCT DS02"]
         assert await restored.answers(build_message(uetr)) == ["RJCT DS02"]
 
 
-async def test_recall_racing_with_settlement_is_rejected(net, office, uetr, monkeypatch):
-    async with run_gateway(office) as gateway:
+async def test_recall_racing_with_settlement_is_rejected(net, gateway_dir, uetr, monkeypatch):
+    async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(build_message(uetr)) == ["PDNG"]
         wallet = gateway.gateway.monitor.wallet
         cancel = wallet.cancel
@@ -161,8 +161,8 @@ async def test_recall_racing_with_settlement_is_rejected(net, office, uetr, monk
         assert await gateway.answers(build_message(uetr, RECALL)) == ["ACSC", "RJCR NARR"]
 
 
-async def test_queued_payment_expires_at_reject_time(net, office, backup, uetr):
-    async with run_gateway(office) as gateway:
+async def test_queued_payment_expires_at_reject_time(net, gateway_dir, backup, uetr):
+    async with run_gateway(gateway_dir) as gateway:
         order = with_settlement_time(
             build_message(uetr), "RjctTm", datetime.now(UTC) + timedelta(seconds=8)
         )
@@ -174,14 +174,17 @@ async def test_queued_payment_expires_at_reject_time(net, office, backup, uetr):
         assert await restored.answers(order) == ["RJCT AM04"]
 
 
-async def test_only_settlement_accounts_can_queue(net, office, backup, tmp_path, uetr):
+async def test_only_settlement_accounts_can_queue(net, gateway_dir, backup, tmp_path, uetr):
     if datetime.now(UTC).hour == 23:
         pytest.skip("needs a time later on the same day")
     account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
     future_order = with_settlement_time(
         build_message(uetr), "FrTm", datetime.now(UTC) + timedelta(minutes=30)
     )
-    async with run_gateway(office, account=account.hex()) as gateway, net.wallet("bank-a") as bank:
+    async with (
+        run_gateway(gateway_dir, account=account.hex()) as gateway,
+        net.wallet("bank-a") as bank,
+    ):
         plain_uetr = str(uuid.uuid4())
         assert await gateway.answers(build_message(plain_uetr)) == ["RJCT AM04"]
         outcome = await bank.resolve(account, derive_payment_id("pacs.008", plain_uetr))
@@ -200,14 +203,14 @@ async def test_only_settlement_accounts_can_queue(net, office, backup, tmp_path,
         assert await restored.answers(build_message(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
 
 
-async def test_queued_return_reduces_refundable_amount(net, office, uetr):
+async def test_queued_return_reduces_refundable_amount(net, gateway_dir, uetr):
     await asyncio.to_thread(net.fund, net.account("bank-b"), "1.00", "EUR")
     async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
         assert await payer.pay(bank.account, "1.00", "EUR", id=derive_payment_id("pacs.008", uetr))
         assert await bank.pay(net.account("bank-c"), "1.00", "EUR")
         await asyncio.to_thread(net.fund, net.account("bank-c"), "0.01", "EUR")
         payment = (await bank.history(limit=2))[1]
-        async with run_gateway(office, books=net.folder / "books" / "books.toml") as gateway:
+        async with run_gateway(gateway_dir, books=net.folder / "books" / "books.toml") as gateway:
             assert await gateway.answers(build_message(uetr, RETURN)) == ["PDNG"]
             with pytest.raises(RefundTooLarge):
                 await bank.refund(payment, "1.00")
@@ -230,14 +233,17 @@ async def test_queued_return_reduces_refundable_amount(net, office, uetr):
                 await bank.refund(payment, "1.00")
 
 
-async def test_controls_give_generic_reasons_and_allow_marker_transactions(net, office):
+async def test_controls_give_generic_reasons_and_allow_marker_transactions(net, gateway_dir):
     key = net.signer("bank-a")
     account = await asyncio.to_thread(net.open_account, "bank-a", key, 3)
     await asyncio.to_thread(net.fund, account, "50.00", "EUR")
     row = {"asset": "EUR", "account": account.hex(), "measure": "amount sent", "per": "payment"}
     row |= {"threshold": "5.00", "action": "reject", "visible": True}
     large, stopped, unknown, recalled = (str(uuid.uuid4()) for _ in range(4))
-    async with run_gateway(office, account=account.hex()) as gateway, net.wallet("bank-a") as bank:
+    async with (
+        run_gateway(gateway_dir, account=account.hex()) as gateway,
+        net.wallet("bank-a") as bank,
+    ):
         assert await bank.change({"bank_rule": [row]})
         assert await gateway.answers(build_message(large, amount="6.00")) == ["RJCT AM14"]
         assert await bank.restrict(account, RestrictionFlag.CLOSED)
@@ -250,13 +256,13 @@ async def test_controls_give_generic_reasons_and_allow_marker_transactions(net, 
         assert await gateway.answers(*order_and_recall) == ["CNCL", "RJCT DS02"]
 
 
-async def test_customer_cutoff_and_day_close_reject_payments(net, office, uetr):
+async def test_customer_cutoff_and_day_close_reject_payments(net, gateway_dir, uetr):
     customer, close_ms = str(uuid.uuid4()), unix_ms() + 12_000
     today = datetime.now(UTC).date()
     day = BusinessDay(
         date_to_number(today), close_ms - 2 * HOUR_MS, close_ms - HOUR_MS, close_ms, close_ms
     )
-    async with run_gateway(office) as gateway, net.wallet("central-bank") as issuer:
+    async with run_gateway(gateway_dir) as gateway, net.wallet("central-bank") as issuer:
         assert await issuer.set_calendar(await issuer.plan_calendar("USD", [day]))
         orders = build_message(customer), build_message(uetr, "pacs.009.001.08")
         orders = (order.replace("EUR", "USD").replace(DAY, str(today)) for order in orders)

@@ -48,9 +48,9 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 
 
 @pytest.fixture
-def office(net: RunningNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def gateway_dir(net: RunningNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(LocalSigner, "from_keystore", cache(LocalSigner.from_keystore))
-    return Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "office"))
+    return Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "gateway"))
 
 
 class Killed(BaseException):
@@ -79,7 +79,7 @@ class CrashingGatewayRun:
     def __init__(
         self, hub: GatewayDriver, gateway_dir: Path, steps: int, patch: pytest.MonkeyPatch
     ) -> None:
-        self.office, self.steps_left = gateway_dir, steps
+        self.gateway_dir, self.steps_left = gateway_dir, steps
         self.backups = [back_up_store(gateway_dir)]
         self.in_flight = []
         """Transactions that were sent as the process died and have not been ordered yet."""
@@ -167,20 +167,20 @@ async def recall_then_resend(hub: GatewayDriver, uetr: str) -> list[str]:
     ],
 )
 async def test_final_status_survives_any_crash_and_restore(
-    net, office, monkeypatch, before, after, undisturbed
+    net, gateway_dir, monkeypatch, before, after, undisturbed
 ):
-    empty_backup = back_up_store(office)
+    empty_backup = back_up_store(gateway_dir)
     for steps in count():
         for backup_index in count():
             restore_store(empty_backup)
             uetr, balance, statuses = str(uuid.uuid4()), await fetch_payee_balance(net), []
-            async with run_gateway(office) as hub:
+            async with run_gateway(gateway_dir) as hub:
                 with monkeypatch.context() as patch, suppress(Killed):
-                    gateway_run = CrashingGatewayRun(hub, office, steps, patch)
+                    gateway_run = CrashingGatewayRun(hub, gateway_dir, steps, patch)
                     await before(hub, uetr, patch, statuses)
             assert gateway_run.steps_left < 0 or undisturbed in statuses
             restore_store(gateway_run.backups[backup_index])  # the last backup is a plain restart
-            async with run_gateway(office) as hub, net.wallet("bank-a") as bank:
+            async with run_gateway(gateway_dir) as hub, net.wallet("bank-a") as bank:
                 statuses += await after(hub, uetr)
                 await bank.submit_many(gateway_run.in_flight)
                 statuses += await hub.answers(build_message(uetr, STATUS_REQUEST))
@@ -200,10 +200,10 @@ async def test_final_status_survives_any_crash_and_restore(
     assert steps >= 4, "the test no longer intercepts the gateway's steps"
 
 
-async def test_restored_store_reports_status_from_ledger(net, office, monkeypatch):
-    empty_backup = back_up_store(office)
+async def test_restored_store_reports_status_from_ledger(net, gateway_dir, monkeypatch):
+    empty_backup = back_up_store(gateway_dir)
     settled_uetr, rejected_uetr, cancelled_uetr, unused_uetr = (str(uuid.uuid4()) for _ in range(4))
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         for scenario, uetr in (
             (pay_order, settled_uetr),
             (reject_order, rejected_uetr),
@@ -218,38 +218,38 @@ async def test_restored_store_reports_status_from_ledger(net, office, monkeypatc
         (unused_uetr, "PDNG", "RJCR NOOR"),
     ):
         restore_store(empty_backup)
-        async with run_gateway(office) as hub:
+        async with run_gateway(gateway_dir) as hub:
             assert await hub.answers(build_message(uetr, STATUS_REQUEST)) == [status]
             assert await hub.answers(build_message(uetr, RECALL)) == [resolution]
             report = await hub.gateway.worker._parts.inquiries.build_status_report(uetr, None)
             assert report is None if uetr == unused_uetr else f">{status[:4]}<".encode() in report
 
 
-async def test_reused_uetr_is_rejected_only_after_original_is_final(office, monkeypatch):
-    empty_backup, uetr = back_up_store(office), str(uuid.uuid4())
+async def test_reused_uetr_is_rejected_only_after_original_is_final(gateway_dir, monkeypatch):
+    empty_backup, uetr = back_up_store(gateway_dir), str(uuid.uuid4())
     second = build_message(uetr, amount="2.00")
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         with monkeypatch.context() as patch:
             patch_router(patch, Verdict(PENDING))
             assert await hub.answers(build_message(uetr), second) == ["PDNG", "PDNG"]
         assert await hub.process_messages() == ["ACSC", "RJCT AM05"]
     restore_store(empty_backup)
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(second) == ["RJCT AM05"]
 
 
-async def test_recall_stops_cover_payment(office):
+async def test_recall_stops_cover_payment(gateway_dir):
     uetr = str(uuid.uuid4())
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(build_message(uetr).replace("INDA", "COVE")) == ["RJCT AG03"]
         assert await hub.answers(build_message(uetr, RECALL)) == ["CNCL"]
         assert await hub.answers(build_message(uetr, "pacs.009.001.08")) == ["RJCT DS02"]
         assert await hub.database.read(message_store.read_backlog) == (0, None)
 
 
-async def test_rejected_order_consumes_id_and_moves_no_money(net, office):
+async def test_rejected_order_consumes_id_and_moves_no_money(net, gateway_dir):
     uetr = str(uuid.uuid4())
-    async with run_gateway(office) as hub, net.wallet("bank-a") as bank:
+    async with run_gateway(gateway_dir) as hub, net.wallet("bank-a") as bank:
         balance = (await bank.balance(confirmed=True)).minor
         assert await hub.answers(build_message(uetr).replace("BANKFRPP", "NEWBFRPP")) == [
             "RJCT RC04"
@@ -259,11 +259,11 @@ async def test_rejected_order_consumes_id_and_moves_no_money(net, office):
         assert (await bank.balance(confirmed=True)).minor == balance
 
 
-async def test_order_paid_under_legacy_id_is_not_paid_again(net, office):
+async def test_order_paid_under_legacy_id_is_not_paid_again(net, gateway_dir):
     file = build_message("", "pain.001.001.09").replace("M-1", uuid.uuid4().hex)
     file = file.replace("<Cdtr>", agent_xml("CdtrAgt", "BANKFRPP") + "<Cdtr>")
     orders = [part for part in iter_messages([file.encode()]) if part.order]
-    async with run_gateway(office) as hub, net.wallet("bank-a") as bank:
+    async with run_gateway(gateway_dir) as hub, net.wallet("bank-a") as bank:
         for order in orders:
             amount = bank.terms.text(order.content.batches[0].orders[0].amount.minor, "EUR")
             assert await bank.pay(net.account("bank-b"), amount, "EUR", id=derive_legacy_key(order))
@@ -285,17 +285,17 @@ def build_customer_file(message_id: str, *amounts: str) -> str:
 
 
 @pytest.mark.parametrize("amounts", [("1.00", "2.00", "4.00"), ("4.00", "1.00", "2.00"), ("1.00",)])
-async def test_reused_msgid_is_rejected_after_restore(net, office, amounts):
+async def test_reused_msgid_is_rejected_after_restore(net, gateway_dir, amounts):
     empty_backup, id_, balance = (
-        back_up_store(office),
+        back_up_store(gateway_dir),
         uuid.uuid4().hex,
         await fetch_payee_balance(net),
     )
     first, second = build_customer_file(id_, "1.00", "2.00"), build_customer_file(id_, *amounts)
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(first) == ["ACSC"] * 2
     restore_store(empty_backup)
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         assert (
             await hub.gateway.inbox._intake.ingest_file([second.encode()])
         ).rejection.reason == "DU01"
@@ -304,19 +304,19 @@ async def test_reused_msgid_is_rejected_after_restore(net, office, amounts):
     assert await fetch_payee_balance(net) == balance + 3_00
 
 
-async def test_reused_msgid_accepted_during_outage_pays_nothing(net, office, monkeypatch):
+async def test_reused_msgid_accepted_during_outage_pays_nothing(net, gateway_dir, monkeypatch):
     async def report_unreachable(_, ids):
         return dict.fromkeys(ids, unknown_result("No node responds."))
 
     empty_backup, id_, balance = (
-        back_up_store(office),
+        back_up_store(gateway_dir),
         uuid.uuid4().hex,
         await fetch_payee_balance(net),
     )
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(build_customer_file(id_, "1.00")) == ["ACSC"]
     restore_store(empty_backup)
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         with monkeypatch.context() as patch:
             patch.setattr(DuplicateCheck, "find_earlier_transactions", report_unreachable)
             assert await hub.answers(build_customer_file(id_, "4.00", "1.00")) == ["PDNG"] * 2
@@ -360,14 +360,14 @@ def build_removed_uetrs(id_: str) -> tuple[str, str]:
     "files", [build_swapped_accounts, build_swapped_uetr, build_added_uetrs, build_removed_uetrs]
 )
 async def test_file_with_changed_payment_ids_pays_nothing_after_restore(
-    net, office, monkeypatch, files, is_checked_on_intake
+    net, gateway_dir, monkeypatch, files, is_checked_on_intake
 ):
-    empty_backup, balance = back_up_store(office), await fetch_payee_balance(net)
+    empty_backup, balance = back_up_store(gateway_dir), await fetch_payee_balance(net)
     first, second = files(uuid.uuid4().hex)
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(first) == ["ACSC"] * 2
     restore_store(empty_backup)
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         intake = hub.gateway.inbox._intake
         if not is_checked_on_intake:  # as when the nodes are unreachable
             monkeypatch.setattr(intake, "_find_reused_id", None)
@@ -396,17 +396,17 @@ def has_cancellation(statuses):
     return any("CNCL" in status for status in statuses)
 
 
-async def test_recall_stops_cover_payment_of_unanswered_message(net, office):
+async def test_recall_stops_cover_payment_of_unanswered_message(net, gateway_dir):
     uetr, balance_before = str(uuid.uuid4()), await fetch_payee_balance(net)
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         assert has_cancellation(await hub.answers(build_covered_payment(uetr), build_recall(uetr)))
         await hub.answers(build_message(uetr, COVER))
     assert await fetch_payee_balance(net) == balance_before
 
 
-async def test_recall_does_not_cancel_settled_cover(net, office):
+async def test_recall_does_not_cancel_settled_cover(net, gateway_dir):
     uetr, balance_before = str(uuid.uuid4()), await fetch_payee_balance(net)
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         await hub.answers(build_message(uetr, COVER))
         assert not has_cancellation(
             await hub.answers(build_covered_payment(uetr), build_recall(uetr))
@@ -414,13 +414,15 @@ async def test_recall_does_not_cancel_settled_cover(net, office):
     assert await fetch_payee_balance(net) > balance_before
 
 
-async def test_failed_lookup_after_restore_does_not_cancel_settled_cover(net, office, monkeypatch):
+async def test_failed_lookup_after_restore_does_not_cancel_settled_cover(
+    net, gateway_dir, monkeypatch
+):
     empty_backup, uetr, balance_before = (
-        back_up_store(office),
+        back_up_store(gateway_dir),
         str(uuid.uuid4()),
         await fetch_payee_balance(net),
     )
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         await hub.answers(build_covered_payment(uetr), build_message(uetr, COVER))
     restore_store(empty_backup)
     original_lookup, failures = (
@@ -433,7 +435,7 @@ async def test_failed_lookup_after_restore_does_not_cancel_settled_cover(net, of
             return dict.fromkeys(ids, failures.pop())
         return await original_lookup(self, ids, *args)
 
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         monkeypatch.setattr(DuplicateCheck, "find_earlier_transactions", fail_once)
         statuses = await hub.answers(build_recall(uetr)) + await hub.process_messages()
     assert not failures
@@ -444,13 +446,13 @@ async def test_failed_lookup_after_restore_does_not_cancel_settled_cover(net, of
 @pytest.mark.parametrize(
     ("known", "lost"), [("pacs.008.001.08", COVER), (COVER, "pacs.008.001.08")]
 )
-async def test_recall_stops_payment_lost_in_restore(net, office, monkeypatch, known, lost):
+async def test_recall_stops_payment_lost_in_restore(net, gateway_dir, monkeypatch, known, lost):
     empty_backup, uetr, balance_before = (
-        back_up_store(office),
+        back_up_store(gateway_dir),
         str(uuid.uuid4()),
         await fetch_payee_balance(net),
     )
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         with monkeypatch.context() as patch:
             patch_router(patch, gateway_rejection_status("RC04", "Unknown bank."))
             await hub.answers(build_message(uetr, known))
@@ -458,16 +460,16 @@ async def test_recall_stops_payment_lost_in_restore(net, office, monkeypatch, kn
             patch_router(patch, Verdict(PENDING))
             await hub.answers(build_message(uetr, lost))
     restore_store(empty_backup)
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         assert has_cancellation(await hub.answers(build_recall(uetr, lost)))
         await hub.answers(build_message(uetr, lost))
     assert await fetch_payee_balance(net) == balance_before
 
 
 async def test_reordered_identical_orders_are_not_paid_again_after_restore(
-    net, office, monkeypatch
+    net, gateway_dir, monkeypatch
 ):
-    empty_backup, balance_before = back_up_store(office), await fetch_payee_balance(net)
+    empty_backup, balance_before = back_up_store(gateway_dir), await fetch_payee_balance(net)
     file = build_customer_file(uuid.uuid4().hex, "1.00", "1.00")
     order = re.findall("<CdtTrfTxInf>.*?</CdtTrfTxInf>", file, re.DOTALL)[0]
     alice, bob = (re.sub("<EndToEndId>[^<]*", f"<EndToEndId>{n}", order) for n in ("ALICE", "BOB"))
@@ -480,13 +482,13 @@ async def test_reordered_identical_orders_are_not_paid_again_after_restore(
             for order_message, route in pairs
         ]
 
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         with monkeypatch.context() as patch:
             patch.setattr(DirectoryRouter, "resolve_routes", keep_bob_pending)
             await hub.answers(file.replace(order + order, alice + bob))
     assert await fetch_payee_balance(net) - balance_before == 100
     restore_store(empty_backup)
-    async with run_gateway(office) as hub:
+    async with run_gateway(gateway_dir) as hub:
         reordered = file.replace(order + order, bob + alice)
         assert (
             await hub.gateway.inbox._intake.ingest_file([reordered.encode()])

@@ -11,8 +11,7 @@ from tallystick import LocalSigner, RestrictionFlag
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.testing import running_network
-from tests.e2e.gateway import build_message, run_gateway
-from tests.e2e.test_gateway_netting import write_token_file
+from tests.e2e.gateway import build_message, run_gateway, write_token_file
 from tests.unit.network.iso20022.samples import IBAN, agent_xml, sample_document
 
 ORDER = sample_document("pain.001.001.09").replace(

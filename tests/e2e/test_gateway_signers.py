@@ -16,7 +16,7 @@ from tallystick.services.iso import worker
 from tallystick.services.iso.config import load_config
 from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
-from tests.unit.wallet.test_external_signers import create_key
+from tests.unit.wallet.key_files import create_key
 
 
 @pytest.fixture(scope="module")
@@ -33,8 +33,8 @@ async def test_payment_waits_for_removed_hardware_token_and_settles_once(
     net: RunningNetwork, hsm: SoftHsm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker, "ERROR_PAUSE_S", 0)
-    office = Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "office"))
-    uri, config = hsm.uri("bank", "gateway"), office / "iso.toml"
+    gateway_dir = Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "gateway"))
+    uri, config = hsm.uri("bank", "gateway"), gateway_dir / "iso.toml"
     lines = config.read_text().splitlines(keepends=True)
     other_settings = [line for line in lines if not line.startswith(("keystore", "password"))]
     config.write_text(f'keystore = "{uri}"\n' + "".join(other_settings))
@@ -43,7 +43,7 @@ async def test_payment_waits_for_removed_hardware_token_and_settles_once(
         assert await bank.replace_keys([create_key(uri)])
     balance_before = await fetch_payee_balance(net)
 
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         monitor, gateway_worker = gateway.gateway.monitor, gateway.gateway.worker
         assert await gateway.answers(build_message(str(uuid.uuid4()), amount="1.00")) == ["ACSC"]
         hsm.remove_token("bank")
@@ -62,10 +62,10 @@ async def test_payment_waits_for_removed_hardware_token_and_settles_once(
 async def test_unreachable_signature_threshold_is_reported_at_startup(
     net: RunningNetwork, tmp_path: Path
 ) -> None:
-    office = Path(shutil.copytree(net.folder / "hubs" / "bank-c", tmp_path / "office"))
+    gateway_dir = Path(shutil.copytree(net.folder / "hubs" / "bank-c", tmp_path / "gateway"))
     async with net.wallet("bank-c") as bank:
         assert await bank.replace_keys([bank.signer.key, LocalSigner.generate().key], threshold=2)
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         with capture_logs() as logs:
             await gateway.gateway.monitor.check()
         assert "requires 2 signatures" in gateway.gateway.worker.blocking_error

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from localnet.network import BOOKS, LocalNetwork
-from tests.e2e.test_limits_guide import iter_documented_commands, run_cli
+from tests.e2e.commands import iter_documented_commands, run_cli_process
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs/guides/review-held-payments.md"
 LIMITS = '[[limit]]\nasset = "USD"\ntier = 1\none_payment = "1000"\nin_24_hours = "5000"\npeople_decide = "50000"\n'
@@ -19,13 +19,15 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
     governor, bank = ("--as", "central-bank"), ("--as", "bank-a")
     network.raise_level()
     (network.folder / "limits.toml").write_text(LIMITS)
-    run_cli(network, "change", "limits.toml", "--yes", *governor)
+    run_cli_process(network, "change", "limits.toml", "--yes", *governor)
     customers = {name: create_customer(network, name) for name in ("alice", "desk")}
-    run_cli(network, "issue", customers["alice"][-1], "50000", "USD", *governor)
-    shop = json.loads(run_cli(network, "account", "show", "--as", "bank-b", "--json"))["account"]
+    run_cli_process(network, "issue", customers["alice"][-1], "50000", "USD", *governor)
+    shop = json.loads(run_cli_process(network, "account", "show", "--as", "bank-b", "--json"))[
+        "account"
+    ]
     payments = [
         json.loads(
-            run_cli(
+            run_cli_process(
                 network,
                 "pay",
                 shop,
@@ -51,12 +53,12 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
         args = [placeholders.get(arg, arg) for arg in command]
         if args[-1] == "desk":
             args[-2:] = customers["desk"]
-        output = " ".join(run_cli(network, *args).split())
+        output = " ".join(run_cli_process(network, *args).split())
         missing = [line for line in expected_lines if " ".join(line.split()) not in output]
         assert not missing, output
     outcomes = [
         json.loads(
-            run_cli(
+            run_cli_process(
                 network,
                 "receipt",
                 "show",
@@ -78,10 +80,10 @@ def create_customer(network: LocalNetwork, name: str) -> tuple[str, ...]:
     (network.folder / f"{name}.password").chmod(0o600)
     password_args = ("--password-file", f"{name}.password")
     key_info = json.loads(
-        run_cli(network, "keys", "new", f"{name}.json", "--fast", *password_args, "--json")
+        run_cli_process(network, "keys", "new", f"{name}.json", "--fast", *password_args, "--json")
     )
     account = json.loads(
-        run_cli(
+        run_cli_process(
             network,
             "account",
             "open",

@@ -17,8 +17,8 @@ from lxml import html
 from tallystick import Deal, LocalSigner
 from tallystick.network.wire.ids import AccountId
 from tallystick.testing import RunningNetwork, running_network
-from tests.books.visitor import PageClient, PageResponse
-from tests.security.edge import RawHttpsClient
+from tests.books.page_client import PageClient, PageResponse
+from tests.security.raw_client import RawHttpsClient
 
 LIMITS = {"one_payment": "500.00", "in_24_hours": "5000.00", "people_decide": "5000.00"}
 

@@ -16,7 +16,7 @@ import pytest
 from localnet.gateway import LocalGateway, get_root_account, open_root_wallet
 from localnet.network import ChildProcess, LocalNetwork, tallystick_command
 from tallystick.network.iso20022.messages import read
-from tallystick.network.iso20022.values import StatusReport
+from tests.e2e.gateway import read_statuses
 from tests.unit.network.iso20022.samples import INTERBANK_AGENTS, UETR, agent_xml, sample_document
 
 PAYMENTS = 200
@@ -32,19 +32,6 @@ def new_uetrs(count: int) -> list[str]:
 
 def join_messages(messages: list[bytes]) -> bytes:
     return b"<All>" + b"".join(messages) + b"</All>"
-
-
-def read_statuses(hub: LocalGateway) -> dict[str, list[str]]:
-    """Map each UETR to the statuses reported for it in all response files."""
-    statuses_by_uetr: dict[str, list[str]] = {}
-    for file in hub.answers():
-        (message,) = read([file.read_bytes()])
-        if isinstance(message.content, StatusReport):
-            (payment_status,) = message.content.payments
-            statuses_by_uetr.setdefault(payment_status.original.ids.uetr or "", []).append(
-                payment_status.status or ""
-            )
-    return statuses_by_uetr
 
 
 def wait_for_bookings(hub: LocalGateway, uetrs: list[str]) -> dict[str, int]:

@@ -2,33 +2,16 @@
 
 import json
 import re
-import shlex
 import subprocess
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from localnet.network import BOOKS, LocalNetwork, tallystick_command
+from tests.e2e.commands import iter_documented_commands, run_cli_process
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs/guides/change-limits.md"
-
-
-def run_cli(network: LocalNetwork, *args: str, code: int = 0) -> str:
-    result = subprocess.run(
-        tallystick_command(*args), capture_output=True, text=True, check=False, cwd=network.folder
-    )
-    assert result.returncode == code, result.stdout + result.stderr
-    return result.stdout
-
-
-def iter_documented_commands(page: str) -> Iterator[tuple[list[str], list[str]]]:
-    """Yield each command of the page with its expected output lines. `…` marks omitted lines."""
-    for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
-        for step in block.split("$ tallystick ")[1:]:
-            command, *expected_lines = step.strip().split("\n")
-            yield shlex.split(command), [line for line in expected_lines if line != "…"]
 
 
 @pytest.mark.timeout(600)  # about thirty processes in sequence
@@ -36,33 +19,35 @@ def test_documented_commands_print_documented_output(network: LocalNetwork) -> N
     page = PAGE.read_text("utf-8")
     governor, bank_a = ("--as", "central-bank"), ("--as", "bank-a")
     payer, payee = (
-        json.loads(run_cli(network, "account", "show", "--as", name, "--json"))["account"]
+        json.loads(run_cli_process(network, "account", "show", "--as", name, "--json"))["account"]
         for name in ("bank-a", "bank-b")
     )
-    run_cli(network, "issue", payer, "50000", "USD", *governor)
+    run_cli_process(network, "issue", payer, "50000", "USD", *governor)
     for amount in ("8000", "10"):
-        run_cli(network, "pay", payee, amount, "USD", *bank_a)
+        run_cli_process(network, "pay", payee, amount, "USD", *bank_a)
     assert "does not support this transaction type" in _run_refused_change(
         network, "limits.toml", page
     )
-    run_cli(network, "network", "level", "raise", "2", *governor)
+    run_cli_process(network, "network", "level", "raise", "2", *governor)
     network.start(BOOKS)
     network.wait_ready(BOOKS)
     for command, expected_lines in iter_documented_commands(page):
         deadline = time.monotonic() + 60
         while True:  # the books service may lag slightly
-            output = " ".join(run_cli(network, *command).split())
+            output = " ".join(run_cli_process(network, *command).split())
             missing = [line for line in expected_lines if " ".join(line.split()) not in output]
             if not missing or command[0] != "rules" or time.monotonic() > deadline:
                 break
         assert not missing, output
     assert (network.folder / "chart.png").read_bytes().startswith(b"\x89PNG")
-    assert "CAP_PER_PAYMENT" in run_cli(network, "pay", payee, "7500.01", "USD", *bank_a, code=1)
-    balance = json.loads(run_cli(network, "account", "show", *bank_a, "--json"))
+    assert "CAP_PER_PAYMENT" in run_cli_process(
+        network, "pay", payee, "7500.01", "USD", *bank_a, code=1
+    )
+    balance = json.loads(run_cli_process(network, "account", "show", *bank_a, "--json"))
     assert balance["headroom"]["USD"] == "7500.00"
     assert re.search(
         r"7,500.00 USD +since block \d+ +central-bank",
-        run_cli(network, "record", "show", "rules", *governor),
+        run_cli_process(network, "record", "show", "rules", *governor),
     )
 
 

@@ -16,7 +16,7 @@ import pytest
 
 from localnet.network import LocalNetwork, find_free_ports, tail_log, tallystick_command
 from localnet.payers import PaymentClients
-from tests.e2e.test_faults import BackgroundPayers, assert_settles
+from tests.e2e.background_payers import BackgroundPayers, assert_settles
 
 OTHER_BANKS = ["bank-a", "bank-c", "bank-d"]
 LOST_NODE, SPARE = "bank-b", "bank-b-spare"

@@ -15,8 +15,8 @@ from servers.nginx import prepare, start_or_reload
 from servers.server_folder import ServerDirectory
 from tallystick.testing import free_base_port
 from tests.security.real_node import RealNetwork
-from tests.unit.cli.test_checkpoints import network
-from tests.unit.cli.test_tiles import run_audit, run_export
+from tests.unit.cli.checkpoint_network import network
+from tests.unit.cli.tile_commands import run_audit, run_export
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 __all__ = ["network"]  # fixture: a real node that makes checkpoints

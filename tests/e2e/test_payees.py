@@ -13,7 +13,7 @@ from typer.testing import CliRunner, Result
 
 from tallystick.cli.pay.payment_file import payee_lookup
 from tallystick.testing import RunningNetwork, running_network
-from tests.unit.wallet.desk import make_wallet_app
+from tests.unit.wallet.cli_harness import make_wallet_app
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/guides/payees.md"
 CODE_BLOCK = re.compile(r"^```(csv|console) ?(\S*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)

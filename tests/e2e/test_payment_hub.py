@@ -59,8 +59,8 @@ def gateway_template(net: RunningNetwork) -> Path:
 
 
 @pytest.fixture
-def office(gateway_template: Path, tmp_path: Path) -> Path:
-    return Path(shutil.copytree(gateway_template, tmp_path / "office"))
+def gateway_dir(gateway_template: Path, tmp_path: Path) -> Path:
+    return Path(shutil.copytree(gateway_template, tmp_path / "gateway"))
 
 
 @pytest.fixture
@@ -68,10 +68,12 @@ def uetr() -> str:
     return str(uuid.uuid4())
 
 
-async def test_restored_store_repeats_response_without_paying_twice(net, office, tmp_path, uetr):
-    backup = Path(shutil.copytree(office, tmp_path / "backup"))
+async def test_restored_store_repeats_response_without_paying_twice(
+    net, gateway_dir, tmp_path, uetr
+):
+    backup = Path(shutil.copytree(gateway_dir, tmp_path / "backup"))
     balance_before = await fetch_payee_balance(net)
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(build_message(uetr)) == ["ACSC"]
     async with run_gateway(backup) as restored:
         assert await restored.answers(build_message(uetr)) == ["ACSC"]
@@ -80,13 +82,13 @@ async def test_restored_store_repeats_response_without_paying_twice(net, office,
     assert await fetch_payee_balance(net) == balance_before + 100
 
 
-async def test_paid_payment_is_not_rejected_after_store_loss(net, office):
+async def test_paid_payment_is_not_rejected_after_store_loss(net, gateway_dir):
     lost, elsewhere, other, recalled = (str(uuid.uuid4()) for _ in range(4))
     for paid_uetr in (lost, other, recalled):
         await pay_directly(net, paid_uetr)
     await pay_directly(net, elsewhere, to="bank-c")
     balance_before = await fetch_payee_balance(net)
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(build_message(other, amount="2.00")) == ["RJCT AM05"]
         recall = build_message(recalled, "camt.056.001.08")
         assert await gateway.answers(build_message(recalled), recall) == ["ACSC", "RJCR NARR"]
@@ -96,8 +98,8 @@ async def test_paid_payment_is_not_rejected_after_store_loss(net, office):
     assert await fetch_payee_balance(net) == balance_before
 
 
-async def test_expired_signed_payment_reports_later_settlement(net, office, uetr):
-    async with run_gateway(office) as gateway, net.wallet("bank-a") as bank:
+async def test_expired_signed_payment_reports_later_settlement(net, gateway_dir, uetr):
+    async with run_gateway(gateway_dir) as gateway, net.wallet("bank-a") as bank:
         await gateway.take(build_message(uetr))
         (row,) = await gateway.database.read(message_store.read_due_messages, unix_ms(), 500)
         envelope = tx_builder.build_envelope(
@@ -107,16 +109,16 @@ async def test_expired_signed_payment_reports_later_settlement(net, office, uetr
             Transfer(*envelope, creditor=net.account("bank-b"), asset="EUR", amount_minor=100)
         )
         await gateway.database.write_durably(message_store.store_signed, {row.number: overdue.raw})
-    execute_sql(office, "UPDATE iso_messages SET came_ms = came_ms - 86400000")
+    execute_sql(gateway_dir, "UPDATE iso_messages SET came_ms = came_ms - 86400000")
     await pay_directly(net, uetr)
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         deadline = time.monotonic() + 120
         while (statuses := await gateway.process_messages()) in ([], ["PDNG"]):
             assert time.monotonic() < deadline
         assert statuses == ["ACSC"]
 
 
-async def test_gateway_waits_while_payment_history_is_unavailable(office, monkeypatch):
+async def test_gateway_waits_while_payment_history_is_unavailable(gateway_dir, monkeypatch):
     looked_up_ids = []
 
     async def raise_unreachable(_, account, id_, seconds):
@@ -132,7 +134,7 @@ async def test_gateway_waits_while_payment_history_is_unavailable(office, monkey
     texts = [
         build_message(str(uuid.uuid4())) for _ in range(2 * duplicate_check.CONCURRENT_LOOKUPS_MAX)
     ]
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         monkeypatch.setattr(duplicate_check, "find_possibly_used", report_all_used)
         monkeypatch.setattr(UsedIds, "outcome_ever", raise_unreachable)
         texts[0] = texts[0].replace("BANKFRPP", "NEWBFRPP")
@@ -141,17 +143,19 @@ async def test_gateway_waits_while_payment_history_is_unavailable(office, monkey
             "one silence counts for all"
         )
         monkeypatch.setattr(UsedIds, "outcome_ever", report_pruned)
-        execute_sql(office, "UPDATE blocks_1 SET time_ms = 0")  # the bank's index is far behind
+        execute_sql(
+            gateway_dir, "UPDATE blocks_1 SET time_ms = 0"
+        )  # the bank's index is far behind
         assert await gateway.process_messages() == []
         monkeypatch.undo()
         assert await gateway.process_messages() == ["ACSC"] * (len(texts) - 1) + ["RJCT RC04"]
 
 
-async def test_status_request_selects_right_payment_when_uetr_is_shared(office, uetr):
+async def test_status_request_selects_right_payment_when_uetr_is_shared(gateway_dir, uetr):
     """A customer payment, its cover payment and its return share one UETR."""
     covered_payment = build_message(uetr).replace("INDA", "COVE")
     status_request = build_message(uetr, "pacs.028.001.03")
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(covered_payment) == ["RJCT AG03"]
         assert await gateway.answers(status_request) == ["RJCT AG03"]
         assert await gateway.answers(build_message(uetr, "pacs.009.001.08")) == ["ACSC"]
@@ -160,7 +164,7 @@ async def test_status_request_selects_right_payment_when_uetr_is_shared(office, 
         assert not recall_status.startswith("CNCL"), "the cover has moved the money"
 
 
-async def test_multi_payment_recall_ends_after_last_decision(office, uetr, monkeypatch):
+async def test_multi_payment_recall_ends_after_last_decision(gateway_dir, uetr, monkeypatch):
     second_uetr = str(uuid.uuid4())
     recall = build_message(uetr, "camt.056.001.08")
     (part,) = re.findall("<TxInf>.*</TxInf>", recall)
@@ -169,7 +173,7 @@ async def test_multi_payment_recall_ends_after_last_decision(office, uetr, monke
     async def submit_unreachable(_, transactions, **options):
         return [Unreachable("no node answers")] * len(transactions)
 
-    async with run_gateway(office) as gateway:
+    async with run_gateway(gateway_dir) as gateway:
         monkeypatch.setattr(Wallet, "submit_many", submit_unreachable)
         statuses = await gateway.answers(build_message(second_uetr), recall)
         assert [status[:4] for status in statuses] == ["PDCR", "PDNG", "RJCR"]
@@ -178,9 +182,9 @@ async def test_multi_payment_recall_ends_after_last_decision(office, uetr, monke
         assert await gateway.database.read(message_store.read_backlog) == (0, None)
 
 
-async def test_excessive_validity_period_is_rejected_at_startup(office):
+async def test_excessive_validity_period_is_rejected_at_startup(gateway_dir):
     with pytest.raises(OperationalError, match="valid_for_s: this network allows at most"):
-        async with run_gateway(office, valid_for_s=10**9):
+        async with run_gateway(gateway_dir, valid_for_s=10**9):
             pass
 
 

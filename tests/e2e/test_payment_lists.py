@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import parse_id
 from tallystick.wallet.submission.used_ids_bulk import fetch_settled_payments, find_possibly_used
-from tests.unit.wallet.desk import make_wallet_app
+from tests.unit.wallet.cli_harness import make_wallet_app
 
 LINE_COUNT = 40
 

@@ -9,10 +9,8 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
 from tallystick import receipt_from_bytes
-from tallystick.__main__ import app
 from tallystick.cli.operator_support.books_session import run_with_books
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.compliance.alerts.store import AlertSource, NewAlert, raise_alerts
@@ -20,6 +18,7 @@ from tallystick.services.books.compliance.cases.access_log_queries import verify
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
+from tests.e2e.commands import run_documented_command
 
 PAGE = Path(__file__).parents[2] / "docs/guides/data-subject-requests.md"
 PERSONAL_DATA = "Mustermann", "mustermann", "DE89370400440532013000"
@@ -36,15 +35,6 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 def in_network_folder(net: RunningNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
     """Change to the network directory."""
     monkeypatch.chdir(net.folder)
-
-
-def run_cli(line: str, code: int = 0) -> str:
-    """Run one command from the page."""
-    program, *args = [token.strip('"') for token in re.findall(r'"[^"]*"|\S+', line)]
-    assert program == "tallystick"
-    result = CliRunner().invoke(app, args)
-    assert result.exit_code == code, (line, result.output, result.exception)
-    return result.output
 
 
 def find_files_with_personal_data(folder: Path) -> set[str]:
@@ -66,38 +56,38 @@ def test_guide_commands_export_and_erase_personal_data(net: RunningNetwork) -> N
     page = PAGE.read_text().replace("3fc2…", erika).replace("Max Muster", "Erika Mustermann")
     lines = re.findall(r"^tallystick .*", page, re.MULTILINE)
     add, show, export, erase, hold, release_hold, certify = lines
-    run_cli(add)
-    assert erika in run_cli(show)
-    run_cli(export)
+    run_documented_command(add)
+    assert erika in run_documented_command(show)
+    run_documented_command(export)
     assert "DE89370400440532013000" in (net.folder / "erika.json").read_text()
     (net.folder / "erika.json").unlink()  # handed to the customer
 
-    assert "5 years" in run_cli(f"{erase} --yes", 1)
+    assert "5 years" in run_documented_command(f"{erase} --yes", 1)
     config = net.folder / "books" / "books.toml"
     config.write_text(config.read_text() + "\nkeep_years = 0\n")
-    run_cli(hold)
-    assert "Amtsgericht" in run_cli(f"{erase} --yes", 1)
-    assert "Amtsgericht" in run_cli(show)
-    assert "Amtsgericht" in json.loads(run_cli(f"{export} --json"))["legal_hold"]
+    run_documented_command(hold)
+    assert "Amtsgericht" in run_documented_command(f"{erase} --yes", 1)
+    assert "Amtsgericht" in run_documented_command(show)
+    assert "Amtsgericht" in json.loads(run_documented_command(f"{export} --json"))["legal_hold"]
     assert not re.search("Amtsgericht|legal hold", (net.folder / "erika.json").read_text())
     (net.folder / "erika.json").unlink()
-    run_cli(release_hold)
+    run_documented_command(release_hold)
     assert find_files_with_personal_data(net.folder) == set()
-    assert "--request contains the person's name" in run_cli(
+    assert "--request contains the person's name" in run_documented_command(
         f"{erase} --yes --request 17/mustermann", 1
     )
-    assert "payees" in run_cli(f"{erase} --yes --json")
-    assert "no person matches" in run_cli(show, 1)
+    assert "payees" in run_documented_command(f"{erase} --yes --json")
+    assert "no person matches" in run_documented_command(show, 1)
     assert find_files_with_personal_data(net.folder) == set()
 
     certificate = net.folder / "erased-2026-17.json"
-    assert "settled" in run_cli(certify)
+    assert "settled" in run_documented_command(certify)
     digest = sha256(certificate.read_bytes()).hexdigest()
     show_receipt = f"tallystick receipt show {net.account('bank-a').hex()} {digest} --as bank-a --network . --out proof.json"
-    run_cli(show_receipt)
+    run_documented_command(show_receipt)
     receipt = receipt_from_bytes((net.folder / "proof.json").read_bytes())
     assert decode(receipt.transaction).payload_root.hex() == digest
-    assert "already" in run_cli(certify)
+    assert "already" in run_documented_command(certify)
 
 
 def test_open_case_blocks_erasure_and_is_not_exported(
@@ -120,19 +110,23 @@ def test_open_case_blocks_erasure_and_is_not_exported(
                 await asyncio.sleep(0.2)
 
     run_with_books(Path(config), False, raise_alert)
-    assert "case 1 event 2: alert" in run_cli(
+    assert "case 1 event 2: alert" in run_documented_command(
         f"tallystick cases access-log BANK-A --config {config}"
     )
     verify = f"tallystick cases verify-log bank-a --config {config}"
-    head = run_cli(verify).split()[-1]
-    assert "3 entries verified" in run_cli(f"{verify} --head {head}")
-    assert "rewritten" in run_cli(f"{verify} --head 2:{'0' * 64}", 1)
-    assert "unknown log" in run_cli(f"tallystick cases verify-log nobody --config {config}", 1)
+    head = run_documented_command(verify).split()[-1]
+    assert "3 entries verified" in run_documented_command(f"{verify} --head {head}")
+    assert "rewritten" in run_documented_command(f"{verify} --head 2:{'0' * 64}", 1)
+    assert "unknown log" in run_documented_command(
+        f"tallystick cases verify-log nobody --config {config}", 1
+    )
 
     person_args = f"{account.hex()} --config {config}"
-    run_cli(f"tallystick personal-data export {person_args} --output mule.json")
+    run_documented_command(f"tallystick personal-data export {person_args} --output mule.json")
     assert not re.search("case|compliance|Pass-through", Path("mule.json").read_text())
-    assert "is open" in run_cli(
+    assert "is open" in run_documented_command(
         f"tallystick personal-data erase {person_args} --certificate mule --yes", 1
     )
-    assert "export" in run_cli(f"tallystick cases access-log operator --config {config} --limit 1")
+    assert "export" in run_documented_command(
+        f"tallystick cases access-log operator --config {config} --limit 1"
+    )

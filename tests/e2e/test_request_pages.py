@@ -10,7 +10,7 @@ from playwright.sync_api import expect, sync_playwright
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.testing import running_network
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.e2e.test_browser_payments import WALLET_SCRIPT, BrowserWallet, sign_and_pay
+from tests.e2e.browser import WALLET_SCRIPT, BrowserWallet, sign_and_pay
 from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]

@@ -3,9 +3,6 @@ its root account's public seed with only its own keys and token.
 """
 
 import json
-import ssl
-import urllib.error
-import urllib.request
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import chdir
@@ -15,16 +12,16 @@ from string import Formatter
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner, Result
 
 from localnet.network import wait_until
 from tallystick import LocalSigner, Settled
-from tallystick.__main__ import app
 from tallystick.network.proofs.aml_findings import blinds_for
 from tallystick.network.proofs.state_proof import derive_blinding_salt
 from tallystick.network.wire.transactions import ReplaceSeed
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.testing import RunningNetwork, running_network
+from tests.e2e.commands import run_command_line
+from tests.e2e.credentials import http_get
 
 
 @pytest.fixture
@@ -37,36 +34,15 @@ def network(tmp_path: Path) -> Iterator[RunningNetwork]:
         yield running
 
 
-def run_cli(command: str, exit_codes: tuple[int, ...] = (0,)) -> Result:
-    result = CliRunner().invoke(app, command.split())
-    assert result.exit_code in exit_codes, (result.output, result.exception)
-    return result
-
-
-def http_get(network: RunningNetwork, server: str, path: str, token: str) -> bytes:
-    """Send a request that states no level to "node" or "books", and return the response's body."""
-    entry = network.file.books[0] if server == "books" else network.file.endpoints[0]
-    folder = network.folder / ("books" if server == "books" else f"nodes/{entry.name}")
-    context = ssl.create_default_context(cafile=folder / "keys" / "tls.crt")
-    handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
-    request = urllib.request.Request(entry.url + path, headers={"Authorization": f"Bearer {token}"})
-    try:
-        with urllib.request.build_opener(*handlers).open(request, timeout=60) as response:
-            return bytes(response.read())
-    except urllib.error.HTTPError as error:
-        with error:
-            return error.read()
-
-
 def run_seed_checks(options: str) -> list[dict[str, Any]]:
-    report = json.loads(run_cli(f"doctor --json {options}", exit_codes=(0, 1, 3)).stdout)
+    report = json.loads(run_command_line(f"doctor --json {options}", exit_codes=(0, 1, 3)).stdout)
     return [finding for finding in report["findings"] if "seed" in finding["about"]]
 
 
 def test_upgrade_warns_of_outdated_clients_by_subject(network: RunningNetwork) -> None:
     def list_outdated_subjects(bank: str, exit_code: int) -> list[str]:
         report = json.loads(
-            run_cli(f"network level clients --json --as {bank}", (exit_code,)).stdout
+            run_command_line(f"network level clients --json --as {bank}", (exit_code,)).stdout
         )
         return [client["subject"] for client in report["clients"]]
 
@@ -76,7 +52,7 @@ def test_upgrade_warns_of_outdated_clients_by_subject(network: RunningNetwork) -
     assert list_outdated_subjects("central-bank", exit_code=0) == []
     assert (
         "not covered: regulator: it did not respond"
-        in run_cli("network level clients --as bank-b").stdout
+        in run_command_line("network level clients --as bank-b").stdout
     )
     network.start_observer()
     http_get(network, "node", "/v1/status", network.token("bank-a"))
@@ -84,7 +60,7 @@ def test_upgrade_warns_of_outdated_clients_by_subject(network: RunningNetwork) -
     assert list_outdated_subjects("bank-b", exit_code=1) == ["token:bank-b"]
     assert list_outdated_subjects("central-bank", exit_code=1) == ["token:bank-a", "token:bank-b"]
 
-    upgrade = run_cli("network level raise 7 --as central-bank --json")
+    upgrade = run_command_line("network level raise 7 --as central-bank --json")
     assert json.loads(upgrade.stdout)["outcome"] == "settled"
     assert "bank-a (bank-a): unknown level" in upgrade.stderr
     assert "bank-b (bank-b): unknown level" in upgrade.stderr
@@ -99,7 +75,10 @@ def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: Runnin
         "look",
     )
     assert "upgrade to protocol level 7" in early_finding["do"]
-    assert "NOT_AT_THIS_LEVEL" in run_cli("account replace-seed --as bank-b", (1, 2, 4)).output
+    assert (
+        "NOT_AT_THIS_LEVEL"
+        in run_command_line("account replace-seed --as bank-b", (1, 2, 4)).output
+    )
     network.raise_level(7)
     Path("windows.jwt").write_text(network.token("bank-b") + "\r\n", "utf-16")
     (warning,) = run_seed_checks("--token-file windows.jwt")
@@ -107,15 +86,16 @@ def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: Runnin
 
     with network.blocking_wallet("bank-b") as bank:
         assert bank.replace_keys([network.signer(name).key for name in ("bank-b", "bank-a")], 2)
-    run_cli("account replace-seed --as bank-b --approvals seed.json")
-    approval = json.loads(run_cli("approval show seed.json --json").stdout)
+    run_command_line("account replace-seed --as bank-b --approvals seed.json")
+    approval = json.loads(run_command_line("approval show seed.json --json").stdout)
     assert "seed" not in approval["transaction"]
     for keystore in ("bank-b", "bank-a"):
         assert (
-            "Replace the secret seed" in run_cli(f"approval sign seed.json --as {keystore}").stdout
+            "Replace the secret seed"
+            in run_command_line(f"approval sign seed.json --as {keystore}").stdout
         )
     assert Path("seed.json").stat().st_mode & 0o077 == 0
-    run_cli("approval send seed.json --as bank-b")
+    run_command_line("approval send seed.json --as bank-b")
 
     assert [finding["verdict"] for finding in run_seed_checks("--as bank-b")] == ["ok"]
     assert [finding["verdict"] for finding in run_seed_checks("--as bank-a")] == ["look"]
@@ -139,7 +119,7 @@ def test_seed_replacement_is_idempotent_and_survives_restart(
     assert repeated.receipt.outcome == first.receipt.outcome
     (node,) = (entry.name for entry in network.file.endpoints)
     network.stop_node(node)
-    run_cli(f"ledger verify --config nodes/{node}/node.toml --level execute")
+    run_command_line(f"ledger verify --config nodes/{node}/node.toml --level execute")
     network.start_node(node)
     with network.blocking_wallet("bank-b") as bank, network.blocking_wallet("bank-a") as shop:
         controls = bank.controls(bank.account)

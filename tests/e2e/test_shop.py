@@ -19,7 +19,7 @@ from playwright.sync_api import Error, sync_playwright
 
 from tallystick import Outcome
 from tallystick.testing import RunningNetwork, free_base_port, running_network
-from tests.unit.wallet.test_app_page import BLOCK, ROOT
+from tests.unit.wallet.documented_programs import BLOCK, ROOT
 from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]

@@ -16,7 +16,7 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import approvals
 from tallystick.wallet.history.approvals import ApprovalPending
-from tests.e2e.test_seed_upgrade import run_cli
+from tests.e2e.commands import run_command_line
 
 
 @pytest.fixture(scope="module")
@@ -39,11 +39,11 @@ def test_payment_above_signing_limit_requires_two_keys(network: RunningNetwork) 
         assert wallet.replace_keys([anna.key, ben.key], 2)
         with pytest.raises(SecondSignatureRequired, match="no signing limit for USD"):
             wallet.pay(payee, "1.00", "USD")
-        run_cli(
+        run_command_line(
             f"account set-signing-limits USD 10 15 --as bank-b --account {account.hex()} "
             "--approvals limits.json"
         )
-        shown = run_cli("approval show limits.json").stdout
+        shown = run_command_line("approval show limits.json").stdout
         assert "up to 10.00 USD per payment and 15.00 USD in 24 hours" in shown
         approval = approvals.from_bytes(Path("limits.json").read_bytes(), wallet.wallet.digester)
         assert wallet.signatures_required(approval.transaction) == 2
@@ -72,16 +72,16 @@ def test_payment_above_signing_limit_requires_two_keys(network: RunningNetwork) 
         assert len([entry for entry in wallet.history(receipts=True) if entry.amount]) == 3
 
     report = json.loads(
-        run_cli(f"account signing-limits {account.hex()} --as bank-b --json").stdout
+        run_command_line(f"account signing-limits {account.hex()} --as bank-b --json").stdout
     )
     assert (report["threshold"], report["limits"][0]["remaining"]) == (2, "5.00")
     assert (
         "FOREIGN_ACCOUNT"
-        in run_cli(f"record show signing-limits/{account.hex()} --as bank-a", (4,)).output
+        in run_command_line(f"record show signing-limits/{account.hex()} --as bank-a", (4,)).output
     )
     assert (
         "needs 2 signatures"
-        in run_cli(f"account signing-limits {account.hex()} --as bank-b").stdout
+        in run_command_line(f"account signing-limits {account.hex()} --as bank-b").stdout
     )
     with (
         network.blocking_wallet("bank-b", account, LocalSigner.generate()) as stranger,
@@ -119,5 +119,5 @@ async def test_refused_payment_is_listed_for_approval(
 def test_invalid_limits_are_explained(
     network: RunningNetwork, arguments: str, message: str
 ) -> None:
-    result = run_cli(f"account set-signing-limits {arguments} --as bank-b", (1, 2))
+    result = run_command_line(f"account set-signing-limits {arguments} --as bank-b", (1, 2))
     assert message in " ".join(result.output.split())

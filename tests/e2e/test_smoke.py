@@ -4,7 +4,6 @@ receipt offline.
 
 import asyncio
 import json
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -15,29 +14,15 @@ from localnet.bulk_client import (
     load_root_signer,
     submit_until_final,
 )
-from localnet.network import OBSERVER, LocalNetwork, tallystick_command
+from localnet.network import OBSERVER, LocalNetwork
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.errors import NotTaken
 from tallystick.wallet.keys.signers import LocalSigner
-
-
-def open_wallet(network: LocalNetwork, participant: str) -> Wallet:
-    return Wallet(
-        network.folder, load_root_signer(network, participant), token=network.token(participant)
-    )
-
-
-def run_verify_command(
-    network: LocalNetwork, document: bytes, path: Path
-) -> subprocess.CompletedProcess[str]:
-    path.write_bytes(document)
-    command = tallystick_command(
-        "receipt", "verify", str(path), "--genesis", str(network.folder / "genesis.json")
-    )
-    return subprocess.run(command, capture_output=True, text=True, check=False)
+from tests.e2e.commands import run_verify_command
+from tests.e2e.payments import open_wallet
 
 
 async def test_payment_settles_and_receipt_verifies_offline(

@@ -10,12 +10,12 @@ import pytest
 from typer.testing import CliRunner
 
 from tallystick import LocalSigner, Settled, Wallet
-from tallystick.cli.bootstrap.commands import network_app
 from tallystick.errors import Denied
 from tallystick.network.wire.transactions import Subject
 from tallystick.testing import RunningNetwork, running_network
-from tests.security.edge import RawHttpsClient
-from tests.unit.wallet.desk import make_wallet_app
+from tests.e2e.credentials import issue_bound_token
+from tests.security.raw_client import RawHttpsClient
+from tests.unit.wallet.cli_harness import make_wallet_app
 
 
 @pytest.fixture(scope="module")
@@ -25,14 +25,6 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
         running.start_books()
         running.fund(running.account("bank-b"), "1000.00")
         yield running
-
-
-def issue_bound_token(network: RunningNetwork, account: bytes, *scopes: str) -> str:
-    args = ["token", str(network.folder), "--subject", "app", "--participant", "bank-a"]
-    args += [f"--scope={scope}" for scope in ("read:accounts", *scopes)]
-    result = CliRunner().invoke(network_app, [*args, "--account", account.hex()])
-    assert result.exit_code == 0, result.output
-    return result.stdout.strip()
 
 
 def make_http_client(network: RunningNetwork, url: str, folder: str) -> RawHttpsClient:

@@ -17,44 +17,7 @@ import tallystick.web3
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess
-
-ERC20_ABI: list[dict[str, Any]] = [
-    {"type": "constructor", "inputs": [], "stateMutability": "nonpayable"},
-    *(
-        {
-            "type": "function",
-            "name": name,
-            "inputs": [{"internalType": kind, "name": "", "type": kind} for kind in takes],
-            "outputs": [{"internalType": gives, "name": "", "type": gives}],
-            "stateMutability": "view" if reads else "nonpayable",
-        }
-        for name, takes, gives, reads in (
-            ("allowance", ("address", "address"), "uint256", True),
-            ("approve", ("address", "uint256"), "bool", False),
-            ("balanceOf", ("address",), "uint256", True),
-            ("decimals", (), "uint8", True),
-            ("name", (), "string", True),
-            ("symbol", (), "string", True),
-            ("totalSupply", (), "uint256", True),
-            ("transfer", ("address", "uint256"), "bool", False),
-            ("transferFrom", ("address", "address", "uint256"), "bool", False),
-        )
-    ),
-    *(
-        {
-            "type": "event",
-            "name": name,
-            "anonymous": False,
-            "inputs": [
-                {"indexed": True, "internalType": "address", "name": one, "type": "address"},
-                {"indexed": True, "internalType": "address", "name": other, "type": "address"},
-                {"indexed": False, "internalType": "uint256", "name": "value", "type": "uint256"},
-            ],
-        }
-        for name, one, other in (("Approval", "owner", "spender"), ("Transfer", "from", "to"))
-    ),
-]
-"""The ABI of a typical ERC-20 contract, as solc emits it."""
+from tests.e2e.erc20 import usd_contract
 
 
 @pytest.fixture(scope="module")
@@ -99,10 +62,6 @@ def test_manual_example_runs_as_written(
     assert result.returncode == 0, result.stderr
     assert result.stderr == ""
     assert "'value': 1250" in result.stdout
-
-
-def usd_contract(w3: Any) -> Any:
-    return w3.eth.contract(w3.provider.assets["USD"], abi=ERC20_ABI)
 
 
 def create_customer(network: RunningNetwork, bank: str = "bank-b") -> str:

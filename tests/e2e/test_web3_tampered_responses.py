@@ -20,8 +20,13 @@ from tallystick.network.ethereum.errors import REFUSED, REVERTED
 from tallystick.network.ethereum.methods import MethodDispatcher
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.books.liar import TamperingProxy, falsify_at_path, leave_unchanged, list_scalar_paths
 from tests.books.process import BooksProcess
+from tests.books.tampering_proxy import (
+    TamperingProxy,
+    falsify_at_path,
+    leave_unchanged,
+    list_scalar_paths,
+)
 
 VERIFIED_METHODS = {
     "eth_blockNumber",

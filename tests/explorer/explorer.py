@@ -16,8 +16,8 @@ from random import Random
 from tallystick.consensus.engine_api import Tick, ValidationResult
 from tallystick.consensus.raft import Raft
 from tallystick.network.wire.ids import NodeId
-from tests.scenarios import lies
-from tests.scenarios.stage import ConsensusHarness, InFlightMessage, InvariantViolation, require
+from tests.scenarios import byzantine_messages
+from tests.scenarios.harness import ConsensusHarness, InFlightMessage, InvariantViolation, require
 
 EPOCHS = 40
 BYZANTINE_MESSAGE_KINDS = ("prepare", "commit", "proposal", "view-change", "new-view")
@@ -48,7 +48,7 @@ class Exploration:
             seed=seed,
         )
         self.cluster.on_sent = self._record_sent
-        self.archive: lies.Archive = []
+        self.archive: byzantine_messages.Archive = []
         self.committed: dict[int, bytes | None] = {}
         self.crashes = self.lies = 0
         self.timeout_rate = rng.choice((0.1, 0.3, 0.6))
@@ -231,7 +231,7 @@ class Exploration:
         if kind == "new-view":
             args.append("liar-shows=nothing")
         try:
-            data = lies.build_message(cluster, byzantine, args, self.archive)
+            data = byzantine_messages.build_message(cluster, byzantine, args, self.archive)
         except (InvariantViolation, KeyError):
             return  # the votes or view changes that this message needs do not exist
         self.lies += 1

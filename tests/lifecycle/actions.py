@@ -8,43 +8,43 @@ from tests.lifecycle.histories import ASSET, Action
 from tests.lifecycle.views import Account, Payment, format_decimal
 
 if TYPE_CHECKING:
-    from tests.lifecycle.scene import LifecycleHarness
+    from tests.lifecycle.harness import LifecycleHarness
     from tests.lifecycle.senders import Sender
 
 WAIT_S = 90
 
 
 def perform_action(
-    scene: "LifecycleHarness", action: Action, sender: "Sender", payment: Payment
+    harness: "LifecycleHarness", action: Action, sender: "Sender", payment: Payment
 ) -> None:
     """Take an action. `sender` takes those that its interface offers."""
     payer, order = payment.payer, payment.history.order
     match action:
         case "freeze payer":
-            _restrict(scene, payer, RestrictionFlag.NO_DEBITS)
+            _restrict(harness, payer, RestrictionFlag.NO_DEBITS)
         case "restrict payee":
-            _restrict(scene, payment.payees[0], RestrictionFlag.NO_CREDITS)
+            _restrict(harness, payment.payees[0], RestrictionFlag.NO_CREDITS)
         case "block funds":
             blocked = {"amount": format_decimal(*order.amounts), "asset": ASSET}
-            _restrict(scene, payer, RestrictionFlag.BLOCK_AMOUNT, **blocked)
-            _restrict(scene, payment.payees[0], RestrictionFlag.NO_DEBITS)
+            _restrict(harness, payer, RestrictionFlag.BLOCK_AMOUNT, **blocked)
+            _restrict(harness, payment.payees[0], RestrictionFlag.NO_DEBITS)
         case "appoint settlement account":
-            _appoint_settlement_account(scene, payer)
+            _appoint_settlement_account(harness, payer)
         case _:
-            _end_pending(scene, action, sender, payment)
+            _end_pending(harness, action, sender, payment)
 
 
-def lift_restrictions(scene: "LifecycleHarness", payment: Payment) -> None:
+def lift_restrictions(harness: "LifecycleHarness", payment: Payment) -> None:
     """Let the payee receive money again."""
     if "restrict payee" in payment.history.before:
         payee = payment.payees[0]
-        assert scene.get_wallet(scene.get_root_account(payee.bank)).lift(payee.id)
+        assert harness.get_wallet(harness.get_root_account(payee.bank)).lift(payee.id)
 
 
 def _end_pending(
-    scene: "LifecycleHarness", action: Action, sender: "Sender", payment: Payment
+    harness: "LifecycleHarness", action: Action, sender: "Sender", payment: Payment
 ) -> None:
-    reviewer, order, payee = scene.reviewer, payment.history.order, payment.payees[0]
+    reviewer, order, payee = harness.reviewer, payment.history.order, payment.payees[0]
     reference = reviewer.resolve(payment.payer.id, payment.id).reference
     payment.digest = reference.digest
     match action:
@@ -59,13 +59,13 @@ def _end_pending(
         case "void":
             sender.void(payment)
         case "match":
-            assert scene.get_wallet(payee).commit(drafts.get_deal(scene, payment))
+            assert harness.get_wallet(payee).commit(drafts.get_deal(harness, payment))
         case "fund":
-            issuer = scene.get_wallet(scene.get_root_account("central-bank"))
+            issuer = harness.get_wallet(harness.get_root_account("central-bank"))
             assert issuer.issue(payment.payer.id, format_decimal(*order.amounts), ASSET)
         case "offset":
-            _appoint_settlement_account(scene, payee)
-            scene.get_wallet(payee).queue_payment(
+            _appoint_settlement_account(harness, payee)
+            harness.get_wallet(payee).queue_payment(
                 payment.payer.id, format_decimal(order.in_return), ASSET
             )
     if action in ("expire", "fund", "offset"):
@@ -73,14 +73,14 @@ def _end_pending(
 
 
 def _restrict(
-    scene: "LifecycleHarness", account: Account, flags: RestrictionFlag, **options: str
+    harness: "LifecycleHarness", account: Account, flags: RestrictionFlag, **options: str
 ) -> None:
-    assert scene.get_wallet(scene.get_root_account(account.bank)).restrict(
+    assert harness.get_wallet(harness.get_root_account(account.bank)).restrict(
         account.id, flags, **options
     )
 
 
-def _appoint_settlement_account(scene: "LifecycleHarness", account: Account) -> None:
+def _appoint_settlement_account(harness: "LifecycleHarness", account: Account) -> None:
     """A bank has one settlement account. Its queued payments stay when the role passes on."""
-    bank = scene.get_wallet(scene.get_root_account(account.bank))
+    bank = harness.get_wallet(harness.get_root_account(account.bank))
     assert bank.assign_bank_role("settlement-account", account.id)

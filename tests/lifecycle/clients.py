@@ -23,10 +23,10 @@ from tallystick.services.books.database.cursor import LedgerPosition, parse_posi
 from tallystick.services.relay.cloud_events import common_headers, encode_event
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.testing import free_base_port
+from tests.books.page_client import PageClient
 from tests.books.process import start_process, stop_process
-from tests.books.visitor import PageClient
+from tests.lifecycle.harness import TIMEOUT_S, LifecycleHarness, Site, open_site_books, wait_until
 from tests.lifecycle.histories import ASSET
-from tests.lifecycle.scene import TIMEOUT_S, LifecycleHarness, Site, open_site_books, wait_until
 from tests.lifecycle.views import Account
 
 Document = dict[str, Any]
@@ -35,17 +35,17 @@ Document = dict[str, Any]
 class JavaScriptDriver:
     """The built npm package, in one Node process."""
 
-    def __init__(self, scene: LifecycleHarness) -> None:
+    def __init__(self, harness: LifecycleHarness) -> None:
         module = (javascript.build_package() / "node.mjs").as_uri()
         args = [
             "node",
             Path(__file__).with_name("driver.mjs"),
             module,
-            json.dumps({bank: str(site.folder) for bank, site in scene.sites.items()}),
+            json.dumps({bank: str(site.folder) for bank, site in harness.sites.items()}),
         ]
         node = subprocess.Popen(args, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        self._node = scene.stack.enter_context(node)
-        scene.stack.callback(node.kill)
+        self._node = harness.stack.enter_context(node)
+        harness.stack.callback(node.kill)
 
     def call(self, account: Account, method: str, *arguments: object) -> Document:
         line = json.dumps([account.bank, account.id.hex(), method, *arguments])
@@ -55,20 +55,20 @@ class JavaScriptDriver:
         return result
 
 
-def connect_erc20(scene: LifecycleHarness, bank: str, payer: AccountId | None = None) -> Any:
+def connect_erc20(harness: LifecycleHarness, bank: str, payer: AccountId | None = None) -> Any:
     """Return the asset's web3.py contract. It can pay if a `payer` is given."""
-    signer = scene.signer if payer else None
+    signer = harness.signer if payer else None
     provider = tallystick.web3.Provider(
-        scene.sites[bank].net.file, signer, scene.get_token(bank), account=payer
+        harness.sites[bank].net.file, signer, harness.get_token(bank), account=payer
     )
-    w3 = Web3(scene.stack.enter_context(provider))
+    w3 = Web3(harness.stack.enter_context(provider))
     return w3.eth.contract(provider.assets[ASSET], abi=tallystick.web3.ERC20)
 
 
-def open_browser_session(scene: LifecycleHarness, bank: str) -> PageClient:
+def open_browser_session(harness: LifecycleHarness, bank: str) -> PageClient:
     """Return a browser session on the books' pages."""
-    return PageClient(SimpleNamespace(edge=scene.sites[bank].indexer)).sign_in(
-        scene.get_token(bank)
+    return PageClient(SimpleNamespace(edge=harness.sites[bank].indexer)).sign_in(
+        harness.get_token(bank)
     )
 
 
@@ -103,20 +103,20 @@ class _DeliveryHandler(BaseHTTPRequestHandler):
     def log_message(self, *_: object) -> None: ...
 
 
-def fetch_webhook_events(scene: LifecycleHarness, bank: str) -> list[Document]:
+def fetch_webhook_events(harness: LifecycleHarness, bank: str) -> list[Document]:
     """Register a webhook for all of a bank's accounts, and return its events in ledger order."""
-    receiver, path = scene.webhook_receiver, f"/{bank}/"
+    receiver, path = harness.webhook_receiver, f"/{bank}/"
     body = json.dumps({"url": f"https://{receiver.address}{path}", "after": "0-0"}).encode()
     headers = {"Content-Type": "application/json"}
-    reply = scene.sites[bank].indexer.call(
-        "POST", "/v1/webhooks", body, scene.get_token(bank), headers
+    reply = harness.sites[bank].indexer.call(
+        "POST", "/v1/webhooks", body, harness.get_token(bank), headers
     )
     assert reply.status == 200, reply.body
 
     def is_delivered() -> bool:
-        (webhook,) = json.loads(scene.get_from_books("/v1/webhooks", bank))["webhooks"]
+        (webhook,) = json.loads(harness.get_from_books("/v1/webhooks", bank))["webhooks"]
         return (
-            parse_position(webhook["told_up_to"]).height > scene.height and not webhook["waiting"]
+            parse_position(webhook["told_up_to"]).height > harness.height and not webhook["waiting"]
         )
 
     wait_until(is_delivered)
@@ -124,31 +124,31 @@ def fetch_webhook_events(scene: LifecycleHarness, bank: str) -> list[Document]:
     return sorted(events, key=lambda event: (parse_position(event["place"]), event.get("leg", 0)))
 
 
-def fetch_kafka_events(scene: LifecycleHarness, site: Site) -> list[Document]:
+def fetch_kafka_events(harness: LifecycleHarness, site: Site) -> list[Document]:
     """Return the relay's events: through a real broker in the services stage, else as encoded."""
-    bank_id = scene.bank_ids.get(site.feed_bank)
+    bank_id = harness.bank_ids.get(site.feed_bank)
     if "TALLYSTICK_SERVICES" not in os.environ:
         event_filter, headers = EventFilter(bank_id, for_bank=True), common_headers("lifecycle")
-        books = scene.get_or_create(open_site_books, site)
-        batch = scene.run(
+        books = harness.get_or_create(open_site_books, site)
+        batch = harness.run(
             books.run_query(read_events_after, event_filter, LedgerPosition(0, 0), 100_000)
         )
         return [json.loads(encode_event(event, headers).value) for event in batch.events]
-    broker, topic = scene.get_or_create(_start_kafka), f"entries-{site.indexer.port}"
+    broker, topic = harness.get_or_create(_start_kafka), f"entries-{site.indexer.port}"
     lines = 'listen = ""', 'readers = "bank"', f'topic = "{topic}"'
     if bank_id is not None:
         lines += (f"participant = {bank_id}",)
     settings = broker.write_relay_settings(site.books_config.parent, site.books_config, *lines)
     relay = start_process("relay", "run", "--config", str(settings), "--once")
-    scene.stack.callback(stop_process, relay)
+    harness.stack.callback(stop_process, relay)
     assert relay.wait(TIMEOUT_S) == 0
-    return [event.get_data() for event in scene.run(broker.read_events(topic))]
+    return [event.get_data() for event in harness.run(broker.read_events(topic))]
 
 
-def _start_kafka(scene: LifecycleHarness) -> Broker:
+def _start_kafka(harness: LifecycleHarness) -> Broker:
     folder = Path(mkdtemp(prefix="tallystick-services-"))
     folder.chmod(0o755)  # the broker runs as another user
-    scene.stack.callback(shutil.rmtree, folder, ignore_errors=True)
+    harness.stack.callback(shutil.rmtree, folder, ignore_errors=True)
     server_dir = ServerDirectory(folder / "kafka")
-    scene.stack.callback(server_dir.stop)
+    harness.stack.callback(server_dir.stop)
     return start_broker(server_dir, free_base_port(3))

@@ -19,9 +19,9 @@ from tallystick.testing import running_network
 from tallystick.wallet.transport.endpoints import PATIENCE
 from tests.lifecycle.clients import WebhookReceiver
 from tests.lifecycle.gateway import PacsSender
+from tests.lifecycle.harness import ISSUER, PAYEE_BANK, PAYER_BANK, LifecycleHarness, Site
 from tests.lifecycle.histories import History
 from tests.lifecycle.readers import READERS, http_books_balance
-from tests.lifecycle.scene import ISSUER, PAYEE_BANK, PAYER_BANK, LifecycleHarness, Site
 from tests.lifecycle.senders import CliSender, Erc20Sender, HttpSender, NpmSender, SdkSender
 
 SENDERS = {
@@ -82,11 +82,11 @@ def play_histories(
         settings = re.sub(r"(?m)^webhooks\b.*", "", site.books_config.read_text())
         site.books_config.write_text(f'webhooks = ["{receiver.address}"]\n{settings}')
         site.net.start_books(site.feed_bank)
-    scene = LifecycleHarness(sites, stack, receiver)
+    harness = LifecycleHarness(sites, stack, receiver)
     names = [name for name in SENDERS if not (name == "javascript" and _npm_unavailable_reason())]
-    senders = {name: SENDERS[name](scene) for name in names}
-    scene.run_histories(histories, senders, READER_SENDER, has_short_holds)
-    return scene
+    senders = {name: SENDERS[name](harness) for name in names}
+    harness.run_histories(histories, senders, READER_SENDER, has_short_holds)
+    return harness
 
 
 def sender_cases(histories: Sequence[History]) -> list[tuple[str, str]]:
@@ -104,9 +104,9 @@ def reader_cases(histories: Sequence[History]) -> list[tuple[str, str]]:
     ]
 
 
-def check_sender(scene: LifecycleHarness, interface: str, history: str) -> None:
+def check_sender(harness: LifecycleHarness, interface: str, history: str) -> None:
     _skip_without_npm(interface)
-    payment, sender = scene.payments[interface, history], scene.senders[interface]
+    payment, sender = harness.payments[interface, history], harness.senders[interface]
     first, last = (
         outcome._replace(reason=sender.conceals.get(outcome.reason, outcome.reason))._replace(
             **dict.fromkeys(sender.omitted_fields)
@@ -116,24 +116,24 @@ def check_sender(scene: LifecycleHarness, interface: str, history: str) -> None:
     assert payment.response == first
     assert sender.outcome(payment) == last
     for account in payment.accounts:
-        assert http_books_balance(scene, account) == account.balance
+        assert http_books_balance(harness, account) == account.balance
 
 
-def check_reader(scene: LifecycleHarness, interface: str, history: str) -> None:
+def check_reader(harness: LifecycleHarness, interface: str, history: str) -> None:
     _skip_without_npm(interface)
-    payment, reader = scene.payments[READER_SENDER, history], READERS[interface]
+    payment, reader = harness.payments[READER_SENDER, history], READERS[interface]
     for subject in (
         [payment] if reader.view in ("outcome", "verdict", "answers") else payment.accounts
     ):
-        assert reader.read(scene, subject) == reader.reduce(getattr(subject, reader.view))
+        assert reader.read(harness, subject) == reader.reduce(getattr(subject, reader.view))
 
 
-def check_payee_reader(scene: LifecycleHarness, interface: str, history: str) -> None:
+def check_payee_reader(harness: LifecycleHarness, interface: str, history: str) -> None:
     """Ask a reader of payments with the token and the books of the payee's bank."""
     _skip_without_npm(interface)
-    payment, reader = scene.payments[READER_SENDER, history], READERS[interface]
+    payment, reader = harness.payments[READER_SENDER, history], READERS[interface]
     at_payee = replace(payment, sender=replace(payment.sender, bank=PAYEE_BANK))
-    assert reader.read(scene, at_payee) == reader.reduce(getattr(payment, reader.view))
+    assert reader.read(harness, at_payee) == reader.reduce(getattr(payment, reader.view))
 
 
 def _skip_without_npm(interface: str) -> None:

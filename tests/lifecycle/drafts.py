@@ -15,7 +15,7 @@ from tests.lifecycle.histories import ASSET
 from tests.lifecycle.views import Account, Payment, format_decimal
 
 if TYPE_CHECKING:
-    from tests.lifecycle.scene import LifecycleHarness
+    from tests.lifecycle.harness import LifecycleHarness
 
 
 def now_ms() -> int:
@@ -38,39 +38,41 @@ def split_shares(payment: Payment) -> dict[str, str]:
     return {payee.id.hex(): format_decimal(amount) for payee, amount in pairs}
 
 
-def get_deal(scene: "LifecycleHarness", payment: Payment) -> Deal:
+def get_deal(harness: "LifecycleHarness", payment: Payment) -> Deal:
     """Return the payment's deal. Its deadline is fixed by the first call."""
     order, payer, payee = payment.history.order, payment.payer.id, payment.payees[0].id
     legs = (
         (payer, payee, format_decimal(*order.amounts), ASSET),
         (payee, payer, format_decimal(order.in_return), ASSET),
     )
-    return scene.get_or_create(_create_deal, legs, pending_lifetime(payment))
+    return harness.get_or_create(_create_deal, legs, pending_lifetime(payment))
 
 
 def _create_deal(_: "LifecycleHarness", legs: tuple, duration: timedelta) -> Deal:
     return Deal("trade-42", legs, datetime.now(UTC) + duration)
 
 
-def create_request(scene: "LifecycleHarness", payment: Payment) -> str:
+def create_request(harness: "LifecycleHarness", payment: Payment) -> str:
     """Return the first payee's request for a split or an authorization."""
     order, payee = payment.history.order, payment.payees[0]
     terms = {"capture": "manual", "capture_within": pending_lifetime(payment)}
     if len(order.amounts) > 1:
         terms = {"split": split_shares(payment)}
-    badge = scene.get_wallet(scene.get_root_account(payee.bank)).sign_badge(payee.id, "Corner Shop")
+    badge = harness.get_wallet(harness.get_root_account(payee.bank)).sign_badge(
+        payee.id, "Corner Shop"
+    )
     total = format_decimal(sum(order.amounts))
-    return str(scene.get_wallet(payee).request(total, ASSET, "order-1", badge=badge, **terms))
+    return str(harness.get_wallet(payee).request(total, ASSET, "order-1", badge=badge, **terms))
 
 
-def build_unsigned_transaction(scene: "LifecycleHarness", payment: Payment) -> Transaction:
+def build_unsigned_transaction(harness: "LifecycleHarness", payment: Payment) -> Transaction:
     """Return the transaction of an order. A seizure has been endorsed."""
-    order, wallet = payment.history.order, scene.get_wallet(payment.sender)
+    order, wallet = payment.history.order, harness.get_wallet(payment.sender)
     common = {"account": payment.sender.id, "id": payment.id, "now_ms": now_ms()}
     terms = wallet.wallet.terms
     if len(order.amounts) > 1 or order.kind in ("authorization", "deal", "queue"):
         return instruction_builder.build_instruction(
-            terms, **_instruction_fields(scene, payment), **common
+            terms, **_instruction_fields(harness, payment), **common
         )
     payee, amount, asset = single_leg_args(payment)
     if order.kind == "redemption":
@@ -78,9 +80,9 @@ def build_unsigned_transaction(scene: "LifecycleHarness", payment: Payment) -> T
             terms, amount=amount, asset=asset, **common
         )
     if order.kind == "seizure":
-        options = {"cosigner": scene.reviewer.account, "id": payment.id}
+        options = {"cosigner": harness.reviewer.account, "id": payment.id}
         planned = wallet.plan_seizure(payment.payer.id, payee, amount, asset, **options)
-        assert scene.reviewer.endorse(planned)
+        assert harness.reviewer.endorse(planned)
         return planned
     draft = (hold_builder.build_payment if order.may_wait else tx_builder.transfer)(
         terms,
@@ -93,11 +95,11 @@ def build_unsigned_transaction(scene: "LifecycleHarness", payment: Payment) -> T
     return replace(draft, settle_by_ms=now_ms() - 60_000) if order.is_overdue else draft
 
 
-def _instruction_fields(scene: "LifecycleHarness", payment: Payment) -> dict[str, object]:
+def _instruction_fields(harness: "LifecycleHarness", payment: Payment) -> dict[str, object]:
     order = payment.history.order
     if order.kind == "deal":
-        deal_terms = get_deal(scene, payment)
-        legs = to_wire_legs(deal_terms, scene.reviewer.wallet.terms)
+        deal_terms = get_deal(harness, payment)
+        legs = to_wire_legs(deal_terms, harness.reviewer.wallet.terms)
         return {
             "legs": legs,
             "request": deal_terms.name_hash,
@@ -116,7 +118,7 @@ def _instruction_fields(scene: "LifecycleHarness", payment: Payment) -> dict[str
 
 
 def build_resolution(
-    scene: "LifecycleHarness",
+    harness: "LifecycleHarness",
     payment: Payment,
     signer: Account,
     action: ResolveAction,
@@ -136,5 +138,5 @@ def build_resolution(
         "amount_minor": amount_minor,
     }
     return instruction_builder.build_resolve_transaction(
-        scene.reviewer.wallet.terms, pending, action, **common
+        harness.reviewer.wallet.terms, pending, action, **common
     )

@@ -20,7 +20,7 @@ from tallystick.services.personal_data.payee_directory import add_payees
 from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.services.personal_data.vault import open_vault
 from tests.e2e.gateway import build_message, run_gateway
-from tests.lifecycle.scene import PAYER_BANK, LifecycleHarness
+from tests.lifecycle.harness import PAYER_BANK, LifecycleHarness
 from tests.lifecycle.senders import Sender
 from tests.lifecycle.views import Outcome, Payment, format_decimal
 
@@ -79,12 +79,12 @@ class PacsSender(Sender):
     def _exchange(self, payment: Payment, name: str) -> list[str]:
         """Submit a message about the payment, and return the codes of the responses."""
         order = payment.history.order
-        gateway_dir = self.scene.get_or_create(_create_gateway_dir, payment.payees[0].id)
-        text = build_message(self.scene.uetrs[payment.id], name, format_decimal(*order.amounts))
+        gateway_dir = self.harness.get_or_create(_create_gateway_dir, payment.payees[0].id)
+        text = build_message(self.harness.uetrs[payment.id], name, format_decimal(*order.amounts))
         settings = {"may_wait": order.may_wait, "hold_for_s": order.valid_for_s or 0}
         if order.valid_for_s and not order.may_wait:  # the deadline of a queued payment
             settings |= {"hold_for_s": 0, "queue_for_s": order.valid_for_s}
-        validity_s = self.scene.reviewer.wallet.terms.max_validity_ms // 1_000
+        validity_s = self.harness.reviewer.wallet.terms.max_validity_ms // 1_000
         settings["valid_for_s"] = min(600, validity_s)
 
         async def submit_message() -> list[str]:
@@ -95,17 +95,17 @@ class PacsSender(Sender):
                 self._last_responses = "".join(gateway.responses)
                 return codes
 
-        return self.scene.run(submit_message())
+        return self.harness.run(submit_message())
 
 
-def _create_template_gateway(scene: LifecycleHarness) -> Path:
+def _create_template_gateway(harness: LifecycleHarness) -> Path:
     """Return the folder of a gateway that has never run, and whose books have all accounts."""
-    site = scene.sites[PAYER_BANK]
+    site = harness.sites[PAYER_BANK]
     gateway = LocalGateway(
         site.files, PAYER_BANK, passes=False, books_template=site.books_config.parent
     )
     gateway.create_config()
-    height = scene.reviewer.balance(confirmed=True).height
+    height = harness.reviewer.balance(confirmed=True).height
 
     async def catch_up() -> None:
         config = load_config(gateway.books)
@@ -117,7 +117,7 @@ def _create_template_gateway(scene: LifecycleHarness) -> Path:
         await follow_task
         await database.close()
 
-    scene.run(catch_up())
+    harness.run(catch_up())
     return gateway.folder
 
 
@@ -129,9 +129,9 @@ async def _wait_for_height(books: Books, height: int) -> None:
         await asyncio.sleep(0.05)
 
 
-def _create_gateway_dir(scene: LifecycleHarness, payee: bytes) -> Path:
+def _create_gateway_dir(harness: LifecycleHarness, payee: bytes) -> Path:
     """Return the folder of a new gateway whose directory maps `PAYEE_IBAN` to this account."""
-    template = scene.get_or_create(_create_template_gateway)
+    template = harness.get_or_create(_create_template_gateway)
     gateway_dir = Path(shutil.copytree(template, template.with_name(payee.hex())))
 
     async def register_payee() -> None:
@@ -140,10 +140,10 @@ def _create_gateway_dir(scene: LifecycleHarness, payee: bytes) -> Path:
         vault, database = open_vault(config, source), open_books(config, source)
         entries = [build_payee("Boulangerie Petit", payee, iban=PAYEE_IBAN)]
         await database.write_durably(
-            add_payees, vault, scene.bank_ids[PAYER_BANK], entries, [], "lifecycle", 1
+            add_payees, vault, harness.bank_ids[PAYER_BANK], entries, [], "lifecycle", 1
         )
         await database.close()
         vault.close()
 
-    scene.run(register_payee())
+    harness.run(register_payee())
     return gateway_dir

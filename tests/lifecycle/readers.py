@@ -32,7 +32,7 @@ from tallystick.services.books.index.account_proofs import enable_proofs, store_
 from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.wallet.history import entries as sdk
-from tests.books.listener import EventStreamClient
+from tests.books.event_stream_client import EventStreamClient
 from tests.lifecycle.clients import (
     Document,
     JavaScriptDriver,
@@ -41,8 +41,8 @@ from tests.lifecycle.clients import (
     fetch_webhook_events,
     open_browser_session,
 )
+from tests.lifecycle.harness import MARKER_ASSET, TIMEOUT_S, LifecycleHarness
 from tests.lifecycle.histories import ASSET
-from tests.lifecycle.scene import MARKER_ASSET, TIMEOUT_S, LifecycleHarness
 from tests.lifecycle.senders import CliSender, HttpSender, NpmSender
 from tests.lifecycle.views import (
     Account,
@@ -98,41 +98,43 @@ def _entries_from_sdk(entries: Iterable[sdk.Entry]) -> list[Entry]:
 
 
 @register_reader("balance")
-def sdk_balance(scene: LifecycleHarness, account: Account) -> int:
-    return scene.get_wallet(account).balance(confirmed=True).minor.get(ASSET, 0)
+def sdk_balance(harness: LifecycleHarness, account: Account) -> int:
+    return harness.get_wallet(account).balance(confirmed=True).minor.get(ASSET, 0)
 
 
 @register_reader("entries")
-def sdk_history(scene: LifecycleHarness, account: Account) -> list[Entry]:
-    return _entries_from_sdk(scene.get_wallet(account).history(asset=ASSET, newest_first=False))
+def sdk_history(harness: LifecycleHarness, account: Account) -> list[Entry]:
+    return _entries_from_sdk(harness.get_wallet(account).history(asset=ASSET, newest_first=False))
 
 
 @register_reader("entries")
-def sdk_history_with_receipts(scene: LifecycleHarness, account: Account) -> list[Entry]:
-    entries = scene.get_wallet(account).history(asset=ASSET, newest_first=False, receipts=True)
+def sdk_history_with_receipts(harness: LifecycleHarness, account: Account) -> list[Entry]:
+    entries = harness.get_wallet(account).history(asset=ASSET, newest_first=False, receipts=True)
     assert all(entry.receipt for entry in entries)
     return _entries_from_sdk(entries)
 
 
-def _read_incoming_amounts(scene: LifecycleHarness, account: Account, receipts: bool) -> list[int]:
-    with closing(scene.get_wallet(account).incoming(after="0", receipts=receipts)) as payments:
+def _read_incoming_amounts(
+    harness: LifecycleHarness, account: Account, receipts: bool
+) -> list[int]:
+    with closing(harness.get_wallet(account).incoming(after="0", receipts=receipts)) as payments:
         before_marker = takewhile(lambda entry: entry.asset != MARKER_ASSET, payments)
         return [parse_minor(entry.amount) for entry in before_marker]
 
 
 @register_reader("credits")
-def sdk_incoming(scene: LifecycleHarness, account: Account) -> list[int]:
-    return _read_incoming_amounts(scene, account, receipts=True)
+def sdk_incoming(harness: LifecycleHarness, account: Account) -> list[int]:
+    return _read_incoming_amounts(harness, account, receipts=True)
 
 
 @register_reader("credits")
-def sdk_incoming_without_receipts(scene: LifecycleHarness, account: Account) -> list[int]:
-    return _read_incoming_amounts(scene, account, receipts=False)
+def sdk_incoming_without_receipts(harness: LifecycleHarness, account: Account) -> list[int]:
+    return _read_incoming_amounts(harness, account, receipts=False)
 
 
 @register_reader("entries")
-def sdk_statement(scene: LifecycleHarness, account: Account) -> list[Entry]:
-    days = [scene.get_wallet(account).statement(str(day), asset=ASSET) for day in scene.days]
+def sdk_statement(harness: LifecycleHarness, account: Account) -> list[Entry]:
+    days = [harness.get_wallet(account).statement(str(day), asset=ASSET) for day in harness.days]
     return _entries_from_sdk(entry for day in days for entry in day.entries)
 
 
@@ -140,19 +142,19 @@ def sdk_statement(scene: LifecycleHarness, account: Account) -> list[Entry]:
 
 
 @register_reader("outcome")
-def cli_receipt(scene: LifecycleHarness, payment: Payment) -> Outcome:
-    return CliSender(scene).outcome(payment)
+def cli_receipt(harness: LifecycleHarness, payment: Payment) -> Outcome:
+    return CliSender(harness).outcome(payment)
 
 
 @register_reader("balance")
-def cli_balance(scene: LifecycleHarness, account: Account) -> int:
-    result = scene.run_cli(account, "account", "balance", account.id.hex())
+def cli_balance(harness: LifecycleHarness, account: Account) -> int:
+    result = harness.run_cli(account, "account", "balance", account.id.hex())
     return parse_minor(json.loads(result.stdout)["balances"].get(ASSET, "0"))
 
 
 @register_reader("entries")
-def cli_history(scene: LifecycleHarness, account: Account) -> list[Entry]:
-    result = scene.run_cli(account, "account", "history", account.id.hex(), "--asset", ASSET)
+def cli_history(harness: LifecycleHarness, account: Account) -> list[Entry]:
+    result = harness.run_cli(account, "account", "history", account.id.hex(), "--asset", ASSET)
     amounts = "amount", "moved", "balance"
     return [
         Entry(
@@ -176,49 +178,49 @@ def _entries_from_json(lines: Iterable[Document], account: Account) -> list[Entr
     ]
 
 
-def _get_account_resource(scene: LifecycleHarness, account: Account, path: str) -> bytes:
-    return scene.get_from_books(f"/v1/accounts/{account.id.hex()}/{path}", account.bank)
+def _get_account_resource(harness: LifecycleHarness, account: Account, path: str) -> bytes:
+    return harness.get_from_books(f"/v1/accounts/{account.id.hex()}/{path}", account.bank)
 
 
-def _get_indexed_payment(scene: LifecycleHarness, payment: Payment) -> Document:
+def _get_indexed_payment(harness: LifecycleHarness, payment: Payment) -> Document:
     path = f"/v1/payments/{payment.sender.id.hex()}/{payment.id.hex()}"
-    return json.loads(scene.get_from_books(path, payment.sender.bank))
+    return json.loads(harness.get_from_books(path, payment.sender.bank))
 
 
 @register_reader("outcome")
-def http_node_transaction(scene: LifecycleHarness, payment: Payment) -> Outcome:
-    return HttpSender(scene).outcome(payment)
+def http_node_transaction(harness: LifecycleHarness, payment: Payment) -> Outcome:
+    return HttpSender(harness).outcome(payment)
 
 
 @register_reader("outcome")
-def http_books_payment(scene: LifecycleHarness, payment: Payment) -> Outcome:
-    document = _get_indexed_payment(scene, payment)
+def http_books_payment(harness: LifecycleHarness, payment: Payment) -> Outcome:
+    document = _get_indexed_payment(harness, payment)
     amount = sum(int(leg["amount_minor"]) for leg in document.get("legs", [document]))
     return Outcome(document["status"], document["reason"], amount)
 
 
 @register_reader("balance")
-def http_books_balance(scene: LifecycleHarness, account: Account) -> int:
-    balances = json.loads(_get_account_resource(scene, account, "balances"))["balances"]
+def http_books_balance(harness: LifecycleHarness, account: Account) -> int:
+    balances = json.loads(_get_account_resource(harness, account, "balances"))["balances"]
     return sum(int(balance["balance_minor"]) for balance in balances if balance["asset"] == ASSET)
 
 
 @register_reader("entries")
-def http_history(scene: LifecycleHarness, account: Account) -> list[Entry]:
-    page = json.loads(_get_account_resource(scene, account, "history?order=oldest"))
+def http_history(harness: LifecycleHarness, account: Account) -> list[Entry]:
+    page = json.loads(_get_account_resource(harness, account, "history?order=oldest"))
     return _entries_from_json(page["lines"], account)
 
 
-def _get_statement(scene: LifecycleHarness, account: Account, file_format: str) -> bytes:
-    period = f"first_height=1&last_height={scene.height}"
+def _get_statement(harness: LifecycleHarness, account: Account, file_format: str) -> bytes:
+    period = f"first_height=1&last_height={harness.height}"
     return _get_account_resource(
-        scene, account, f"statement?{period}&asset={ASSET}&format={file_format}"
+        harness, account, f"statement?{period}&asset={ASSET}&format={file_format}"
     )
 
 
 @register_reader("statement")
-def statement_json(scene: LifecycleHarness, account: Account) -> Statement:
-    document = json.loads(_get_statement(scene, account, "json"))
+def statement_json(harness: LifecycleHarness, account: Account) -> Statement:
+    document = json.loads(_get_statement(harness, account, "json"))
     opening, came_in, went_out, closing_ = (
         sum(int(totals[f"{name}_minor"]) for totals in document["totals"])
         for name in ("opening", "in", "out", "closing")
@@ -229,8 +231,8 @@ def statement_json(scene: LifecycleHarness, account: Account) -> Statement:
 
 
 @register_reader("statement")
-def statement_csv(scene: LifecycleHarness, account: Account) -> Statement:
-    rows = list(csv.DictReader(io.StringIO(_get_statement(scene, account, "csv").decode())))
+def statement_csv(harness: LifecycleHarness, account: Account) -> Statement:
+    rows = list(csv.DictReader(io.StringIO(_get_statement(harness, account, "csv").decode())))
     amounts = "payment_amount", "amount", "balance"
     entries = [
         Entry(row["status"], row["reason"] or None, *(parse_minor(row[name]) for name in amounts))
@@ -244,10 +246,10 @@ def statement_csv(scene: LifecycleHarness, account: Account) -> Statement:
     return Statement(opening, sum(entry.moved for entry in entries), closing_, entries)
 
 
-def _read_stream_entries(scene: LifecycleHarness, account: Account, path: str) -> list[Entry]:
-    token, events = scene.get_token(account.bank), []
+def _read_stream_entries(harness: LifecycleHarness, account: Account, path: str) -> list[Entry]:
+    token, events = harness.get_token(account.bank), []
     with EventStreamClient(
-        scene.sites[account.bank].indexer, path, token, timeout_s=TIMEOUT_S
+        harness.sites[account.bank].indexer, path, token, timeout_s=TIMEOUT_S
     ) as listener:
         while True:
             event = listener.read_data_event().document
@@ -257,42 +259,42 @@ def _read_stream_entries(scene: LifecycleHarness, account: Account, path: str) -
 
 
 @register_reader("entries")
-def account_stream(scene: LifecycleHarness, account: Account) -> list[Entry]:
+def account_stream(harness: LifecycleHarness, account: Account) -> list[Entry]:
     return _read_stream_entries(
-        scene, account, f"/v1/accounts/{account.id.hex()}/stream?from=0&receipts=true"
+        harness, account, f"/v1/accounts/{account.id.hex()}/stream?from=0&receipts=true"
     )
 
 
 @register_reader("entries")
-def bank_stream(scene: LifecycleHarness, account: Account) -> list[Entry]:
-    return _read_stream_entries(scene, account, "/v1/stream?from=0")
+def bank_stream(harness: LifecycleHarness, account: Account) -> list[Entry]:
+    return _read_stream_entries(harness, account, "/v1/stream?from=0")
 
 
 @register_reader("entries")
-def webhook(scene: LifecycleHarness, account: Account) -> list[Entry]:
-    return _entries_from_json(scene.get_or_create(fetch_webhook_events, account.bank), account)
+def webhook(harness: LifecycleHarness, account: Account) -> list[Entry]:
+    return _entries_from_json(harness.get_or_create(fetch_webhook_events, account.bank), account)
 
 
 @register_reader("entries")
-def kafka(scene: LifecycleHarness, account: Account) -> list[Entry]:
+def kafka(harness: LifecycleHarness, account: Account) -> list[Entry]:
     return _entries_from_json(
-        scene.get_or_create(fetch_kafka_events, scene.sites[account.bank]), account
+        harness.get_or_create(fetch_kafka_events, harness.sites[account.bank]), account
     )
 
 
 # Proofs
 
 
-def _get_receipt(scene: LifecycleHarness, payment: Payment) -> bytes:
+def _get_receipt(harness: LifecycleHarness, payment: Payment) -> bytes:
     path = f"/v1/receipts/{payment.sender.id.hex()}/{payment.id.hex()}"
-    return scene.get_from_books(path, payment.sender.bank)
+    return harness.get_from_books(path, payment.sender.bank)
 
 
 @register_reader("verdict")
-def python_verifier(scene: LifecycleHarness, payment: Payment) -> Verdict:
+def python_verifier(harness: LifecycleHarness, payment: Payment) -> Verdict:
     verdict = verify_receipt(
-        receipt_from_bytes(_get_receipt(scene, payment)),
-        scene.sites[payment.sender.bank].net.file.genesis,
+        receipt_from_bytes(_get_receipt(harness, payment)),
+        harness.sites[payment.sender.bank].net.file.genesis,
     )
     assert verdict.ok, verdict.failed
     paid = [leg.amount_minor for leg in verdict.legs] if verdict.paid else []
@@ -300,61 +302,61 @@ def python_verifier(scene: LifecycleHarness, payment: Payment) -> Verdict:
 
 
 @register_reader("verdict")
-def javascript_verifier(scene: LifecycleHarness, payment: Payment) -> Verdict:
-    text = _get_receipt(scene, payment).decode()
-    verdict = scene.get_or_create(JavaScriptDriver).call(payment.sender, "verdictOf", text)
+def javascript_verifier(harness: LifecycleHarness, payment: Payment) -> Verdict:
+    text = _get_receipt(harness, payment).decode()
+    verdict = harness.get_or_create(JavaScriptDriver).call(payment.sender, "verdictOf", text)
     assert verdict["genuine"]
     paid = [parse_minor(leg["amount"]) for leg in verdict["legs"]]
     return Verdict(verdict["status"].lower(), verdict["reason"], paid)
 
 
 @register_reader("answers")
-def sdk_answers(scene: LifecycleHarness, payment: Payment) -> PaymentFlags:
-    outcome = scene.get_wallet(payment.sender).resolve(payment.sender.id, payment.id)
+def sdk_answers(harness: LifecycleHarness, payment: Payment) -> PaymentFlags:
+    outcome = harness.get_wallet(payment.sender).resolve(payment.sender.id, payment.id)
     return PaymentFlags(outcome.paid, outcome.reserved)
 
 
 @register_reader("answers")
-def python_verifier_answers(scene: LifecycleHarness, payment: Payment) -> PaymentFlags:
+def python_verifier_answers(harness: LifecycleHarness, payment: Payment) -> PaymentFlags:
     verdict = verify_receipt(
-        receipt_from_bytes(_get_receipt(scene, payment)),
-        scene.sites[payment.sender.bank].net.file.genesis,
+        receipt_from_bytes(_get_receipt(harness, payment)),
+        harness.sites[payment.sender.bank].net.file.genesis,
     )
     return PaymentFlags(verdict.paid, verdict.reserved)
 
 
 @register_reader("answers")
-def javascript_verifier_answers(scene: LifecycleHarness, payment: Payment) -> PaymentFlags:
-    receipt = _get_receipt(scene, payment).decode()
-    verdict = scene.get_or_create(JavaScriptDriver).call(payment.sender, "verdictOf", receipt)
+def javascript_verifier_answers(harness: LifecycleHarness, payment: Payment) -> PaymentFlags:
+    receipt = _get_receipt(harness, payment).decode()
+    verdict = harness.get_or_create(JavaScriptDriver).call(payment.sender, "verdictOf", receipt)
     return PaymentFlags(verdict["paid"], verdict["reserved"])
 
 
 @register_reader("answers")
-def javascript_answers(scene: LifecycleHarness, payment: Payment) -> PaymentFlags:
-    outcome = scene.get_or_create(JavaScriptDriver).call(
+def javascript_answers(harness: LifecycleHarness, payment: Payment) -> PaymentFlags:
+    outcome = harness.get_or_create(JavaScriptDriver).call(
         payment.sender, "outcomeOf", payment.id.hex()
     )
     return PaymentFlags(outcome["paid"], outcome["reserved"])
 
 
 @register_reader("answers")
-def cli_answers(scene: LifecycleHarness, payment: Payment) -> PaymentFlags:
+def cli_answers(harness: LifecycleHarness, payment: Payment) -> PaymentFlags:
     """`receipt show` and `receipt verify` must agree, in text and in JSON."""
-    site = scene.sites[payment.sender.bank]
+    site = harness.sites[payment.sender.bank]
     file = site.folder / f"{payment.id.hex()}.receipt.json"
-    file.write_bytes(_get_receipt(scene, payment))
+    file.write_bytes(_get_receipt(harness, payment))
     show = "receipt", "show", payment.sender.id.hex(), payment.id.hex()
     verify = ["receipt", "verify", str(file), "--genesis", str(site.net.genesis_file)]
     answers = set()
     for result in (
-        scene.run_cli(payment.sender, *show),
+        harness.run_cli(payment.sender, *show),
         CliRunner().invoke(app, [*verify, "--json"]),
     ):
         document = json.loads(result.stdout)
         answers.add(PaymentFlags(document["paid"], document["reserved"]))
     for result in (
-        scene.run_cli(payment.sender, *show, as_json=False),
+        harness.run_cli(payment.sender, *show, as_json=False),
         CliRunner().invoke(app, verify),
     ):
         lines = dict(re.findall(r"(?m)^(paid|reserved) +(yes|no)$", result.stdout))
@@ -365,24 +367,24 @@ def cli_answers(scene: LifecycleHarness, payment: Payment) -> PaymentFlags:
 
 
 @register_reader("statement", lambda statement: statement[:3])
-def proven_statement(scene: LifecycleHarness, account: Account) -> tuple[int, int, int]:
+def proven_statement(harness: LifecycleHarness, account: Account) -> tuple[int, int, int]:
     """The books service stores a proof only twice a day, so the test supplies both."""
-    wallet, database = scene.get_wallet(account), scene.get_books(account.bank).database
-    records = scene.opening_records[account.id], wallet.record(f"account/{account.id.hex()}")
+    wallet, database = harness.get_wallet(account), harness.get_books(account.bank).database
+    records = harness.opening_records[account.id], wallet.record(f"account/{account.id.hex()}")
     first, last = (proof_record.block.header.height for proof_record in records)
-    scene.wait_for_books(last)
-    scene.run(database.write_durably(enable_proofs, account.id, records[1].block.header.time_ms))
+    harness.wait_for_books(last)
+    harness.run(database.write_durably(enable_proofs, account.id, records[1].block.header.time_ms))
     for record in records:
-        scene.run(database.write_durably(store_proof, record))
+        harness.run(database.write_durably(store_proof, record))
 
     async def download() -> Any:
-        async with scene.connect(account.bank) as bank:
+        async with harness.connect(account.bank) as bank:
             return await bank.books.proven(
                 account.id, {"first_height": first + 1, "last_height": last}
             )
 
-    statement = scene.run(download())
-    assert verify_statement(statement, scene.sites[account.bank].net.file.genesis).ok
+    statement = harness.run(download())
+    assert verify_statement(statement, harness.sites[account.bank].net.file.genesis).ok
     for totals in compute_asset_totals(statement):
         if totals.asset == ASSET:
             change = totals.in_minor - totals.out_minor - totals.reserved_change_minor
@@ -394,8 +396,8 @@ def proven_statement(scene: LifecycleHarness, account: Account) -> tuple[int, in
 
 
 @register_reader("outcome", except_kinds=("seizure", "redemption"))
-def javascript(scene: LifecycleHarness, payment: Payment) -> Outcome:
-    return NpmSender(scene).outcome(payment)
+def javascript(harness: LifecycleHarness, payment: Payment) -> Outcome:
+    return NpmSender(harness).outcome(payment)
 
 
 def _to_ethereum_receipt(outcome: Outcome) -> tuple[int, int] | None:
@@ -405,9 +407,9 @@ def _to_ethereum_receipt(outcome: Outcome) -> tuple[int, int] | None:
 
 
 @register_reader("outcome", _to_ethereum_receipt)
-def web3_receipt(scene: LifecycleHarness, payment: Payment) -> tuple[int, int] | None:
+def web3_receipt(harness: LifecycleHarness, payment: Payment) -> tuple[int, int] | None:
     try:
-        receipt = scene.get_or_create(
+        receipt = harness.get_or_create(
             connect_erc20, payment.sender.bank
         ).w3.eth.get_transaction_receipt(payment.digest)
     except TransactionNotFound:
@@ -416,15 +418,15 @@ def web3_receipt(scene: LifecycleHarness, payment: Payment) -> tuple[int, int] |
 
 
 @register_reader("balance")
-def web3_balance(scene: LifecycleHarness, account: Account) -> int:
+def web3_balance(harness: LifecycleHarness, account: Account) -> int:
     address = Web3.to_checksum_address(account.id)
-    return scene.get_or_create(connect_erc20, account.bank).functions.balanceOf(address).call()
+    return harness.get_or_create(connect_erc20, account.bank).functions.balanceOf(address).call()
 
 
 @register_reader("bookings")
-def web3_events(scene: LifecycleHarness, account: Account) -> list[int]:
+def web3_events(harness: LifecycleHarness, account: Account) -> list[int]:
     contract, topic = (
-        scene.get_or_create(connect_erc20, account.bank),
+        harness.get_or_create(connect_erc20, account.bank),
         "0x" + account.id.rjust(32, b"\0").hex(),
     )
     transfer = contract.events.Transfer.topic
@@ -456,8 +458,8 @@ PAGE_STATUSES = {
 AMOUNT = re.compile(r"[0-9,]+\.[0-9]{2}")
 
 
-def _get_page(scene: LifecycleHarness, bank: str, path: str) -> html.HtmlElement:
-    response = scene.get_or_create(open_browser_session, bank).open(path)
+def _get_page(harness: LifecycleHarness, bank: str, path: str) -> html.HtmlElement:
+    response = harness.get_or_create(open_browser_session, bank).open(path)
     assert response.status == 200, response.text
     return html.fromstring(response.html)
 
@@ -467,9 +469,9 @@ def _text_by_class(element: html.HtmlElement, css_class: str) -> str:
 
 
 @register_reader("outcome", lambda outcome: (outcome.status, outcome.amount))
-def payment_page(scene: LifecycleHarness, payment: Payment) -> tuple[str, int]:
+def payment_page(harness: LifecycleHarness, payment: Payment) -> tuple[str, int]:
     page = _get_page(
-        scene, payment.sender.bank, f"/payments/{_get_indexed_payment(scene, payment)['place']}"
+        harness, payment.sender.bank, f"/payments/{_get_indexed_payment(harness, payment)['place']}"
     )
     return PAGE_STATUSES[_text_by_class(page, "above")], parse_minor(
         AMOUNT.search(_text_by_class(page, "figure"))[0]
@@ -479,11 +481,11 @@ def payment_page(scene: LifecycleHarness, payment: Payment) -> tuple[str, int]:
 @register_reader(
     "entries", lambda entries: [(each.status, each.amount, each.balance) for each in entries]
 )
-def account_page(scene: LifecycleHarness, account: Account) -> list[tuple[str, int, int]]:
+def account_page(harness: LifecycleHarness, account: Account) -> list[tuple[str, int, int]]:
     lines = []
-    for day in scene.days:
+    for day in harness.days:
         page = _get_page(
-            scene, account.bank, f"/accounts/{account.id.hex()}?day={day}&asset={ASSET}"
+            harness, account.bank, f"/accounts/{account.id.hex()}?day={day}&asset={ASSET}"
         )
         for row in reversed(page.xpath("//table[contains(@class, 'lines')]/tbody/tr")):
             cell = _text_by_class(row, "amount")
@@ -500,22 +502,24 @@ def account_page(scene: LifecycleHarness, account: Account) -> list[tuple[str, i
 # camt messages
 
 
-def _build_reporter(scene: LifecycleHarness, account: Account) -> Reporter:
-    books, bank_id = scene.get_books(account.bank), scene.bank_ids[account.bank]
+def _build_reporter(harness: LifecycleHarness, account: Account) -> Reporter:
+    books, bank_id = harness.get_books(account.bank), harness.bank_ids[account.bank]
     return Reporter(books, bank_id, WRITER, load_time_zone("UTC"))
 
 
 @register_reader("report")
-def camt052(scene: LifecycleHarness, account: Account) -> Report:
+def camt052(harness: LifecycleHarness, account: Account) -> Report:
     async def fetch_reports() -> list[ReportFile]:
-        reporter, now = _build_reporter(scene, account), datetime.now(UTC)
+        reporter, now = _build_reporter(harness, account), datetime.now(UTC)
         days = (
             reporter.generate_daily_reports(INTRADAY_REPORT, account.id, day, now)
-            for day in scene.days
+            for day in harness.days
         )
         return [file for files in days async for file in files]
 
-    pages = [page for page in map(parse_page, scene.run(fetch_reports())) if page.currency == ASSET]
+    pages = [
+        page for page in map(parse_page, harness.run(fetch_reports())) if page.currency == ASSET
+    ]
     balances = pages[-1].balances if pages else {"ITBD": 0, "ITAV": 0}
     bookings = [amount for page in pages for amount in page.moved]
     return Report(bookings, balances["ITBD"], balances["ITAV"])
@@ -535,10 +539,10 @@ class _FakeOutbox:
 
 
 @register_reader("bookings")
-def camt054(scene: LifecycleHarness, account: Account) -> list[int]:
+def camt054(harness: LifecycleHarness, account: Account) -> list[int]:
     outbox = _FakeOutbox()
-    notifier = Notifier(_build_reporter(scene, account), outbox, frozenset({account.id}))
-    while outbox.until.height < scene.height:
-        scene.run(notifier.step())
+    notifier = Notifier(_build_reporter(harness, account), outbox, frozenset({account.id}))
+    while outbox.until.height < harness.height:
+        harness.run(notifier.step())
     pages = [page for page in map(parse_page, outbox.files) if page.currency == ASSET]
     return [amount for page in pages for amount in page.moved]

@@ -14,8 +14,8 @@ from tallystick.wallet.core import hold_builder, outcomes
 from tests.lifecycle import drafts
 from tests.lifecycle.clients import Document, JavaScriptDriver, connect_erc20
 from tests.lifecycle.drafts import single_leg_args
+from tests.lifecycle.harness import PAYER_BANK, LifecycleHarness
 from tests.lifecycle.histories import ASSET, History
-from tests.lifecycle.scene import PAYER_BANK, LifecycleHarness
 from tests.lifecycle.views import Account, Outcome, Payment, parse_minor
 
 INSTRUCTION_FEATURES = {"split", "authorization", "deal", "queue", "redemption"}
@@ -31,8 +31,8 @@ class Sender:
     conceals: ClassVar[dict[str, str]] = {}
     """Reasons that the interface must not reveal, and those that it reports instead."""
 
-    def __init__(self, scene: LifecycleHarness) -> None:
-        self.scene = scene
+    def __init__(self, harness: LifecycleHarness) -> None:
+        self.harness = harness
 
     @classmethod
     def supports(cls, history: History) -> bool:
@@ -52,17 +52,19 @@ class Sender:
     def capture(self, payment: Payment, amount: str) -> None:
         """Capture as the payee. An interface that cannot leaves this to the SDK."""
         assert (
-            self.scene.get_wallet(payment.payees[0])
+            self.harness.get_wallet(payment.payees[0])
             .capture(self._resolve_reference(payment), amount)
             .paid
         )
 
     def void(self, payment: Payment) -> None:
-        outcome = self.scene.get_wallet(payment.payees[0]).void(self._resolve_reference(payment))
+        outcome = self.harness.get_wallet(payment.payees[0]).void(self._resolve_reference(payment))
         assert (bool(outcome), outcome.paid, outcome.reserved) == (True, False, False)
 
     def _resolve_reference(self, payment: Payment) -> outcomes.Reference:
-        return self.scene.get_wallet(payment.payer).resolve(payment.payer.id, payment.id).reference
+        return (
+            self.harness.get_wallet(payment.payer).resolve(payment.payer.id, payment.id).reference
+        )
 
 
 class SdkSender(Sender):
@@ -74,10 +76,12 @@ class SdkSender(Sender):
         return self._convert_outcome(outcome)
 
     def _send_order(self, payment: Payment) -> outcomes.Outcome:
-        order, wallet = payment.history.order, self.scene.get_wallet(payment.sender)
+        order, wallet = payment.history.order, self.harness.get_wallet(payment.sender)
         lifetime = drafts.pending_lifetime(payment)
         if order.is_overdue:  # `pay` refuses a deadline that has already passed
-            return wallet.send(wallet.sign(drafts.build_unsigned_transaction(self.scene, payment)))
+            return wallet.send(
+                wallet.sign(drafts.build_unsigned_transaction(self.harness, payment))
+            )
         if len(order.amounts) > 1:
             until = lifetime if order.may_wait else None
             return wallet.pay_split(
@@ -86,9 +90,9 @@ class SdkSender(Sender):
         calls = {
             "authorization": lambda leg: wallet.authorize(*leg, until=lifetime, id=payment.id),
             "queue": lambda leg: wallet.queue_payment(*leg, latest=lifetime, id=payment.id),
-            "deal": lambda _: wallet.commit(drafts.get_deal(self.scene, payment)),
+            "deal": lambda _: wallet.commit(drafts.get_deal(self.harness, payment)),
             "seizure": lambda _: wallet.seize(
-                drafts.build_unsigned_transaction(self.scene, payment)
+                drafts.build_unsigned_transaction(self.harness, payment)
             ),
             "redemption": lambda leg: wallet.redeem(*leg[1:], id=payment.id),
             "payment": lambda leg: wallet.pay(
@@ -98,13 +102,13 @@ class SdkSender(Sender):
         return calls[order.kind](single_leg_args(payment))
 
     def cancel(self, payment: Payment) -> None:
-        wallet = self.scene.get_wallet(payment.payer)
+        wallet = self.harness.get_wallet(payment.payer)
         is_queued = payment.history.order.kind == "queue"
         assert wallet.cancel_queued(payment.id) if is_queued else wallet.cancel(payment.digest)
 
     def outcome(self, payment: Payment) -> Outcome:
         return self._convert_outcome(
-            self.scene.get_wallet(payment.sender).resolve(payment.sender.id, payment.id)
+            self.harness.get_wallet(payment.sender).resolve(payment.sender.id, payment.id)
         )
 
     def _convert_outcome(self, outcome: outcomes.ReceiptOutcome) -> Outcome:
@@ -142,7 +146,7 @@ class CliSender(Sender):
                 latest = f"{drafts.pending_lifetime(payment) // timedelta(seconds=1)}s"
                 return ["queue", "pay", *leg, "--latest", latest, *id_args]
             case "deal":
-                return ["deal", "commit", drafts.get_deal(self.scene, payment), "--yes"]
+                return ["deal", "commit", drafts.get_deal(self.harness, payment), "--yes"]
             case "redemption":
                 return ["redeem", *leg[1:], *id_args]
         validity = ["--valid-for", order.valid_for_s] if order.valid_for_s else []
@@ -174,12 +178,12 @@ class CliSender(Sender):
         return entry["authorization"]
 
     def _run_successfully(self, account: Account, *args: object) -> Document:
-        result = self.scene.run_cli(account, *args, "--account", account.id.hex())
+        result = self.harness.run_cli(account, *args, "--account", account.id.hex())
         assert result.exit_code == 0, result.output
         return json.loads(result.stdout)
 
     def _run_for_outcome(self, payment: Payment, *args: object) -> Outcome:
-        result = self.scene.run_cli(payment.sender, *args)
+        result = self.harness.run_cli(payment.sender, *args)
         assert '"outcome"' in result.stdout, (result.output, result.exception)
         document = json.loads(result.stdout)
         status = document.get("state", document["outcome"])
@@ -198,7 +202,7 @@ class HttpSender(Sender):
 
     def send(self, payment: Payment) -> Outcome:
         result = self._submit(
-            payment.sender, drafts.build_unsigned_transaction(self.scene, payment)
+            payment.sender, drafts.build_unsigned_transaction(self.harness, payment)
         )
         return self._convert_outcome(result, result["receipt"])
 
@@ -211,7 +215,7 @@ class HttpSender(Sender):
     def _submit_resolve(
         self, payment: Payment, signer: Account, action: ResolveAction, part: int = 0
     ) -> None:
-        draft = drafts.build_resolution(self.scene, payment, signer, action, part)
+        draft = drafts.build_resolution(self.harness, payment, signer, action, part)
         assert self._submit(signer, draft)["status"] == "settled"
 
     def cancel(self, payment: Payment) -> None:
@@ -219,7 +223,7 @@ class HttpSender(Sender):
             self._submit_resolve(payment, payment.payer, ResolveAction.CANCEL)
             return
         decision = hold_builder.build_hold_decision(
-            self.scene.get_wallet(payment.payer).wallet.terms,
+            self.harness.get_wallet(payment.payer).wallet.terms,
             account=payment.payer.id,
             payment=payment.digest,
             creditor=payment.payees[0].id,
@@ -233,19 +237,19 @@ class HttpSender(Sender):
         assert result["status"] == "settled"
 
     def outcome(self, payment: Payment) -> Outcome:
-        scene, payment_path = self.scene, f"{payment.sender.id.hex()}/{payment.id.hex()}"
+        harness, payment_path = self.harness, f"{payment.sender.id.hex()}/{payment.id.hex()}"
         state, receipt = (
-            json.loads(scene.get_from_node(f"/v1/{route}/{payment_path}", payment.sender.bank))
+            json.loads(harness.get_from_node(f"/v1/{route}/{payment_path}", payment.sender.bank))
             for route in ("transactions", "receipts")
         )
         return self._convert_outcome(state, receipt)
 
     def _submit(self, account: Account, draft: Transaction) -> Document:
         token, raw = (
-            self.scene.get_token(account.bank),
-            self.scene.get_wallet(account).sign(draft).raw,
+            self.harness.get_token(account.bank),
+            self.harness.get_wallet(account).sign(draft).raw,
         )
-        reply = self.scene.sites[account.bank].node.submit(token, raw, wait="final")
+        reply = self.harness.sites[account.bank].node.submit(token, raw, wait="final")
         assert reply.status == 200, reply.body
         return reply.document["results"][0]
 
@@ -273,7 +277,7 @@ class NpmSender(Sender):
         order = payment.history.order
         if order.features - {"hold"}:
             options = {"mayWait": order.may_wait or order.kind == "authorization"}
-            text = drafts.create_request(self.scene, payment)
+            text = drafts.create_request(self.harness, payment)
             return self._call(payment, "payRequest", text, None, options)
         options = {"id": payment.id.hex(), "mayWait": order.may_wait}
         options["validForMs"] = order.valid_for_s and order.valid_for_s * 1000
@@ -286,7 +290,9 @@ class NpmSender(Sender):
         return self._call(payment, "outcomeOf", payment.id.hex())
 
     def _call(self, payment: Payment, method: str, *arguments: object) -> Outcome:
-        result = self.scene.get_or_create(JavaScriptDriver).call(payment.sender, method, *arguments)
+        result = self.harness.get_or_create(JavaScriptDriver).call(
+            payment.sender, method, *arguments
+        )
         payment.id = bytes.fromhex(result["id"])  # a request derives its own
         status, reason, is_paid = result["status"], result["reason"], result["status"] == "SETTLED"
         assert result["final"] == (status not in ("HELD", "QUEUED"))
@@ -311,7 +317,7 @@ class Erc20Sender(Sender):
     omitted_fields = ("reason",)
 
     def send(self, payment: Payment) -> Outcome:
-        contract = self.scene.get_or_create(connect_erc20, PAYER_BANK, payment.payer.id)
+        contract = self.harness.get_or_create(connect_erc20, PAYER_BANK, payment.payer.id)
         payee = Web3.to_checksum_address(payment.payees[0].id)
         transfer = contract.functions.transfer(payee, *payment.history.order.amounts)
         payment.digest = bytes(transfer.transact({"gas": 1}))  # an estimate would fail in advance
@@ -319,7 +325,7 @@ class Erc20Sender(Sender):
         return self.outcome(payment)
 
     def outcome(self, payment: Payment) -> Outcome:
-        contract = self.scene.get_or_create(connect_erc20, PAYER_BANK, payment.payer.id)
+        contract = self.harness.get_or_create(connect_erc20, PAYER_BANK, payment.payer.id)
         receipt = contract.w3.eth.get_transaction_receipt(payment.digest)
         _, call = contract.decode_function_input(
             contract.w3.eth.get_transaction(payment.digest).input

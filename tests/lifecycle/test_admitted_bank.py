@@ -14,8 +14,7 @@ from localnet.consortium import Consortium
 from localnet.network import BUSY_S
 from tallystick.cli.bootstrap.network_runner import NetworkRunner, limit_logging_to_errors
 from tests.lifecycle import conformance
-from tests.lifecycle.histories import ASSET, HISTORIES, SLOW_HISTORIES, History
-from tests.lifecycle.scene import (
+from tests.lifecycle.harness import (
     ISSUER,
     MARKER_ASSET,
     PAYEE_BANK,
@@ -23,6 +22,7 @@ from tests.lifecycle.scene import (
     LifecycleHarness,
     Site,
 )
+from tests.lifecycle.histories import ASSET, HISTORIES, SLOW_HISTORIES, History
 
 pytestmark = pytest.mark.timeout(1_200)
 
@@ -77,13 +77,13 @@ def harness(
             runner.start()
             stack.callback(runner.close)
             sites[bank] = Site(runner, consortium.parties[bank])
-        scene = conformance.play_histories(stack, sites, run.histories, has_short_holds=True)
+        harness = conformance.play_histories(stack, sites, run.histories, has_short_holds=True)
         if run.is_pruned:
             # Pruning starts only now, because each new books database must index from block 1.
             consortium.start_pruning()
-            consortium.wait_until_pruned(scene.height, 2 * run.validity_s + BUSY_S)
-            scene.is_pruned = True
-        yield scene
+            consortium.wait_until_pruned(harness.height, 2 * run.validity_s + BUSY_S)
+            harness.is_pruned = True
+        yield harness
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

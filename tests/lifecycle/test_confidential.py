@@ -6,8 +6,8 @@ import pytest
 
 from tests.lifecycle import conformance
 from tests.lifecycle.clients import connect_erc20
+from tests.lifecycle.harness import PAYEE_BANK, LifecycleHarness
 from tests.lifecycle.histories import HISTORIES, SLOW_HISTORIES, History
-from tests.lifecycle.scene import PAYEE_BANK, LifecycleHarness
 
 pytestmark = pytest.mark.timeout(1_200)
 

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 import pytest
 
 from tests.lifecycle import conformance
+from tests.lifecycle.harness import LifecycleHarness
 from tests.lifecycle.histories import SLOW_HISTORIES
-from tests.lifecycle.scene import LifecycleHarness
 
 
 @pytest.fixture(scope="module")

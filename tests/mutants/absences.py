@@ -56,7 +56,7 @@ def foreign_copy_blocks_absence_proof(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_test_killer(
-        test_expiry_windows.test_hashing_per_block_is_limited, lab=test_expiry_windows.funded
+        test_expiry_windows.test_hashing_per_block_is_limited, fixture=test_expiry_windows.funded
     )
 )
 def window_is_hashed_in_one_block(patch: pytest.MonkeyPatch) -> None:
@@ -75,7 +75,7 @@ def window_is_hashed_in_one_block(patch: pytest.MonkeyPatch) -> None:
 @mutant(
     make_test_killer(
         test_expiry_windows.test_transaction_with_deadline_in_last_millisecond_of_window_is_accepted,
-        lab=test_expiry_windows.funded,
+        fixture=test_expiry_windows.funded,
     )
 )
 def window_closes_one_ms_early(patch: pytest.MonkeyPatch) -> None:
@@ -90,9 +90,9 @@ def window_closes_one_ms_early(patch: pytest.MonkeyPatch) -> None:
 
 def run_pruning_test() -> None:
     """Run the pruning test as pytest would, in a temporary directory."""
-    lab = inspect.unwrap(test_pruner.lab)()
+    replicas = inspect.unwrap(test_pruner.replicas)()
     with TemporaryDirectory() as folder:
-        test_pruner.test_reserved_id_gets_no_non_inclusion_proof(lab, Path(folder))
+        test_pruner.test_reserved_id_gets_no_non_inclusion_proof(replicas, Path(folder))
 
 
 def patch_pruner_to_delete_table(patch: pytest.MonkeyPatch, table: bytes) -> None:
@@ -146,7 +146,7 @@ def id_is_used_while_its_row_exists(patch: pytest.MonkeyPatch) -> None:
 @mutant(
     make_test_killer(
         test_online_pruner.test_resubmitting_pruned_payment_gives_below_snapshot_error,
-        lab=test_online_pruner.lab,
+        fixture=test_online_pruner.replicas,
     )
 )
 def pruned_payment_is_reported_expired(patch: pytest.MonkeyPatch) -> None:

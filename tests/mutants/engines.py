@@ -326,7 +326,7 @@ def new_epoch_inherits_old_terms(patch: pytest.MonkeyPatch) -> None:
 @mutant(
     make_test_killer(
         test_raft_epochs.test_validator_removed_while_down_learns_of_removal,
-        lab=test_raft_epochs.lab,
+        fixture=test_raft_epochs.replicas,
     )
 )
 def silence_is_not_asked_about(patch: pytest.MonkeyPatch) -> None:
@@ -353,7 +353,8 @@ def catch_up_hides_rollback(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_test_killer(
-        test_raft_ledger.test_block_stays_in_log_until_finality_is_durable, lab=test_raft_ledger.lab
+        test_raft_ledger.test_block_stays_in_log_until_finality_is_durable,
+        fixture=test_raft_ledger.replicas,
     )
 )
 def log_is_written_before_its_ledger(patch: pytest.MonkeyPatch) -> None:

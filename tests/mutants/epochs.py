@@ -35,7 +35,7 @@ def run_leader_removal() -> None:
     run_leader_removal,
     make_test_killer(
         test_raft_epochs.test_network_shrinks_to_one_validator_and_grows_again,
-        lab=test_raft_epochs.lab,
+        fixture=test_raft_epochs.replicas,
     ),
 )
 def removed_validator_keeps_voting(patch: pytest.MonkeyPatch) -> None:

@@ -26,7 +26,7 @@ from tests.unit.node.core.mempool import test_invalid_transactions
 @mutant(
     make_test_killer(
         test_invalid_transactions.test_payment_from_another_account_cannot_consume_id,
-        lab=test_invalid_transactions.lab,
+        fixture=test_invalid_transactions.replicas,
     )
 )
 def ids_are_global(patch: pytest.MonkeyPatch) -> None:
@@ -51,11 +51,11 @@ def ids_are_global(patch: pytest.MonkeyPatch) -> None:
 @mutant(
     make_test_killer(
         test_state_machine.test_wrong_key_does_not_consume_digest_or_id,
-        lab=test_state_machine.scenario,
+        fixture=test_state_machine.scenario,
     ),
     make_test_killer(
         test_invalid_transactions.test_copy_signed_with_wrong_key_does_not_consume_digest_or_id,
-        lab=test_invalid_transactions.lab,
+        fixture=test_invalid_transactions.replicas,
     ),
 )
 def wrong_key_consumes_id(patch: pytest.MonkeyPatch) -> None:

@@ -31,7 +31,7 @@ def make_join_killer(falsification: str) -> Killer:
     """Return a killer that runs the join test in which a validator tells this lie."""
     test = test_malicious_sources.test_malicious_source_is_dropped_and_join_succeeds
     killer = fail_on_join_error(
-        make_test_killer(test, falsification, lab=test_malicious_sources.lab)
+        make_test_killer(test, falsification, fixture=test_malicious_sources.replicas)
     )
     killer.__name__ = falsification
     return killer

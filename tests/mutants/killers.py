@@ -10,16 +10,16 @@ from typing import Any
 
 import pytest
 
-from tests.scenarios.play import Scenario
+from tests.scenarios.interpreter import Scenario
 from tests.sim.run import run_seed
 from tests.unit.consensus.pbft import test_view_change
-from tests.unit.node.core.proposals.test_validation import ProposalHarness
+from tests.unit.node.core.proposals.proposal_harness import ProposalHarness
 
 SCENARIOS = Path(__file__).resolve().parent.parent / "scenarios"
 
 
 def make_test_killer(
-    test: Callable[..., Any], *args: Any, lab: Any = None, **kwargs: Any
+    test: Callable[..., Any], *args: Any, fixture: Any = None, **kwargs: Any
 ) -> Callable[[], None]:
     """Return a killer that runs a test as pytest would, with the suite's fixtures and these
     arguments.
@@ -28,12 +28,12 @@ def make_test_killer(
     def kill() -> None:
         fixtures: list[Any] = []
         parameter_names = list(inspect.signature(test).parameters)
-        if "stage" in parameter_names:
+        if "harness" in parameter_names:
             fixtures.append(ProposalHarness())
         elif "left" in parameter_names:
             fixtures.append(inspect.unwrap(test_view_change.left)())
-        elif lab is not None:
-            fixtures.append(inspect.unwrap(lab)())
+        elif fixture is not None:
+            fixtures.append(inspect.unwrap(fixture)())
         with ExitStack() as stack:
             call_kwargs: dict[str, Any] = dict(kwargs)
             if "tmp_path" in parameter_names:

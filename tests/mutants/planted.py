@@ -515,7 +515,7 @@ def one_cent_too_many_and_no_invariant(patch: pytest.MonkeyPatch) -> None:
     make_test_killer(
         test_catch_up.test_invalid_response_is_ignored_and_next_peer_is_asked,
         test_catch_up.altered_transactions,
-        lab=test_catch_up.cluster,
+        fixture=test_catch_up.cluster,
     ),
     make_seed_killer(78),
 )

@@ -10,12 +10,12 @@ from tallystick.wallet.submission.retry import SubmissionTracker
 from tests.mutants.interim import make_wallet_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.unit.wallet import test_client
-from tests.unit.wallet.test_client import FakeCluster
+from tests.unit.wallet.fake_cluster import FakeCluster
 
 
-async def run_withheld_bulk_payment_test(world: FakeCluster) -> None:
+async def run_withheld_bulk_payment_test(fake_cluster: FakeCluster) -> None:
     test = test_client.test_payment_refused_as_late_but_ordered_is_paid_once
-    await test(world, many=True)
+    await test(fake_cluster, many=True)
 
 
 @mutant(make_wallet_killer(run_withheld_bulk_payment_test))

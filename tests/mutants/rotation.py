@@ -20,7 +20,7 @@ from tests.unit.node.core import test_key_rotation
 @mutant(
     make_test_killer(
         test_key_rotation.test_payment_signed_with_old_key_is_ordered_and_rejected,
-        lab=test_key_rotation.lab,
+        fixture=test_key_rotation.replicas,
     )
 )
 def state_decides_whether_a_block_is_valid(patch: pytest.MonkeyPatch) -> None:
@@ -41,7 +41,7 @@ def state_decides_whether_a_block_is_valid(patch: pytest.MonkeyPatch) -> None:
 @mutant(
     make_test_killer(
         test_key_rotation.test_validators_accept_block_with_transaction_signed_by_old_key,
-        lab=test_key_rotation.lab,
+        fixture=test_key_rotation.replicas,
     )
 )
 def state_decides_which_bodies_are_taken(patch: pytest.MonkeyPatch) -> None:

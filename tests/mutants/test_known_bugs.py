@@ -5,9 +5,9 @@ them.
 import pytest
 
 from tallystick.network.wire.errors import InvariantError
-from tests.mutants import accusers, engines, planted
+from tests.mutants import engines, evidence, planted
+from tests.mutants.catalog import MUTANTS
 from tests.mutants.killers import make_scenario_killer
-from tests.mutants.test_mutants import CASES
 
 DETECTION_ERRORS = (AssertionError, InvariantError)
 
@@ -95,10 +95,10 @@ ROWS = [
 
 def test_every_known_bug_has_mutant() -> None:
     assert list(KNOWN_BUGS) == ROWS
-    mutant_names = {mutant.name for mutant, _ in CASES}
+    mutant_names = {mutant.name for mutant in MUTANTS}
     assert all(KNOWN_BUGS.values())
     assert {name for row in KNOWN_BUGS.values() for name in row} <= mutant_names
-    assert mutant_names >= engines.MODULE_MUTANTS | accusers.ACCUSERS
+    assert mutant_names >= engines.MODULE_MUTANTS | evidence.EVIDENCE
 
 
 SCENARIO_KILLERS = {

@@ -7,27 +7,27 @@ import pytest
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tests.mutants import (
     absences,
-    accusers,
     blinding,
     clocks,
+    deferred_writes,
     disasters,
     disks,
     epochs,
-    holding,
+    evidence,
+    held_payments,
     identities,
     interim,
     joining,
-    liens,
-    mending,
+    liveness,
     refusals,
+    repair,
     rotation,
     sealed_rows,
-    waiting,
 )
-from tests.mutants.engines import MUTANTS
+from tests.mutants.catalog import MUTANTS
 from tests.mutants.planted import Killer, Mutant
 from tests.sim.checkers import Violation
-from tests.unit.consensus.raft.owner import InvariantViolation
+from tests.unit.consensus.raft.fake_replica import InvariantViolation
 
 DETECTION_ERRORS = (
     AssertionError,
@@ -84,20 +84,20 @@ def test_required_mutants_are_registered() -> None:
         "epoch_change_inside_the_pipeline",
         "spare_votes_in_its_old_epoch",
         *sealed_rows.SEALED,
-        *accusers.ACCUSERS,
+        *evidence.EVIDENCE,
         *joining.JOINING,
-        *mending.MENDING,
+        *repair.REPAIR,
         *refusals.REFUSALS,
         *absences.ABSENCES,
         *epochs.EPOCHS,
         *interim.INTERIM,
         *blinding.BLINDING,
-        *holding.HOLDING,
+        *deferred_writes.DEFERRED_WRITES,
         *rotation.ROTATION,
         *disks.DISKS,
         *identities.IDENTITIES,
-        *waiting.WAITING,
+        *liveness.LIVENESS,
         *clocks.CLOCKS,
-        *liens.LIENS,
+        *held_payments.HELD_PAYMENTS,
         *disasters.DISASTERS,
     }

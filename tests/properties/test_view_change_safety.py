@@ -15,7 +15,7 @@ from tallystick.consensus.pbft.messages import Proposal, ViewChange
 from tallystick.consensus.pbft.view_change import select_tip, sign_view_change
 from tallystick.network.proofs.quorum_certificates import pbft_quorum_size
 from tallystick.network.wire.ids import NodeId, View
-from tests.unit.consensus.pbft.table import PbftCluster, is_commit
+from tests.unit.consensus.pbft.cluster import PbftCluster, is_commit
 
 MEMBERS = 4
 subsets = st.sets(st.integers(0, MEMBERS - 1))

@@ -1,7 +1,7 @@
 """Renders a scenario as a Mermaid sequence diagram of its messages and finalised blocks."""
 
-from tests.scenarios.play import Scenario
-from tests.scenarios.words import format_node
+from tests.scenarios.interpreter import Scenario
+from tests.scenarios.transcript import format_node
 
 
 def render_diagram(scenario: Scenario) -> str:

@@ -19,8 +19,8 @@ expect judged A b1 aged|fresh    whether the block's last validation checked its
 from typing import Any
 
 from tallystick.consensus.raft.engine import Raft
-from tests.scenarios.stage import ConsensusHarness, InvariantViolation, Member, require
-from tests.scenarios.words import NODE_LETTERS, format_node
+from tests.scenarios.harness import ConsensusHarness, InvariantViolation, Member, require
+from tests.scenarios.transcript import NODE_LETTERS, format_node
 
 EventLog = list[tuple[int, str]]
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from tallystick.consensus.engine_api import Block, Engine, ValidateBlock, WorkWaiting
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Link, NodeId
-from tests.unit.consensus.pbft.table import GENESIS
-from tests.unit.consensus.raft.owner import Disk, Step
+from tests.unit.consensus.pbft.cluster import GENESIS
+from tests.unit.consensus.raft.fake_replica import Disk, Step
 
 
 @dataclass(slots=True)

@@ -12,7 +12,7 @@ from tallystick.network.wire.ids import BodyId, Link, NodeId
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.pool import Mempool, PendingTransaction
 from tallystick.node.core.proposals.censorship_detection import CensorshipDetector
-from tests.unit.node.core.proposals.test_censorship_detection import make_checked_bodies
+from tests.unit.node.core.proposals.checked_bodies import make_checked_bodies
 
 BLOCK_TRANSACTIONS_MAX, BLOCK_COST_MAX = 10, 1_000
 """The block limits, which are large enough for everything that a scenario submits."""

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.scenarios.diagrams import render_diagram
-from tests.scenarios.play import Scenario
+from tests.scenarios.interpreter import Scenario
 
 FOLDER = Path(__file__).resolve().parent
 SCENARIO_PATHS = sorted(FOLDER.glob("*/*.txt"))

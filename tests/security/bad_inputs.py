@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import OpenAccount, Transaction, Transfer, Witness
 from tallystick.network.wire.transactions.codec import encode
-from tests.security.edge import RawHttpsClient, Reply
+from tests.security.raw_client import RawHttpsClient, Reply
 
 Draft = TypeVar("Draft", Transfer, OpenAccount)
 SECP256K1_ORDER: Final = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141

@@ -25,7 +25,7 @@ from tallystick.node.composition import Composed, compose_node, compose_observer
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.wallet.keys import keystore
 from tests.security.bad_inputs import Target, sign_digest
-from tests.security.edge import RawHttpsClient
+from tests.security.raw_client import RawHttpsClient
 
 T = TypeVar("T")
 

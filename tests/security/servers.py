@@ -28,13 +28,13 @@ from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
 from tallystick.services.iso.api import GatewayApiDependencies, make_iso_app
 from tallystick.services.relay import health as relay
 from tallystick.services.relay.publisher import RelayStatus as RelayProgress
+from tests.books.fraud_alert_scenario import build_fraud_alert_scenario
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, CEDAR
-from tests.books.noticed import build_fraud_alert_scenario
-from tests.books.stage import BooksHarness
-from tests.books.visitor import SECRET
-from tests.security.edge import RawHttpsClient
-from tests.security.stage import OWN, THIRD, NodeApiHarness
-from tests.unit.services.iso.stage import GatewayHarness
+from tests.books.page_client import SECRET
+from tests.security.api_harness import OWN, THIRD, NodeApiHarness
+from tests.security.raw_client import RawHttpsClient
+from tests.unit.services.iso.harness import GatewayHarness
 
 GATEWAY_SUBJECT = "alder-gateway"
 
@@ -110,9 +110,9 @@ def _wrap_node_server(harness: NodeApiHarness) -> RunningServer:
 
 def _start_books_servers(folder: Path, stack: ExitStack) -> dict[str, RunningServer]:
     scenario = build_fraud_alert_scenario()
-    harness = stack.enter_context(BooksHarness(folder / "books", scenario.town))
+    harness = stack.enter_context(BooksHarness(folder / "books", scenario.fake_ledger))
     harness.run(harness.database.write(scenario.write_alerts))
-    harness.run(file_alerts(harness.books, scenario.town.now_ms))
+    harness.run(file_alerts(harness.books, scenario.fake_ledger.now_ms))
     values = {
         "id": scenario.outcomes["abroad"].id.hex(),
         "place": str(scenario.get_position("abroad")),
@@ -124,7 +124,12 @@ def _start_books_servers(folder: Path, stack: ExitStack) -> dict[str, RunningSer
         "name": "books.css",
         "uetr": "00000000-0000-4000-8000-000000000000",
     }
-    parties = ALDER, scenario.alice.account, CEDAR, scenario.town.get_root_holder(CEDAR).account
+    parties = (
+        ALDER,
+        scenario.alice.account,
+        CEDAR,
+        scenario.fake_ledger.get_root_holder(CEDAR).account,
+    )
 
     def serve_with_tls(app: web.Application) -> RunningServer:
         server = ApiServer(app, harness.context)

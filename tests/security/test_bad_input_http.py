@@ -23,14 +23,7 @@ from tallystick.network.wire.transactions.codec import TRANSACTION, body_id
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.server import bounds
-from tests.security.bad_inputs import (
-    InvalidTransaction,
-    Target,
-    all_cases,
-    check_case,
-    encode_valid_transfer,
-)
-from tests.security.stage import (
+from tests.security.api_harness import (
     NETWORK,
     NOW_MS,
     OTHER,
@@ -39,20 +32,27 @@ from tests.security.stage import (
     refused_answer,
     signed_transfer,
 )
+from tests.security.bad_inputs import (
+    InvalidTransaction,
+    Target,
+    all_cases,
+    check_case,
+    encode_valid_transfer,
+)
 from tests.unit.network.wire import examples
 
 MSGPACK = "application/msgpack"
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeApiHarness]:
-    with NodeApiHarness(tmp_path_factory.mktemp("stage")) as harness:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeApiHarness]:
+    with NodeApiHarness(tmp_path_factory.mktemp("node")) as harness:
         yield harness
 
 
 @pytest.fixture(scope="module")
-def target(stage: NodeApiHarness) -> Target:
-    return build_target(stage)
+def target(harness: NodeApiHarness) -> Target:
+    return build_target(harness)
 
 
 def build_target(harness: NodeApiHarness) -> Target:
@@ -121,8 +121,8 @@ def test_batch_reports_result_per_transaction(target: Target) -> None:
     assert states == [("received", None), ("refused", "MALFORMED"), ("received", None)]
 
 
-def test_final_result_includes_receipt(stage: NodeApiHarness, target: Target) -> None:
-    reply = target.edge.submit(target.token, stage.settled, wait="final")
+def test_final_result_includes_receipt(harness: NodeApiHarness, target: Target) -> None:
+    reply = target.edge.submit(target.token, harness.settled, wait="final")
     (result,) = reply.document["results"]
     assert result["state"] == "final"
     assert result["receipt"]["outcome"]["status"] == "SETTLED"
@@ -203,8 +203,8 @@ def test_invalid_msgpack_returns_400(target: Target, name: str) -> None:
         "/v1/blocks/%D9%A1",
     ],
 )
-def test_invalid_path_returns_400(stage: NodeApiHarness, path: str) -> None:
-    reply = stage.edge.call("GET", path, token=stage.issuer.token("read:all"))
+def test_invalid_path_returns_400(harness: NodeApiHarness, path: str) -> None:
+    reply = harness.edge.call("GET", path, token=harness.issuer.token("read:all"))
     assert (reply.status, reply.code) == (400, "BAD_REQUEST")
 
 
@@ -222,24 +222,26 @@ def test_invalid_path_returns_400(stage: NodeApiHarness, path: str) -> None:
         "/../../etc/passwd",
     ],
 )
-def test_missing_resource_returns_404(stage: NodeApiHarness, path: str) -> None:
-    reply = stage.edge.call("GET", path, token=stage.issuer.token("read:all"))
+def test_missing_resource_returns_404(harness: NodeApiHarness, path: str) -> None:
+    reply = harness.edge.call("GET", path, token=harness.issuer.token("read:all"))
     assert (reply.status, reply.code) == (404, "NOT_FOUND")
 
 
-def test_receipt_digest_mismatch_reports_actual_digest(stage: NodeApiHarness) -> None:
-    settled = TRANSACTION.decode(stage.settled)
+def test_receipt_digest_mismatch_reports_actual_digest(harness: NodeApiHarness) -> None:
+    settled = TRANSACTION.decode(harness.settled)
     path = f"/v1/receipts/{OWN.hex()}/{settled.id.hex()}"
-    token = stage.issuer.token("read:all")
+    token = harness.issuer.token("read:all")
     actual_digest = NETWORK.digest(settled).hex()
-    assert stage.edge.call("GET", f"{path}?digest={actual_digest}", token=token).status == 200
-    mismatch = stage.edge.call("GET", f"{path}?digest={'00' * 32}", token=token)
+    assert harness.edge.call("GET", f"{path}?digest={actual_digest}", token=token).status == 200
+    mismatch = harness.edge.call("GET", f"{path}?digest={'00' * 32}", token=token)
     assert (mismatch.status, mismatch.code) == (404, "NOT_FOUND")
     assert mismatch.document["taken_by"] == actual_digest
-    by_body = stage.edge.call("GET", f"{path}?body_id={body_id(stage.settled).hex()}", token=token)
+    by_body = harness.edge.call(
+        "GET", f"{path}?body_id={body_id(harness.settled).hex()}", token=token
+    )
     assert by_body.status == 200
-    other_body = stage.edge.call(
-        "GET", f"{path}?body_id={body_id(stage.foreign).hex()}", token=token
+    other_body = harness.edge.call(
+        "GET", f"{path}?body_id={body_id(harness.foreign).hex()}", token=token
     )
     assert other_body.status == 404
 
@@ -276,31 +278,31 @@ def test_wrong_method_returns_405_with_allow_header(target: Target, method: str)
     ],
 )
 def test_malformed_http_returns_400_and_server_survives(
-    stage: NodeApiHarness, garbage: bytes
+    harness: NodeApiHarness, garbage: bytes
 ) -> None:
-    with stage.edge.connect() as connection:
+    with harness.edge.connect() as connection:
         connection.sendall(garbage)
         assert connection.recv(4_096).split(b" ")[1] == b"400"
-    assert stage.edge.call("GET", "/healthz").status == 200
+    assert harness.edge.call("GET", "/healthz").status == 200
 
 
-def test_plaintext_request_does_not_affect_server(stage: NodeApiHarness) -> None:
-    with socket.create_connection(("127.0.0.1", stage.edge.port), timeout=10) as connection:
+def test_plaintext_request_does_not_affect_server(harness: NodeApiHarness) -> None:
+    with socket.create_connection(("127.0.0.1", harness.edge.port), timeout=10) as connection:
         connection.sendall(b"GET /healthz HTTP/1.1\r\n\r\n")
         assert b"200" not in connection.recv(4_096)
-    assert stage.edge.call("GET", "/healthz").status == 200
+    assert harness.edge.call("GET", "/healthz").status == 200
 
 
-def test_truncated_body_is_not_submitted(stage: NodeApiHarness, target: Target) -> None:
-    submission_count = len(stage.node.submissions)
-    with stage.edge.connect() as connection:
+def test_truncated_body_is_not_submitted(harness: NodeApiHarness, target: Target) -> None:
+    submission_count = len(harness.node.submissions)
+    with harness.edge.connect() as connection:
         head = (
             f"POST /v1/transactions HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {target.token}\r\n"
         )
         head += "Content-Type: application/json\r\nContent-Length: 100\r\n\r\n"
         connection.sendall(head.encode() + b'{"transactions":["')
-    assert stage.edge.call("GET", "/healthz").status == 200
-    assert len(stage.node.submissions) == submission_count
+    assert harness.edge.call("GET", "/healthz").status == 200
+    assert len(harness.node.submissions) == submission_count
 
 
 # At and over the limits
@@ -323,40 +325,40 @@ def test_json_transaction_count_is_limited(target: Target) -> None:
     assert target.edge.post(json.dumps(document).encode(), target.token).code == "BAD_REQUEST"
 
 
-def test_msgpack_transaction_count_is_limited(stage: NodeApiHarness) -> None:
-    token = stage.issuer.token("submit", sub="bulk")
+def test_msgpack_transaction_count_is_limited(harness: NodeApiHarness) -> None:
+    token = harness.issuer.token("submit", sub="bulk")
     at_limit = msgpack.encode([1, 0, [b"\x00"] * bounds.REQUEST_TRANSACTIONS_MAX])
-    assert stage.edge.post(at_limit, token, MSGPACK).status == 200
+    assert harness.edge.post(at_limit, token, MSGPACK).status == 200
     over_limit = msgpack.encode([1, 0, [b"\x00"] * (bounds.REQUEST_TRANSACTIONS_MAX + 1)])
-    assert stage.edge.post(over_limit, token, MSGPACK).code == "BAD_REQUEST"
+    assert harness.edge.post(over_limit, token, MSGPACK).code == "BAD_REQUEST"
 
 
 def test_overloaded_node_rejects_bulk_request_before_reading_it(
-    stage: NodeApiHarness, target: Target
+    harness: NodeApiHarness, target: Target
 ) -> None:
     """A single payment still gets an individual response, because it may already be pending at this
     node.
     """
     body = msgpack.encode([1, 0, [encode_valid_transfer(target, 703)]])
-    submission_count = len(stage.node.submissions)
-    stage.node.room = False
+    submission_count = len(harness.node.submissions)
+    harness.node.room = False
     try:
         reply = target.edge.post(body, target.token, MSGPACK)
         assert (reply.status, reply.code) == (429, "OVERLOADED")
         assert "Nothing in this request was accepted" in reply.document["detail"]
         assert int(reply.headers["retry-after"]) >= 1
-        assert len(stage.node.submissions) == submission_count
+        assert len(harness.node.submissions) == submission_count
         assert target.edge.submit(target.token, encode_valid_transfer(target, 703)).status == 200
     finally:
-        stage.node.room = True
+        harness.node.room = True
     assert target.edge.post(body, target.token, MSGPACK).status == 200
 
 
 def test_unpersisted_transaction_is_pending_on_timeout(
-    stage: NodeApiHarness, target: Target
+    harness: NodeApiHarness, target: Target
 ) -> None:
     raw = encode_valid_transfer(target, 704)
-    stage.node.answers[raw] = Answer("pending", body_id(raw))
+    harness.node.answers[raw] = Answer("pending", body_id(raw))
     (result,) = target.edge.submit(target.token, raw).document["results"]
     assert result["state"] == "pending"
     rows, bundles = msgpack.decode(
@@ -365,26 +367,28 @@ def test_unpersisted_transaction_is_pending_on_timeout(
     assert (rows, bundles) == ([[4, body_id(raw), 0, 0, 0]], [])
 
 
-def test_maximum_timeout_is_accepted(stage: NodeApiHarness, target: Target) -> None:
+def test_maximum_timeout_is_accepted(harness: NodeApiHarness, target: Target) -> None:
     body = b'{"transactions":["00"],"wait":"accepted","timeout_ms":60000}'
     assert target.edge.post(body, target.token).code == "MALFORMED"
-    assert stage.node.submissions[-1][1:] == (Wait.ACCEPTED, 2, 60.0)
+    assert harness.node.submissions[-1][1:] == (Wait.ACCEPTED, 2, 60.0)
 
 
-def test_hex_prefix_and_uppercase_are_accepted(stage: NodeApiHarness, target: Target) -> None:
-    body = json.dumps({"transactions": ["0x" + stage.settled.hex().upper()]}).encode()
+def test_hex_prefix_and_uppercase_are_accepted(harness: NodeApiHarness, target: Target) -> None:
+    body = json.dumps({"transactions": ["0x" + harness.settled.hex().upper()]}).encode()
     assert target.edge.post(body, target.token).document["results"][0]["state"] == "final"
-    assert stage.node.submissions[-1][1:] == (Wait.FINAL, 2, bounds.TIMEOUT_MS_DEFAULT / 1000)
+    assert harness.node.submissions[-1][1:] == (Wait.FINAL, 2, bounds.TIMEOUT_MS_DEFAULT / 1000)
 
 
 # MessagePack submissions
 
 
 def test_msgpack_response_has_states_and_bundle_per_block(
-    stage: NodeApiHarness, target: Target
+    harness: NodeApiHarness, target: Target
 ) -> None:
-    raws = [stage.settled, b"\x01", encode_valid_transfer(target, 703), stage.foreign]
-    reply = stage.edge.post(msgpack.encode([3, 100, raws]), stage.issuer.token("submit"), MSGPACK)
+    raws = [harness.settled, b"\x01", encode_valid_transfer(target, 703), harness.foreign]
+    reply = harness.edge.post(
+        msgpack.encode([3, 100, raws]), harness.issuer.token("submit"), MSGPACK
+    )
     assert reply.headers["content-type"] == MSGPACK
     rows, bundles = msgpack.decode(reply.body)
     assert [row[0] for row in rows] == [3, 0, 1, 3]
@@ -400,21 +404,21 @@ def test_msgpack_response_has_states_and_bundle_per_block(
 
 @pytest.mark.parametrize("reason", [RejectReason.OVERLOADED, RejectReason.QUOTA_SPENT])
 def test_overload_returns_429_only_if_nothing_was_accepted(
-    stage: NodeApiHarness, target: Target, reason: RejectReason
+    harness: NodeApiHarness, target: Target, reason: RejectReason
 ) -> None:
     raws = [encode_valid_transfer(target, number) for number in (710, 711, 712)]
-    stage.node.answers.update({raw: refused_answer(raw, reason) for raw in raws[:2]})
+    harness.node.answers.update({raw: refused_answer(raw, reason) for raw in raws[:2]})
     body = msgpack.encode([1, 0, raws[:2]])
     for reply in (
-        stage.edge.submit(target.token, raws[0]),
-        stage.edge.submit(target.token, *raws[:2]),
-        stage.edge.post(body, target.token, MSGPACK),
+        harness.edge.submit(target.token, raws[0]),
+        harness.edge.submit(target.token, *raws[:2]),
+        harness.edge.post(body, target.token, MSGPACK),
     ):
         assert (reply.status, reply.code) == (429, reason.code)
         assert reply.headers["retry-after"] == "1"
         assert "Nothing in this request was accepted" in reply.document["detail"]
         assert reply.document["retryable"] is True
-    mixed = stage.edge.submit(target.token, *raws)
+    mixed = harness.edge.submit(target.token, *raws)
     assert mixed.status == 200
     assert [result["state"] for result in mixed.document["results"]] == [
         "refused",
@@ -424,33 +428,35 @@ def test_overload_returns_429_only_if_nothing_was_accepted(
     assert mixed.document["results"][0]["retryable"] is True
 
 
-def test_node_not_ready_returns_503(stage: NodeApiHarness, target: Target) -> None:
-    stage.node.refusal = Refused(RejectReason.NOT_READY)
+def test_node_not_ready_returns_503(harness: NodeApiHarness, target: Target) -> None:
+    harness.node.refusal = Refused(RejectReason.NOT_READY)
     try:
-        reply = stage.edge.submit(target.token, encode_valid_transfer(target, 713))
+        reply = harness.edge.submit(target.token, encode_valid_transfer(target, 713))
     finally:
-        stage.node.refusal = None
+        harness.node.refusal = None
     assert (reply.status, reply.code) == (503, "NOT_READY")
     assert reply.headers["retry-after"] == "1"
 
 
-def test_operational_error_reports_unknown_outcome(stage: NodeApiHarness, target: Target) -> None:
-    stage.node.refusal = OperationalError("secret disk path")  # type: ignore[assignment]
+def test_operational_error_reports_unknown_outcome(harness: NodeApiHarness, target: Target) -> None:
+    harness.node.refusal = OperationalError("secret disk path")  # type: ignore[assignment]
     try:
-        reply = stage.edge.submit(target.token, stage.settled)
+        reply = harness.edge.submit(target.token, harness.settled)
     finally:
-        stage.node.refusal = None
+        harness.node.refusal = None
     assert (reply.status, reply.code) == (503, "UNAVAILABLE")
     assert b"secret" not in reply.body
     assert "outcome is unknown" in reply.document["detail"]
 
 
-def test_internal_error_returns_500_without_details(stage: NodeApiHarness, target: Target) -> None:
-    stage.node.refusal = ZeroDivisionError("secret")  # type: ignore[assignment]
+def test_internal_error_returns_500_without_details(
+    harness: NodeApiHarness, target: Target
+) -> None:
+    harness.node.refusal = ZeroDivisionError("secret")  # type: ignore[assignment]
     try:
-        reply = stage.edge.submit(target.token, stage.settled)
+        reply = harness.edge.submit(target.token, harness.settled)
     finally:
-        stage.node.refusal = None
+        harness.node.refusal = None
     assert (reply.status, reply.code) == (500, "INTERNAL")
     assert b"secret" not in reply.body
 

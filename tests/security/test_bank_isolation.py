@@ -29,7 +29,7 @@ from tallystick.cli.bootstrap.network_init import BANK_BOOKS
 from tallystick.server.http.middleware import ROUTE_TABLE
 from tallystick.services.books.web.request_context import WEB_DEPENDENCIES
 from tallystick.services.books.web.sessions import CSRF_COOKIE, SESSION_COOKIE
-from tests.security.test_route_access import ACCESS, BODIES, FORM_FIELDS, PAGES
+from tests.security.access_table import ACCESS, BODIES, FORM_FIELDS, PAGES
 from tests.security.two_histories import (
     FOURTH,
     OWN_AMOUNTS,

@@ -8,9 +8,9 @@ import pytest
 
 from tallystick.server.auth.tokens import Scope
 from tallystick.services.books.app.routes import ROUTES
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
-from tests.books.stage import BooksHarness
-from tests.security.edge import Reply
+from tests.security.raw_client import Reply
 
 UNUSUAL_VALUES = (
     "0",
@@ -53,7 +53,7 @@ def scenario() -> EverydayScenario:
 def harness(
     scenario: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[BooksHarness]:
-    with BooksHarness(tmp_path_factory.mktemp("books"), scenario.town) as running:
+    with BooksHarness(tmp_path_factory.mktemp("books"), scenario.fake_ledger) as running:
         yield running
 
 
@@ -139,7 +139,7 @@ def test_unusual_last_event_id_never_causes_server_error(
 def test_min_height_is_accepted_as_parameter_or_header(
     harness: BooksHarness, scenario: EverydayScenario
 ) -> None:
-    height = scenario.town.ledger.height
+    height = scenario.fake_ledger.ledger.height
     path = f"/v1/accounts/{scenario.bob.account.hex()}/balances"
     assert harness.get(f"{path}?min_height={height}", harness.supervisor).status == 200
     headers = {"Tallystick-Min-Height": str(height)}

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
-from tests.books.stage import BooksHarness
 
 
 @pytest.fixture(scope="module")
@@ -17,7 +17,7 @@ def scenario() -> EverydayScenario:
 def harness(
     scenario: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[BooksHarness]:
-    with BooksHarness(tmp_path_factory.mktemp("books"), scenario.town) as running:
+    with BooksHarness(tmp_path_factory.mktemp("books"), scenario.fake_ledger) as running:
         yield running
 
 
@@ -29,7 +29,7 @@ def test_customer_token_cannot_see_other_customers(
     search.
     """
     token = harness.customer(scenario.alice)
-    root = scenario.town.get_root_holder(scenario.alice.bank)
+    root = scenario.fake_ledger.get_root_holder(scenario.alice.bank)
     for path in ("history", "balances", "statement", "stream"):
         reply = harness.get(f"/v1/accounts/{root.account.hex()}/{path}", token)
         assert (reply.status, reply.code) == (403, "FOREIGN_ACCOUNT")
@@ -108,6 +108,6 @@ def test_unknown_account_returns_not_ready_while_indexing_lags(
 def test_stream_of_unknown_account_returns_not_ready_before_min_height(
     harness: BooksHarness, scenario: EverydayScenario
 ) -> None:
-    next_height = scenario.town.blocks[-1].header.height + 1
+    next_height = scenario.fake_ledger.blocks[-1].header.height + 1
     path = f"/v1/accounts/{'77' * 20}/stream?from=0&min_height={next_height}"
     assert harness.get(path, harness.bank(scenario.alice)).code == "NOT_READY"

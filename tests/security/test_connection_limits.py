@@ -13,7 +13,7 @@ import pytest
 
 from tallystick.network.transport import peer_connections
 from tallystick.server.process.supervisor import OPEN_FILES_TARGET
-from tests.security.test_tls_between_nodes import PeerCluster
+from tests.security.peer_cluster import PeerCluster
 
 _RAISE_LIMIT_SCRIPT = """
 import resource, sys

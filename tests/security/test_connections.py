@@ -13,13 +13,13 @@ import pytest
 import structlog
 
 from tallystick.server import bounds
-from tests.security.edge import Reply
-from tests.security.stage import NodeApiHarness
+from tests.security.api_harness import NodeApiHarness
+from tests.security.raw_client import Reply
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeApiHarness]:
-    with NodeApiHarness(tmp_path_factory.mktemp("stage")) as harness:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeApiHarness]:
+    with NodeApiHarness(tmp_path_factory.mktemp("node")) as harness:
         yield harness
 
 
@@ -144,9 +144,9 @@ SECRET = b"a" * 9_000
     ],
 )
 def test_errors_before_routing_return_problem_documents(
-    stage: NodeApiHarness, request_: bytes, status: int, word: str
+    harness: NodeApiHarness, request_: bytes, status: int, word: str
 ) -> None:
-    reply = send_raw_request(stage, request_)
+    reply = send_raw_request(harness, request_)
     assert reply.status == status
     assert reply.headers["content-type"] == "application/problem+json"
     assert (reply.headers["server"], reply.headers["cache-control"]) == ("tallystick", "no-store")
@@ -159,52 +159,53 @@ def test_errors_before_routing_return_problem_documents(
 # Request ids
 
 
-def test_request_id_propagates_to_log_and_response(stage: NodeApiHarness) -> None:
+def test_request_id_propagates_to_log_and_response(harness: NodeApiHarness) -> None:
     headers = {"X-Request-Id": "shop-7.A_1"}
-    stage.node.refusal = ZeroDivisionError("ours")  # type: ignore[assignment]
+    harness.node.refusal = ZeroDivisionError("ours")  # type: ignore[assignment]
     processors = [structlog.contextvars.merge_contextvars]
     try:
         with structlog.testing.capture_logs(processors=processors) as lines:
             body = json.dumps({"transactions": ["00"]}).encode()
-            token = stage.issuer.token("submit")
+            token = harness.issuer.token("submit")
             request_headers = headers | {"Content-Type": "application/json"}
-            reply = stage.edge.call("POST", "/v1/transactions", body, token, request_headers)
+            reply = harness.edge.call("POST", "/v1/transactions", body, token, request_headers)
     finally:
-        stage.node.refusal = None
+        harness.node.refusal = None
     assert reply.status == 500
     assert (reply.headers["x-request-id"], reply.document["request_id"]) == ("shop-7.A_1",) * 2
     (failure,) = (line for line in lines if line["event"] == "failure")
     assert failure["request_id"] == "shop-7.A_1"
     assert (
-        stage.edge.call("GET", "/healthz", headers=headers).headers["x-request-id"] == "shop-7.A_1"
+        harness.edge.call("GET", "/healthz", headers=headers).headers["x-request-id"]
+        == "shop-7.A_1"
     )
 
 
 @pytest.mark.parametrize("wanted", ["", "a" * 65, "a b", "a,b", '{"a"}', "é"])
-def test_invalid_request_id_is_replaced(stage: NodeApiHarness, wanted: str) -> None:
+def test_invalid_request_id_is_replaced(harness: NodeApiHarness, wanted: str) -> None:
     generated_ids = set()
     for _ in range(2):
-        reply = stage.edge.call("GET", "/healthz", headers={"X-Request-Id": wanted})
+        reply = harness.edge.call("GET", "/healthz", headers={"X-Request-Id": wanted})
         assert re.fullmatch("[0-9a-f]{16}", reply.headers["x-request-id"])
         generated_ids.add(reply.headers["x-request-id"])
     assert len(generated_ids) == 2
     longest = {"X-Request-Id": "a" * 64}
-    assert stage.edge.call("GET", "/healthz", headers=longest).headers["x-request-id"] == "a" * 64
+    assert harness.edge.call("GET", "/healthz", headers=longest).headers["x-request-id"] == "a" * 64
 
 
 # HEAD and formats
 
 
-def test_head_is_allowed_only_on_get_routes(stage: NodeApiHarness) -> None:
-    token = stage.issuer.token("read:all operate")
+def test_head_is_allowed_only_on_get_routes(harness: NodeApiHarness) -> None:
+    token = harness.issuer.token("read:all operate")
     for path in ("/healthz", "/metrics", "/v1/status", "/v1/blocks/1", "/v1/operations/backup"):
-        head, get = (stage.edge.call(method, path, token=token) for method in ("HEAD", "GET"))
+        head, get = (harness.edge.call(method, path, token=token) for method in ("HEAD", "GET"))
         assert (head.status, head.body) == (get.status, b"") == (200, b"")
         assert head.headers["content-type"] == get.headers["content-type"]
-    assert stage.edge.call("HEAD", "/v1/status").status == 401
-    post = stage.edge.call("HEAD", "/v1/transactions", token=token)
+    assert harness.edge.call("HEAD", "/v1/status").status == 401
+    post = harness.edge.call("HEAD", "/v1/transactions", token=token)
     assert (post.status, post.headers["allow"]) == (405, "POST")
-    other = stage.edge.call("DELETE", "/v1/status", token=token)
+    other = harness.edge.call("DELETE", "/v1/status", token=token)
     assert (other.status, other.headers["allow"]) == (405, "GET, HEAD")
 
 
@@ -229,11 +230,11 @@ def test_head_is_allowed_only_on_get_routes(stage: NodeApiHarness) -> None:
     ],
 )
 def test_metrics_format_follows_accept_header(
-    stage: NodeApiHarness, accept: str | None, kind: str, end: bytes
+    harness: NodeApiHarness, accept: str | None, kind: str, end: bytes
 ) -> None:
     headers = {} if accept is None else {"Accept": accept}
-    reply = stage.edge.call(
-        "GET", "/metrics", token=stage.issuer.token("read:all"), headers=headers
+    reply = harness.edge.call(
+        "GET", "/metrics", token=harness.issuer.token("read:all"), headers=headers
     )
     assert reply.headers["content-type"].startswith(kind)
     assert reply.body.endswith(end)

@@ -17,8 +17,8 @@ from cryptography.x509 import load_pem_x509_certificate
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.http.credential_store import CredentialStore
-from tests.issuing import FakeIssuer
-from tests.security.stage import NETWORK, FakeTokenIssuer, NodeApiHarness, principal_entry
+from tests.fake_issuer import FakeIssuer
+from tests.security.api_harness import NETWORK, FakeTokenIssuer, NodeApiHarness, principal_entry
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 from tallystick.network.proofs.equivocation_file import evidence_from_bytes, verify_evidence_file
 from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.server import bounds
-from tests.security.stage import NodeApiHarness
+from tests.security.api_harness import NodeApiHarness
 
 VECTORS = json.loads((Path(__file__).parents[1] / "vectors" / "formats.json").read_text())
 GENESIS = genesis_from_json(VECTORS["genesis"]["file"].encode())

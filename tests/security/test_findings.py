@@ -12,8 +12,8 @@ from tallystick.network.proofs.receipts import BUNDLE, build_receipt, strip_find
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tests.security.stage import OWN, NodeApiHarness
-from tests.unit.wallet.test_receipts_v2 import build_level_2_ledger
+from tests.security.api_harness import OWN, NodeApiHarness
+from tests.unit.wallet.books_network import build_level_2_ledger
 
 
 @pytest.mark.parametrize(("scopes", "is_told"), [("submit", True), ("submit read:accounts", False)])

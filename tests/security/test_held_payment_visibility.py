@@ -10,7 +10,7 @@ import pytest
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tests.security.stage import OTHER, OWN, NodeApiHarness, signed_holdable_payment
+from tests.security.api_harness import OTHER, OWN, NodeApiHarness, signed_holdable_payment
 
 HELD = (Status.HELD, False, RejectReason.A_PERSON_DECIDES.number)
 DENIED = (Status.REJECTED, True, RejectReason.DENIED.number)

@@ -18,7 +18,7 @@ from joserfc.jws import JWSRegistry
 from tallystick.network.wire.errors import Refused
 from tallystick.server.auth.jwks import load_jwks
 from tallystick.server.auth.tokens import TokenVerifier, verify_jws
-from tests.security.stage import EXPIRES_S, NOW_MS
+from tests.security.api_harness import EXPIRES_S, NOW_MS
 
 EC, OKP, RSA = (
     ECKey.generate_key("P-256"),

@@ -10,7 +10,7 @@ from tallystick.contracts.protocol_levels import LEVELS, NEWEST, level_digest
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tests.security.stage import OWN, NodeApiHarness
+from tests.security.api_harness import OWN, NodeApiHarness
 
 HAND_OVER = "/v1/operations/hand-over"
 

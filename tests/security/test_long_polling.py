@@ -17,8 +17,8 @@ from tallystick.node.api.routes import ROUTES
 from tallystick.node.runtime.event_loop import FinalBlockNotifier
 from tallystick.server import bounds
 from tallystick.server.http.https_server import ApiServer
-from tests.security.edge import Reply
-from tests.security.stage import NodeApiHarness
+from tests.security.api_harness import NodeApiHarness
+from tests.security.raw_client import Reply
 
 PATH = f"/v1/blocks?from=2&wait_ms={bounds.BLOCK_WAIT_MS_MAX}"
 

@@ -11,7 +11,7 @@ from msgspec import msgpack
 
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tests.security.bad_inputs import encode_valid_transfer
-from tests.security.edge import RawHttpsClient, Reply
+from tests.security.raw_client import RawHttpsClient, Reply
 from tests.security.real_node import RealNetwork
 
 Document = dict[str, Any]

@@ -12,8 +12,8 @@ from msgspec import msgpack
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_id
-from tests.security.edge import Reply
-from tests.security.stage import OTHER, OWN, NodeApiHarness, refused_answer, signed_transfer
+from tests.security.api_harness import OTHER, OWN, NodeApiHarness, refused_answer, signed_transfer
+from tests.security.raw_client import Reply
 
 MSGPACK = "application/msgpack"
 QUOTA = 10

@@ -11,7 +11,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api.outcome_summary import summarize_outcome
-from tests.security.stage import OTHER, OWN, NodeApiHarness, signed_transfer
+from tests.security.api_harness import OTHER, OWN, NodeApiHarness, signed_transfer
 
 INSUFFICIENT_FUNDS = RejectReason.INSUFFICIENT_FUNDS
 EXPECTED_FIELDS = {

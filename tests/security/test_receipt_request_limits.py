@@ -14,7 +14,7 @@ from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.api.submission import MSGPACK, STATE_NUMBERS
 from tallystick.node.core.effects import Answer
 from tallystick.server import bounds
-from tests.security.stage import OTHER, OWN, FakeLedger, NodeApiHarness, signed_transfer
+from tests.security.api_harness import OTHER, OWN, FakeLedger, NodeApiHarness, signed_transfer
 
 BLOCKS = 20
 

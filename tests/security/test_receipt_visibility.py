@@ -13,6 +13,8 @@ from tallystick.services.books.api.events import StreamSubscription, encode_even
 from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
+from tests.books.harness import BooksHarness
+from tests.books.held_payment_scenario import people_decide
 from tests.books.ledgers import (
     ALDER,
     BIRCH,
@@ -22,30 +24,28 @@ from tests.books.ledgers import (
     FakeLedger,
     make_test_genesis,
 )
-from tests.books.stage import BooksHarness
-from tests.books.waiting import people_decide
 
 
 @dataclass
 class VisibilityScenario:
     """Alice of Alder Bank pays Bob of Birch Bank."""
 
-    stage: BooksHarness
+    harness: BooksHarness
     alice: AccountHolder
     bob: AccountHolder
     positions: dict[str, LedgerPosition]
 
     def token(self, role: str) -> str:
         return {
-            "supervisor": self.stage.supervisor,
-            "payer's bank": self.stage.bank(self.alice),
-            "payee's bank": self.stage.bank(self.bob),
-            "payer": self.stage.customer(self.alice),
-            "payee": self.stage.customer(self.bob),
+            "supervisor": self.harness.supervisor,
+            "payer's bank": self.harness.bank(self.alice),
+            "payee's bank": self.harness.bank(self.bob),
+            "payer": self.harness.customer(self.alice),
+            "payee": self.harness.customer(self.bob),
         }[role]
 
     def get_viewer(self, who: str) -> Viewer:
-        return build_viewer(self.stage.credentials.tokens.authenticate(self.token(who)))
+        return build_viewer(self.harness.credentials.tokens.authenticate(self.token(who)))
 
 
 @pytest.fixture(scope="module")
@@ -82,14 +82,14 @@ EXPECTED = {
 
 def _classify_receipt(scenario: VisibilityScenario, document: object) -> str:
     receipt = receipt_from_document(document)
-    assert verify_receipt(receipt, scenario.stage.town.genesis).ok
+    assert verify_receipt(receipt, scenario.harness.fake_ledger.genesis).ok
     return WHOLE if receipt.outcome.findings or getattr(receipt, "findings", None) else REDACTED
 
 
 @pytest.mark.parametrize("who", EXPECTED)
 def test_receipt_detail_depends_on_viewer(scenario: VisibilityScenario, who: str) -> None:
     replies = [
-        scenario.stage.get(f"/v1/receipts/{position}", scenario.token(who))
+        scenario.harness.get(f"/v1/receipts/{position}", scenario.token(who))
         for position in scenario.positions.values()
     ]
     results = [
@@ -102,8 +102,8 @@ def test_receipt_detail_depends_on_viewer(scenario: VisibilityScenario, who: str
 @pytest.mark.parametrize("who", EXPECTED)
 def test_stream_redacts_receipts_like_receipt_route(scenario: VisibilityScenario, who: str) -> None:
     subscription = StreamSubscription(scenario.get_viewer(who), None, receipts=True)
-    text = scenario.stage.run(
-        scenario.stage.books.run_query(encode_event_page, subscription, LedgerPosition(0, 0))
+    text = scenario.harness.run(
+        scenario.harness.books.run_query(encode_event_page, subscription, LedgerPosition(0, 0))
     ).text
     events = [json.loads(line[6:]) for line in text.splitlines() if line.startswith(b"data: ")]
     results = {
@@ -118,7 +118,7 @@ def test_stream_redacts_receipts_like_receipt_route(scenario: VisibilityScenario
 
 
 def test_error_explains_why_level_1_receipt_is_withheld(scenario: VisibilityScenario) -> None:
-    reply = scenario.stage.get(
+    reply = scenario.harness.get(
         f"/v1/receipts/{scenario.positions['level 1']}", scenario.token("payee")
     )
     assert "protocol level 1" in reply.document["detail"]

@@ -12,7 +12,7 @@ import pytest
 
 from tallystick.node.api.submission import JSON, MSGPACK
 from tallystick.server import bounds
-from tests.security.stage import OTHER, OWN, NodeApiHarness, signed_transfer
+from tests.security.api_harness import OTHER, OWN, NodeApiHarness, signed_transfer
 
 BODY_BYTES = bounds.BODY_BYTES_MAX
 CONCURRENT_BODIES_MAX = bounds.READING_BYTES_PER_PRINCIPAL_MAX // BODY_BYTES

@@ -19,7 +19,7 @@ from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api.app import HANDLERS, make_app
 from tallystick.node.api.routes import ROUTES, observer_routes
 from tallystick.server.http.https_server import ApiServer
-from tests.security.stage import NOW_MS, OTHER, OWN, THIRD, NodeApiHarness, signed_transfer
+from tests.security.api_harness import NOW_MS, OTHER, OWN, THIRD, NodeApiHarness, signed_transfer
 
 
 @pytest.fixture(scope="module")

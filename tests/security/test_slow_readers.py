@@ -14,7 +14,7 @@ import pytest
 from tallystick.node.api.backup import BACKUP_LOCK
 from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.server import bounds
-from tests.security.stage import FakeLedger, NodeApiHarness
+from tests.security.api_harness import FakeLedger, NodeApiHarness
 
 LARGE_BYTES = 16 * 1024 * 1024
 """Larger than the kernel's buffers for one connection."""

@@ -12,7 +12,7 @@ from tallystick.consensus.stall_status import Phase, WaitStatus
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.api.diagnostics import build_stall_report
 from tallystick.node.api.status_handlers import list_not_ready_reasons
-from tests.security.stage import NOW_MS, NodeApiHarness
+from tests.security.api_harness import NOW_MS, NodeApiHarness
 
 STUCK = WaitStatus(
     Phase.COMMITS, (NodeId(1), NodeId(3)), 1, NOW_MS - 4_000, 8, "COMMIT votes from members 1, 3"

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 import structlog
 
-from tests.security.stage import OTHER, OWN, NodeApiHarness, signed_transfer
+from tests.security.api_harness import OTHER, OWN, NodeApiHarness, signed_transfer
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeApiHarness]:
-    with NodeApiHarness(tmp_path_factory.mktemp("stage")) as harness:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeApiHarness]:
+    with NodeApiHarness(tmp_path_factory.mktemp("node")) as harness:
         yield harness
 
 
@@ -36,9 +36,9 @@ def find_log_lines(log_output: io.StringIO, request_id: str) -> list[dict[str, A
 
 @pytest.mark.control("PCI 10.2.2", "the log records each payment's sender, time and outcome")
 def test_settled_payment_is_logged_with_height(
-    stage: NodeApiHarness, log_output: io.StringIO
+    harness: NodeApiHarness, log_output: io.StringIO
 ) -> None:
-    submit(stage, "order-1", stage.settled)
+    submit(harness, "order-1", harness.settled)
     (line,) = find_log_lines(log_output, "order-1")
     assert (line["event"], line["outcome"], line["height"]) == ("submitted", "settled", 1)
     assert (line["account"], line["principal"]) == (OWN.hex(), "token:tester")
@@ -47,28 +47,28 @@ def test_settled_payment_is_logged_with_height(
 
 @pytest.mark.control("PCI 10.2.2", "the log records the reason for each refused payment")
 def test_refused_payment_is_logged_with_reason(
-    stage: NodeApiHarness, log_output: io.StringIO
+    harness: NodeApiHarness, log_output: io.StringIO
 ) -> None:
-    submit(stage, "order-2", signed_transfer(OTHER, OWN, 7))
+    submit(harness, "order-2", signed_transfer(OTHER, OWN, 7))
     (line,) = find_log_lines(log_output, "order-2")
     assert (line["state"], line["reason"]) == ("refused", "FOREIGN_ACCOUNT")
 
 
-def test_malformed_request_is_logged(stage: NodeApiHarness, log_output: io.StringIO) -> None:
+def test_malformed_request_is_logged(harness: NodeApiHarness, log_output: io.StringIO) -> None:
     headers = {"Content-Type": "application/json", "X-Request-Id": "order-3"}
-    token = stage.issuer.token("submit", 2)
-    stage.edge.call("POST", "/v1/transactions", b'{"transactions": 4}', token, headers)
+    token = harness.issuer.token("submit", 2)
+    harness.edge.call("POST", "/v1/transactions", b'{"transactions": 4}', token, headers)
     (line,) = find_log_lines(log_output, "order-3")
     assert (line["event"], line["reason"]) == ("submission refused", "BAD_REQUEST")
 
 
 def test_bulk_submission_logs_counts_by_state(
-    stage: NodeApiHarness, log_output: io.StringIO
+    harness: NodeApiHarness, log_output: io.StringIO
 ) -> None:
     submit(
-        stage,
+        harness,
         "file-1",
-        stage.settled,
+        harness.settled,
         signed_transfer(OWN, OTHER, 8),
         signed_transfer(OTHER, OWN, 9),
     )
@@ -79,10 +79,10 @@ def test_bulk_submission_logs_counts_by_state(
 
 @pytest.mark.control("PCI 6.2.4", "user input cannot forge a log line")
 def test_newline_in_subject_cannot_forge_log_line(
-    stage: NodeApiHarness, log_output: io.StringIO
+    harness: NodeApiHarness, log_output: io.StringIO
 ) -> None:
     forged = 'x\n{"event": "submitted", "request_id": "order-5"}'
-    submit(stage, "order-4", stage.settled, token=stage.issuer.token("submit", 2, sub=forged))
+    submit(harness, "order-4", harness.settled, token=harness.issuer.token("submit", 2, sub=forged))
     assert find_log_lines(log_output, "order-5") == []
     (line,) = find_log_lines(log_output, "order-4")
     assert line["principal"] == f"token:{forged}"

@@ -6,8 +6,8 @@ import pytest
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tests.security.stage import NETWORK, OWN, NodeApiHarness
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.security.api_harness import NETWORK, OWN, NodeApiHarness
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 PAYER, THIRD = 0, 2
 
@@ -47,31 +47,31 @@ def test_third_bank_cannot_tell_whether_id_is_used(member: NodeApiHarness, route
 
 
 @pytest.fixture
-def lab() -> ReplicaNetwork:
-    lab = ReplicaNetwork()
-    lab.submit_one(0, lab.issue())
-    return lab
+def replicas() -> ReplicaNetwork:
+    replicas = ReplicaNetwork()
+    replicas.submit_one(0, replicas.issue())
+    return replicas
 
 
-def is_refused_as_foreign(lab: ReplicaNetwork, raw: bytes) -> bool:
-    (answer,) = lab.replies[lab.submit(0, raw, participant=THIRD)]
+def is_refused_as_foreign(replicas: ReplicaNetwork, raw: bytes) -> bool:
+    (answer,) = replicas.replies[replicas.submit(0, raw, participant=THIRD)]
     return (answer.state, answer.reason) == ("refused", RejectReason.FOREIGN_ACCOUNT)
 
 
-def test_resubmitting_another_banks_settled_payment_is_refused(lab: ReplicaNetwork) -> None:
-    raw = lab.pay(PAYER)
-    assert lab.submit_one(0, raw).state == "final"
-    assert is_refused_as_foreign(lab, raw)
-    (payer_answer,) = lab.replies[lab.submit(0, raw, participant=PAYER)]
+def test_resubmitting_another_banks_settled_payment_is_refused(replicas: ReplicaNetwork) -> None:
+    raw = replicas.pay(PAYER)
+    assert replicas.submit_one(0, raw).state == "final"
+    assert is_refused_as_foreign(replicas, raw)
+    (payer_answer,) = replicas.replies[replicas.submit(0, raw, participant=PAYER)]
     assert payer_answer.state == "final"
 
 
-def test_resubmitting_another_banks_pending_payment_is_refused(lab: ReplicaNetwork) -> None:
-    lab.cut = {(sender, receiver) for sender in range(4) for receiver in range(4)}
-    raw = lab.pay(PAYER)
-    submission = lab.submit(0, raw, participant=PAYER)
-    assert submission not in lab.replies
-    assert is_refused_as_foreign(lab, raw)
-    is_pending = lab.get_replica(0).pool.has_key
+def test_resubmitting_another_banks_pending_payment_is_refused(replicas: ReplicaNetwork) -> None:
+    replicas.cut = {(sender, receiver) for sender in range(4) for receiver in range(4)}
+    raw = replicas.pay(PAYER)
+    submission = replicas.submit(0, raw, participant=PAYER)
+    assert submission not in replicas.replies
+    assert is_refused_as_foreign(replicas, raw)
+    is_pending = replicas.get_replica(0).pool.has_key
     transaction = TRANSACTION.decode(raw)
     assert is_pending(transaction.account + transaction.id), "its payer is still told that it waits"

@@ -6,14 +6,14 @@ import asyncio
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
 
 import pytest
 import uvloop
-from aiohttp import ClientError, ClientSession, ClientWebSocketResponse, TCPConnector, WSMsgType
+from aiohttp import ClientError, ClientSession, TCPConnector, WSMsgType
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
@@ -25,13 +25,11 @@ from tallystick.network.handshake import (
     Refusal,
     decode_session_frame,
     encode_hello_frame,
-    get_role,
 )
 from tallystick.network.peer_rate_limits import INVALID_MESSAGES_MAX
-from tallystick.network.transport.peer_connections import ListenAddress, Peer, PeerConnections
+from tallystick.network.transport.peer_connections import ListenAddress, PeerConnections
 from tallystick.network.transport.tls import (
     Identity,
-    create_client_context,
     create_tls_identity,
     spki_hash,
 )
@@ -39,40 +37,9 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.frames import Channel, pack, pack_frames, unpack_frames
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.runtime.clock import WallClock
+from tests.security.peer_cluster import PeerCluster, RecordingSink, WebSocket, _await_dial
 
-GENESIS = bytes(range(32))
-CHAIN = 77
 OBSERVER = NodeId(1_000)
-WebSocket = ClientWebSocketResponse[bool]
-
-
-@dataclass
-class RecordingSink:
-    """A sink that records events and lets a test wait for them."""
-
-    up: list[NodeId] = field(default_factory=list)
-    down: list[NodeId] = field(default_factory=list)
-    frames: list[tuple[NodeId, bytes]] = field(default_factory=list)
-    changed: asyncio.Event = field(default_factory=asyncio.Event)
-
-    def on_peer_up(self, peer: NodeId) -> None:
-        self.up.append(peer)
-        self.changed.set()
-
-    def on_peer_down(self, peer: NodeId) -> None:
-        self.down.append(peer)
-        self.changed.set()
-
-    def on_frame(self, peer: NodeId, frame: bytes) -> None:
-        self.frames.append((peer, frame))
-        self.changed.set()
-
-    async def wait_until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(120):
-            while not condition():
-                self.changed.clear()
-                await self.changed.wait()
 
 
 async def eventually(condition: Callable[[], bool]) -> None:
@@ -80,75 +47,6 @@ async def eventually(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(120):
         while not condition():
             await asyncio.sleep(0.001)
-
-
-class PeerCluster:
-    """The identities of several nodes in one directory, and the running nodes."""
-
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.peers: dict[NodeId, Peer] = {}
-        self.running: list[PeerConnections] = []
-        self.clock = WallClock()
-
-    def ensure_identity(self, node: int) -> Identity:
-        files = Identity(self.folder / f"{node}.key", self.folder / f"{node}.crt")
-        if not files.key.exists():
-            create_tls_identity(f"node-{node}", files.key, files.certificate)
-            self.pin(node)
-        return files
-
-    def pin(self, node: int) -> None:
-        pem = (self.folder / f"{node}.crt").read_text()
-        self.peers[NodeId(node)] = Peer(NodeId(node), f"node-{node}", spki_hash(pem.encode()), pem)
-
-    def hello(self, node: int) -> Hello:
-        return Hello(PROTOCOL_VERSION, CHAIN, GENESIS, NodeId(node), get_role(NodeId(node)).value)
-
-    async def start(
-        self, node: int, peers: tuple[int, ...], hello: Hello | None = None, listens: bool = True
-    ) -> tuple[PeerConnections, RecordingSink]:
-        for node_id in (node, *peers):
-            self.ensure_identity(node_id)
-        links = PeerConnections(
-            hello or self.hello(node),
-            self.ensure_identity(node),
-            [self.peers[NodeId(peer)] for peer in peers],
-            ListenAddress("127.0.0.1", 0) if listens else None,
-            clock=self.clock,
-            jitter=Random(node),
-        )
-        sink = RecordingSink()
-        links.attach(sink)
-        await links.start()
-        self.running.append(links)
-        if listens:
-            self.set_port(node, links.port)
-        return links, sink
-
-    def set_port(self, node: int, port: int) -> None:
-        """Set the port at which the other nodes reach this node from now on."""
-        peer = self.peers[NodeId(node)]
-        self.peers[NodeId(node)] = replace(peer, host="127.0.0.1", port=port)
-
-    async def dial_raw(
-        self, node: int, target: int, change: Callable[[ssl.SSLContext], object] = lambda _: None
-    ) -> tuple[ClientSession, Awaitable[WebSocket]]:
-        """Connect manually with `node`'s certificate, so that a test can send what
-        `PeerConnections` never would.
-        """
-        context = create_client_context(
-            self.ensure_identity(node), [self.peers[NodeId(target)].certificate_pem]
-        )
-        change(context)
-        session = ClientSession(connector=TCPConnector(ssl=context))
-        port = self.peers[NodeId(target)].port
-        dial = session.ws_connect(f"wss://127.0.0.1:{port}/peer", max_msg_size=2**26)
-        return session, _await_dial(dial)
-
-
-async def _await_dial(dial: object) -> WebSocket:
-    return await dial  # type: ignore[misc,no-any-return]
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
 from tallystick.server.auth.jwks import load_jwks
 from tallystick.server.auth.tokens import Scope, TokenVerifier
-from tests.security.stage import (
+from tests.security.api_harness import (
     EXPIRES_S,
     NETWORK,
     NOW_MS,
@@ -218,37 +218,37 @@ def test_bad_token_is_refused_with_reason(name: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeApiHarness]:
-    with NodeApiHarness(tmp_path_factory.mktemp("stage")) as harness:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeApiHarness]:
+    with NodeApiHarness(tmp_path_factory.mktemp("node")) as harness:
         harness.parts.gate._tokens = make_verifier(clock=harness.clock)
         yield harness
 
 
 @pytest.mark.control("PCI 8.3.1", "access requires a valid token or certificate")
 @pytest.mark.parametrize("name", sorted(name for name in BAD_TOKENS if name != "a space inside"))
-def test_bad_token_gets_401_and_is_not_echoed(stage: NodeApiHarness, name: str) -> None:
+def test_bad_token_gets_401_and_is_not_echoed(harness: NodeApiHarness, name: str) -> None:
     token = BAD_TOKENS[name][0]()
-    response = stage.edge.call("GET", "/v1/status", token=token)
+    response = harness.edge.call("GET", "/v1/status", token=token)
     assert (response.status, response.code) == (401, "UNAUTHENTICATED")
     assert response.headers["www-authenticate"].startswith("Bearer")
     assert len(token) < 8 or token.encode() not in response.body
 
 
-def test_other_schemes_and_no_credentials_get_401(stage: NodeApiHarness) -> None:
+def test_other_schemes_and_no_credentials_get_401(harness: NodeApiHarness) -> None:
     for headers in ({}, {"Authorization": "Basic dDp0"}, {"Authorization": valid_token()}):
-        response = stage.edge.call("GET", "/v1/status", headers=headers)
+        response = harness.edge.call("GET", "/v1/status", headers=headers)
         assert (response.status, response.code) == (401, "UNAUTHENTICATED")
 
 
-def test_two_authorization_headers_get_401(stage: NodeApiHarness) -> None:
-    with stage.edge.connect() as connection:
+def test_two_authorization_headers_get_401(harness: NodeApiHarness) -> None:
+    with harness.edge.connect() as connection:
         line = f"Authorization: Bearer {valid_token()}\r\n"
         connection.sendall(f"GET /v1/status HTTP/1.1\r\nHost: x\r\n{line}{line}\r\n".encode())
         assert connection.recv(64).startswith(b"HTTP/1.1 40")
 
 
-def test_wrong_scope_gets_403_naming_required_scope(stage: NodeApiHarness) -> None:
-    response = stage.edge.submit(ISSUER.token("read:all"), stage.settled)
+def test_wrong_scope_gets_403_naming_required_scope(harness: NodeApiHarness) -> None:
+    response = harness.edge.submit(ISSUER.token("read:all"), harness.settled)
     assert (response.status, response.code) == (403, "FORBIDDEN")
     assert "submit" in response.document["detail"]
     assert 'error="insufficient_scope"' in response.headers["www-authenticate"]

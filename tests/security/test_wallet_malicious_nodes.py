@@ -19,6 +19,7 @@ from tallystick.wallet.core.tx_builder import parse_id
 from tallystick.wallet.errors import NotTaken, OutcomeUnknown, Untrusted
 from tallystick.wallet.transport.network_file import NetworkFile
 from tests.pauses import ignore_process_pauses
+from tests.unit.wallet.fake_cluster import SHORT_TIMEOUTS, FakeCluster, make_transfer
 from tests.unit.wallet.fake_node import (
     FakeNode,
     NodeBehavior,
@@ -29,37 +30,36 @@ from tests.unit.wallet.fake_node import (
     settle_all,
 )
 from tests.unit.wallet.networks import small_network
-from tests.unit.wallet.test_client import SHORT_TIMEOUTS, FakeCluster, make_transfer
 
 
 @pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[FakeCluster]:
+async def fake_cluster(tmp_path: Path) -> AsyncIterator[FakeCluster]:
     with ignore_process_pauses():  # these wallets have a 0.2 s timeout
         created = FakeCluster(small_network(), tmp_path)
         yield created
         await created.stop()
 
 
-def _sign_with_foreign_key(world: FakeCluster, raw: bytes) -> bytes:
+def _sign_with_foreign_key(fake_cluster: FakeCluster, raw: bytes) -> bytes:
     """Return the same transaction signed by another key, as a malicious validator could order it to
     confuse the payer.
     """
-    stranger = world.network.signers[2]
+    stranger = fake_cluster.network.signers[2]
     transaction = decode(raw)
-    signature = stranger.sign(world.network.digester.digest(transaction))
+    signature = stranger.sign(fake_cluster.network.digester.digest(transaction))
     witness = Witness(SUITE_SECP256K1_EIP712, stranger.key, signature)
     return encode(msgspec.structs.replace(transaction, witnesses=(witness,)))
 
 
 @pytest.mark.parametrize("by_digest", [True, False])
 async def test_rejection_of_forged_copy_is_not_trusted_as_outcome(
-    world: FakeCluster, by_digest: bool
+    fake_cluster: FakeCluster, by_digest: bool
 ) -> None:
-    wallet = await world.start(reply_received)
-    outcome = await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="received")
+    wallet = await fake_cluster.start(reply_received)
+    outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-1", wait="received")
     assert isinstance(outcome, Received)
-    copy = _sign_with_foreign_key(world, world.submitted[0])
-    world.ledger.add_block([copy], RejectReason.WRONG_KEYS)
+    copy = _sign_with_foreign_key(fake_cluster, fake_cluster.submitted[0])
+    fake_cluster.ledger.add_block([copy], RejectReason.WRONG_KEYS)
     digest = outcome.reference.digest if by_digest else None
     # Trusting this receipt would report the payment as unpaid, while the payer's own transaction
     # may still settle.
@@ -67,10 +67,12 @@ async def test_rejection_of_forged_copy_is_not_trusted_as_outcome(
         await wallet.resolve(wallet.account, "INV-1", digest)
 
 
-async def test_rejected_duplicate_is_not_reported_as_original_outcome(world: FakeCluster) -> None:
-    wallet = await world.start(reply_received)
-    duplicate = await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="received")
-    world.ledger.add_block([world.submitted[0]], RejectReason.ID_TAKEN)
+async def test_rejected_duplicate_is_not_reported_as_original_outcome(
+    fake_cluster: FakeCluster,
+) -> None:
+    wallet = await fake_cluster.start(reply_received)
+    duplicate = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-1", wait="received")
+    fake_cluster.ledger.add_block([fake_cluster.submitted[0]], RejectReason.ID_TAKEN)
     with pytest.raises(Untrusted, match="did not consume the id"):
         await wallet.resolve(wallet.account, "INV-1")
     # It is the correct outcome for that specific digest.
@@ -79,21 +81,21 @@ async def test_rejected_duplicate_is_not_reported_as_original_outcome(world: Fak
 
 
 async def test_receipt_of_forged_copy_does_not_hide_settled_payment(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
-    wallet = await world.start(reply_received, settle_all)
-    await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="received")
-    raw = world.submitted[0]
-    malicious, honest = world.nodes
-    forged_ledger = type(world.ledger)(world.network, height=10)
-    forged_ledger.add_block([_sign_with_foreign_key(world, raw)], RejectReason.WRONG_KEYS)
+    wallet = await fake_cluster.start(reply_received, settle_all)
+    await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-1", wait="received")
+    raw = fake_cluster.submitted[0]
+    malicious, honest = fake_cluster.nodes
+    forged_ledger = type(fake_cluster.ledger)(fake_cluster.network, height=10)
+    forged_ledger.add_block([_sign_with_foreign_key(fake_cluster, raw)], RejectReason.WRONG_KEYS)
     malicious.ledger = forged_ledger
     settle_all(honest, [raw])
     assert isinstance(await wallet.resolve(wallet.account, "INV-1"), Settled)
 
 
 async def test_pending_status_without_body_id_resolves_as_pending(
-    world: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def respond_pending(node: FakeNode, request: web.Request) -> web.Response:
         if "receipts" in request.path:
@@ -105,50 +107,51 @@ async def test_pending_status_without_body_id_resolves_as_pending(
         return web.json_response(document | dict.fromkeys(nulls))
 
     monkeypatch.setattr(FakeNode, "_handle_not_found", respond_pending)
-    wallet = await world.start(reply_received)
+    wallet = await fake_cluster.start(reply_received)
     outcome = await wallet.resolve(wallet.account, "INV-1")
     assert isinstance(outcome, Pending)
     assert (outcome.state, outcome.reference.id) == ("received", parse_id("INV-1"))
 
 
-def _with_duplicate_endpoint(world: FakeCluster, wallet: Wallet) -> Wallet:
+def _with_duplicate_endpoint(fake_cluster: FakeCluster, wallet: Wallet) -> Wallet:
     """Return a copy of the wallet whose network file lists the first validator twice."""
     first, *others = wallet.network.endpoints
     endpoints = (first, msgspec.structs.replace(first, name="again"), *others)
-    file = NetworkFile("small", world.network.genesis, endpoints)
-    copy = Wallet(file, wallet.signer, patience=SHORT_TIMEOUTS, now_ms=lambda: world.now_ms)
+    file = NetworkFile("small", fake_cluster.network.genesis, endpoints)
+    copy = Wallet(file, wallet.signer, patience=SHORT_TIMEOUTS, now_ms=lambda: fake_cluster.now_ms)
     copy.checker._member_pins = wallet.checker._member_pins
-    world.wallets.append(copy)
+    fake_cluster.wallets.append(copy)
     return copy
 
 
-async def test_duplicate_endpoint_counts_as_one_refusal(world: FakeCluster) -> None:
+async def test_duplicate_endpoint_counts_as_one_refusal(fake_cluster: FakeCluster) -> None:
     wallet = _with_duplicate_endpoint(
-        world, await world.start(refuse_with(RejectReason.BAD_SIGNATURE), settle_all, settle_all)
+        fake_cluster,
+        await fake_cluster.start(refuse_with(RejectReason.BAD_SIGNATURE), settle_all, settle_all),
     )
-    assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
+    assert isinstance(await wallet.pay(fake_cluster.creditor, "4.00", "USD"), Settled)
     refused_wallet = _with_duplicate_endpoint(
-        world, await world.start(*[refuse_with(RejectReason.BAD_SIGNATURE)] * 2)
+        fake_cluster, await fake_cluster.start(*[refuse_with(RejectReason.BAD_SIGNATURE)] * 2)
     )
     with pytest.raises(NotTaken):
-        await refused_wallet.pay(world.creditor, "4.00", "USD")
+        await refused_wallet.pay(fake_cluster.creditor, "4.00", "USD")
 
 
 async def test_duplicate_endpoint_cannot_prove_expiry_alone(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
-    wallet = _with_duplicate_endpoint(world, await world.start(reply_received))
-    world.now_ms += 10_000
-    signed_until_ms = world.now_ms + 1_000
+    wallet = _with_duplicate_endpoint(fake_cluster, await fake_cluster.start(reply_received))
+    fake_cluster.now_ms += 10_000
+    signed_until_ms = fake_cluster.now_ms + 1_000
 
     def after_deadline() -> int:
         return signed_until_ms + 1
 
-    outcome = await wallet.pay(world.creditor, "4.00", "USD", valid_for_s=1, wait="received")
+    outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD", valid_for_s=1, wait="received")
     assert isinstance(outcome, Received)
-    raw = world.submitted[0]
+    raw = fake_cluster.submitted[0]
     wallet.now_ms = after_deadline
-    world.ledger.time_ms = signed_until_ms + 1
+    fake_cluster.ledger.time_ms = signed_until_ms + 1
     with pytest.raises(OutcomeUnknown):
         await wallet.send(decode(raw), timeout_s=1.0)
 
@@ -169,43 +172,43 @@ def _make_lagging_behaviour(refusal: RejectReason, times: int = 1) -> NodeBehavi
 
 @pytest.mark.parametrize("reason", [RejectReason.WRONG_KEYS, RejectReason.UNKNOWN_ACCOUNT])
 async def test_refusals_from_lagging_nodes_do_not_fail_payment(
-    world: FakeCluster, reason: RejectReason
+    fake_cluster: FakeCluster, reason: RejectReason
 ) -> None:
     """The first node may have the transaction. If told that it was not accepted, the payer would
     pay again with a new id.
     """
-    wallet = await world.start(
+    wallet = await fake_cluster.start(
         never_respond, _make_lagging_behaviour(reason), _make_lagging_behaviour(reason)
     )
-    assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
-    assert len(set(world.submitted)) == 1
+    assert isinstance(await wallet.pay(fake_cluster.creditor, "4.00", "USD"), Settled)
+    assert len(set(fake_cluster.submitted)) == 1
 
 
 async def test_refusals_from_malicious_and_lagging_nodes_do_not_fail_payment(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
     """Only the malicious node gives a reason that is independent of ledger state."""
     malicious = refuse_with(RejectReason.BAD_SIGNATURE)
-    wallet = await world.start(
+    wallet = await fake_cluster.start(
         never_respond,
         malicious,
         _make_lagging_behaviour(RejectReason.WRONG_KEYS, times=2),
         never_respond,
     )
-    assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
+    assert isinstance(await wallet.pay(fake_cluster.creditor, "4.00", "USD"), Settled)
 
 
 async def test_token_expiry_after_submission_gives_unknown_outcome(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
     denied = refuse_with(RejectReason.UNAUTHENTICATED)
-    wallet = await world.start(never_respond, denied, denied)
+    wallet = await fake_cluster.start(never_respond, denied, denied)
     with pytest.raises(OutcomeUnknown, match="UNAUTHENTICATED"):
-        await wallet.pay(world.creditor, "4.00", "USD")
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD")
 
 
 async def test_bulk_refusal_for_wrong_keys_does_not_penalize_nodes(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
     def refuse_stale(node: FakeNode, raws: list[bytes]) -> Any:
         return [
@@ -213,11 +216,11 @@ async def test_bulk_refusal_for_wrong_keys_does_not_penalize_nodes(
             for raw, settled in zip(raws, settle_all(node, raws), strict=True)
         ]
 
-    wallet = await world.start(refuse_stale, refuse_stale)
-    valid, stale = (wallet.sign(make_transfer(wallet, world, number)) for number in range(2))
+    wallet = await fake_cluster.start(refuse_stale, refuse_stale)
+    valid, stale = (wallet.sign(make_transfer(wallet, fake_cluster, number)) for number in range(2))
     outcomes = await wallet.submit_many([valid, stale])
     assert isinstance(outcomes[0], Settled)
     assert isinstance(outcomes[1], NotTaken)
     assert outcomes[1].reason is RejectReason.WRONG_KEYS
     assert [endpoint.failures for endpoint in wallet.endpoints.all] == [0, 0]
-    assert world.submitted.count(stale.raw) == 2, "asked no more often than two voices need"
+    assert fake_cluster.submitted.count(stale.raw) == 2, "asked no more often than two voices need"

@@ -42,13 +42,13 @@ class GrowingBooks:
     """A books service directory whose database indexes a test ledger's blocks one at a time."""
 
     folder: Path
-    town: FakeLedger = field(
+    fake_ledger: FakeLedger = field(
         default_factory=lambda: build_random_ledger(5, BLOCKS, payments=60, customer_count=20)
     )
     is_indexed: bool = False
 
     def __post_init__(self) -> None:
-        (self.folder / "genesis.json").write_bytes(genesis_to_json(self.town.genesis))
+        (self.folder / "genesis.json").write_bytes(genesis_to_json(self.fake_ledger.genesis))
         node = {"name": "node-0", "url": "https://127.0.0.1:1", "tls_key_hash": "00" * 32}
         network = {"name": "town", "genesis": "genesis.json", "endpoints": [node]}
         (self.folder / "network.json").write_text(json.dumps(network))
@@ -66,8 +66,8 @@ class GrowingBooks:
 
         async def write_blocks() -> None:
             database, writer = open_database(self.url), BlockWriter()
-            await database.write(initialize_books, self.town.genesis)
-            for block in self.town.blocks:
+            await database.write(initialize_books, self.fake_ledger.genesis)
+            for block in self.fake_ledger.blocks:
                 await database.write(writer.write, [block])
                 await asyncio.sleep(pause_s)
             await database.close()
@@ -79,7 +79,7 @@ class GrowingBooks:
 
         async def read_all() -> dict[str, object]:
             database = open_database(self.url)
-            books = Books(database, self.town.genesis)
+            books = Books(database, self.fake_ledger.genesis)
             page = await books.run_query(
                 read_events_after, EventFilter(None, False), LedgerPosition(0, 0), 1_000_000
             )

@@ -58,7 +58,7 @@ class KeycloakNetwork:
 
 
 @pytest.fixture(scope="module")
-def town(
+def keycloak_network(
     make_server_dir: Callable[[str], ServerDirectory], tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[KeycloakNetwork]:
     network = LocalNetwork.init(tmp_path_factory.mktemp("town") / "network")
@@ -78,30 +78,32 @@ def town(
         network.stop()
 
 
-async def test_app_token_can_read_bank_account(town: KeycloakNetwork) -> None:
-    assert await town.can_read_account(AppToken.load(town.bank.app))
+async def test_app_token_can_read_bank_account(keycloak_network: KeycloakNetwork) -> None:
+    assert await keycloak_network.can_read_account(AppToken.load(keycloak_network.bank.app))
 
 
 @pytest.mark.control(
     "PCI 8.6.3", "a stolen certificate-bound token is unusable without its certificate"
 )
 async def test_certificate_bound_token_is_denied_without_certificate(
-    town: KeycloakNetwork,
+    keycloak_network: KeycloakNetwork,
 ) -> None:
-    bound_token = AppToken.load(town.bank.bound_app)
-    assert await town.can_read_account(bound_token)
+    bound_token = AppToken.load(keycloak_network.bank.bound_app)
+    assert await keycloak_network.can_read_account(bound_token)
     with pytest.raises(Denied, match="bound to a client certificate"):
-        await town.can_read_account(await bound_token.current())
+        await keycloak_network.can_read_account(await bound_token.current())
 
 
 @pytest.mark.control(
     "PCI 8.4.2",
     "users sign in to the web interface through their bank's identity provider, with a second factor",
 )
-def test_browser_signs_in_with_second_factor_and_signs_out(town: KeycloakNetwork) -> None:
+def test_browser_signs_in_with_second_factor_and_signs_out(
+    keycloak_network: KeycloakNetwork,
+) -> None:
     if shutil.which("chromium") is None:
         install_packages("chromium")
-    bank, console_messages = town.bank, []
+    bank, console_messages = keycloak_network.bank, []
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(
             executable_path=shutil.which("chromium"),
@@ -109,17 +111,17 @@ def test_browser_signs_in_with_second_factor_and_signs_out(town: KeycloakNetwork
         )
         tab = browser.new_page(ignore_https_errors=True)
         tab.on("console", lambda message: console_messages.append(message.text))
-        tab.goto(f"{town.pages}/payments")
+        tab.goto(f"{keycloak_network.pages}/payments")
         tab.get_by_role("link", name=f"Sign in with {BANK}").click()
         tab.fill("#username", bank.person)
         tab.fill("#password", bank.password)
         tab.click("#kc-login")
         tab.fill("#otp", generate_totp_code(bank.totp, time.time()))
         tab.click("#kc-login")
-        tab.wait_for_url(f"{town.pages}/payments")
+        tab.wait_for_url(f"{keycloak_network.pages}/payments")
         assert tab.locator(".who b").inner_text() == bank.person
         tab.get_by_role("button", name="Sign out").click()
-        tab.wait_for_url(f"{town.pages}/sign-in")
+        tab.wait_for_url(f"{keycloak_network.pages}/sign-in")
         tab.get_by_role("link", name=f"Sign in with {BANK}").click()
         tab.wait_for_selector("#password")  # the Keycloak session has ended too
         browser.close()
@@ -129,60 +131,65 @@ def test_browser_signs_in_with_second_factor_and_signs_out(town: KeycloakNetwork
     ] == []
 
 
-def test_sign_in_works_without_browser(town: KeycloakNetwork) -> None:
-    certificate = town.network.node_folder(BOOKS) / "keys" / "tls.crt"
-    assert sign_in(town.pages, town.bank, [certificate]) == town.bank.person
+def test_sign_in_works_without_browser(keycloak_network: KeycloakNetwork) -> None:
+    certificate = keycloak_network.network.node_folder(BOOKS) / "keys" / "tls.crt"
+    assert (
+        sign_in(keycloak_network.pages, keycloak_network.bank, [certificate])
+        == keycloak_network.bank.person
+    )
 
 
-async def test_key_rotation_accepts_new_and_old_tokens(town: KeycloakNetwork) -> None:
-    old_token = await AppToken.load(town.bank.app).current()
+async def test_key_rotation_accepts_new_and_old_tokens(keycloak_network: KeycloakNetwork) -> None:
+    old_token = await AppToken.load(keycloak_network.bank.app).current()
     settings = {
         "priority": ["200"],
         "enabled": ["true"],
         "active": ["true"],
         "algorithm": ["RS256"],
     }
-    town.server.ask(
+    keycloak_network.server.ask(
         "POST",
-        f"{town.realm_path}/components",
+        f"{keycloak_network.realm_path}/components",
         {
             "name": "renewed",
             "providerId": "rsa-generated",
             "providerType": "org.keycloak.keys.KeyProvider",
-            "parentId": town.server.ask("GET", town.realm_path)["id"],
+            "parentId": keycloak_network.server.ask("GET", keycloak_network.realm_path)["id"],
             "config": settings,
         },
     )
-    new_token = await AppToken.load(town.bank.app).current()
+    new_token = await AppToken.load(keycloak_network.bank.app).current()
     assert new_token.partition(".")[0] != old_token.partition(".")[0], "another key signs now"
-    assert await town.can_read_account(new_token)
-    assert await town.can_read_account(old_token)
+    assert await keycloak_network.can_read_account(new_token)
+    assert await keycloak_network.can_read_account(old_token)
 
 
-async def test_missing_audience_error_names_audience_mapper(town: KeycloakNetwork) -> None:
-    scopes = town.server.ask("GET", f"{town.realm_path}/client-scopes")
+async def test_missing_audience_error_names_audience_mapper(
+    keycloak_network: KeycloakNetwork,
+) -> None:
+    scopes = keycloak_network.server.ask("GET", f"{keycloak_network.realm_path}/client-scopes")
     (scope,) = [item for item in scopes if item["name"] == "network"]
     (mapper,) = [item for item in scope["protocolMappers"] if item["name"] == "audience"]
-    mappers = f"{town.realm_path}/client-scopes/{scope['id']}/protocol-mappers/models"
-    town.server.ask("DELETE", f"{mappers}/{mapper['id']}")
+    mappers = f"{keycloak_network.realm_path}/client-scopes/{scope['id']}/protocol-mappers/models"
+    keycloak_network.server.ask("DELETE", f"{mappers}/{mapper['id']}")
     try:
         with pytest.raises(Denied, match="audience mapper"):
-            await town.can_read_account(AppToken.load(town.bank.app))
+            await keycloak_network.can_read_account(AppToken.load(keycloak_network.bank.app))
     finally:
-        town.server.ask("POST", mappers, mapper)
+        keycloak_network.server.ask("POST", mappers, mapper)
 
 
 async def test_network_and_known_tokens_survive_issuer_outage(
-    town: KeycloakNetwork,
+    keycloak_network: KeycloakNetwork,
 ) -> None:
-    app = AppToken.load(town.bank.app)
-    await town.can_read_account(app)
-    network, name = town.network, town.network.members[0]
-    town.server.kept.stop(signal.SIGKILL)
+    app = AppToken.load(keycloak_network.bank.app)
+    await keycloak_network.can_read_account(app)
+    network, name = keycloak_network.network, keycloak_network.network.members[0]
+    keycloak_network.server.kept.stop(signal.SIGKILL)
     network.kill(name)
     network.start(name)  # it has only the cached keys and cannot reach the issuer
     network.wait_ready(name)
-    assert await town.can_read_account(app)
+    assert await keycloak_network.can_read_account(app)
     silence_metric = f'tallystick_issuer_silent_seconds{{issuer="{BANK}"}}'
     wait_until(
         lambda: network.fetch_metrics(name)[silence_metric] > 0, "nobody notices the silence", 30.0

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tallystick.network.wire.errors import InvariantError, OperationalError, Refused
-from tallystick.network.wire.ids import BodyId, NodeId
+from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.effects import (
     Answer,
@@ -36,10 +36,8 @@ from tallystick.node.core.events import (
 )
 from tallystick.node.runtime.signature_workers import SLICE_SIZE
 from tallystick.node.runtime.submissions import STATUS_GRACE_SECONDS, SUBMISSIONS_MAX
-from tests.shell.stage import DriverHarness, make_frame_script, make_tick_script, no_effects
+from tests.shell.fakes import A, B, DriverHarness, make_frame_script, make_tick_script, no_effects
 from tests.shell.virtual_time import START_MS, run_until_complete
-
-A, B = NodeId(1), NodeId(2)
 
 
 def vote_effects(token: int, *extra_sends: SendAfterSync) -> Effects:

@@ -15,8 +15,7 @@ import structlog
 from tallystick.node.core.effects import DiskBatch, Effects, Halt, SendAfterSync, TraceEvent
 from tallystick.server.process import log_setup
 from tallystick.server.process.log_writer import LogOutput
-from tests.shell.stage import DriverHarness, make_frame_script
-from tests.shell.test_driver import A
+from tests.shell.fakes import A, DriverHarness, make_frame_script
 from tests.shell.virtual_time import run_until_complete
 
 

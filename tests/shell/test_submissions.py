@@ -10,7 +10,7 @@ import pytest
 from tallystick.network.wire.ids import BodyId
 from tallystick.node.core.effects import Answer, Effects, Reply
 from tallystick.node.core.events import ClientGone, Event, Submit, SubmitMany, Wait
-from tests.shell.stage import DriverHarness, no_effects
+from tests.shell.fakes import DriverHarness, no_effects
 from tests.shell.virtual_time import run_until_complete
 
 FINAL, RECEIVED = (Answer("final", BodyId(b"x")),), (Answer("received", BodyId(b"x")),)

@@ -29,7 +29,7 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.network.wire.transactions.queues import BusinessDay, QueueAction, date_to_number
-from tests.sim import waiting
+from tests.sim import held_payments
 from tests.sim.plan import BANKS
 from tests.sim.queueing import QueueingWorkload
 from tests.sim.settling import Move, SettlingWorkload
@@ -57,7 +57,7 @@ def in_scarce_asset(move: Move) -> Move:
 class BusyDay(QueueingWorkload):
     """Adds scarce funds, settlement accounts, longer calendars and their extension."""
 
-    def __init__(self, world: World, holds: waiting.HeldPaymentWorkload, rng: Random) -> None:
+    def __init__(self, world: World, holds: held_payments.HeldPaymentWorkload, rng: Random) -> None:
         super().__init__(world, holds, rng)
         self.queued: dict[bytes, Instruction] = {}
         self._calendar_ms: dict[str, int] = {}

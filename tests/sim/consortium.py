@@ -15,7 +15,7 @@ from tallystick.network.wire.transactions import ChangeBank, Transaction
 from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.codec import decode
 from tests.ledger_actions import T
-from tests.sim import waiting
+from tests.sim import held_payments
 from tests.sim.busy_day import in_scarce_asset
 from tests.sim.crypto import derive_spend_public_key
 from tests.sim.plan import BANKS
@@ -31,7 +31,7 @@ LATER_BANKS = range(BANKS, BANKS + 3)
 class ConsortiumWorkload(StrictDayWorkload):
     """Adds the governor's changes of banks and assets, and the payments of admitted banks."""
 
-    def __init__(self, world: World, holds: waiting.HeldPaymentWorkload, rng: Random) -> None:
+    def __init__(self, world: World, holds: held_payments.HeldPaymentWorkload, rng: Random) -> None:
         super().__init__(world, holds, rng)
         self.admitted: dict[bytes, Payer] = {}
         """The root accounts of the admitted banks."""

@@ -26,13 +26,13 @@ from tallystick.node.maintenance.disaster.freeze import freeze_validator
 from tallystick.node.maintenance.disaster.plan import Plan as RecoveryPlan
 from tallystick.node.maintenance.disaster.plan import build_plan as build_recovery_plan
 from tallystick.node.maintenance.disaster.report import SignedReport
-from tests.sim.changes import MemberChange
 from tests.sim.checkers import Violation, require
 from tests.sim.checkers.generations import decode_consensus_frame
 from tests.sim.crypto import Signer
 from tests.sim.disaster_world import DisasterWorld
 from tests.sim.disk import SimDisk
 from tests.sim.hosts import Host
+from tests.sim.member_change_plan import MemberChange
 from tests.sim.plan import IDEAL_CONDITIONS, QUORUM_READS_FROM, Engine, Plan, build_plan
 from tests.sim.run import Simulation
 

@@ -9,7 +9,7 @@ from tallystick.node.core.replica import Replica
 from tallystick.node.runtime.clock import WallClock
 from tests.sim.clock import Clock
 from tests.sim.disk import SimDisk
-from tests.sim.errand import MaintenanceProcess
+from tests.sim.maintenance_process import MaintenanceProcess
 
 OBSERVER = 1_000
 """The observer's node id."""
@@ -38,7 +38,7 @@ class Host:
     """The wall clock offset that was last reported to the node."""
     disk: SimDisk = field(default_factory=SimDisk)
     core: Replica | ObserverReplica | None = None
-    errand: MaintenanceProcess | None = None
+    maintenance: MaintenanceProcess | None = None
     """The maintenance command that is running instead of the node, if any."""
     incarnation: int = 0
     paused_until_ms: int = 0
@@ -55,7 +55,7 @@ class Host:
 
     @property
     def process(self) -> Replica | ObserverReplica | MaintenanceProcess | None:
-        return self.errand if self.core is None else self.core
+        return self.maintenance if self.core is None else self.core
 
     @property
     def is_up(self) -> bool:

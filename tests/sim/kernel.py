@@ -63,9 +63,9 @@ from tests.sim.checkers.votes import PbftVoteChecker
 from tests.sim.clock import Clock
 from tests.sim.crypto import CachingBodyChecker, Signer, VoteKeys
 from tests.sim.disk import PendingWrite, PowerLost, SimDisk
-from tests.sim.errand import MaintenanceProcess
 from tests.sim.hostile import ByzantineValidator, force_oversized_blocks
 from tests.sim.hosts import OBSERVER, Host
+from tests.sim.maintenance_process import MaintenanceProcess
 from tests.sim.net import Pair, SimulatedNetwork
 from tests.sim.plan import KEY_ROTATIONS_FROM, OVERFILLER, Plan
 from tests.sim.timeline import Timeline
@@ -128,7 +128,7 @@ class Kernel(Timeline):
         """The nodes that receive broadcasts. An observer polls instead."""
         self.on_frame: Callable[[Host, bytes], None] | None = None
         """An optional callback that receives every sent frame."""
-        self.get_due_errand: Callable[[Host], MaintenanceProcess | None] = lambda _: None
+        self.get_due_maintenance: Callable[[Host], MaintenanceProcess | None] = lambda _: None
         """Returns the maintenance command to run on a host before its node starts, if any."""
         self.may_be_lost: Callable[[Host], bool] = lambda _: True
         """Returns whether the network can tolerate the permanent loss of a machine."""
@@ -138,7 +138,7 @@ class Kernel(Timeline):
         """Returns whether a host is expected to halt because its release is too old for the
         ledger.
         """
-        self.on_errand_done: Callable[[Host, MaintenanceProcess], None] = lambda *_: None
+        self.on_maintenance_done: Callable[[Host, MaintenanceProcess], None] = lambda *_: None
         for node in nodes:
             self._add_member(node)
         if plan.observer:
@@ -188,8 +188,8 @@ class Kernel(Timeline):
         host.incarnation += 1
         host.idle_ticks.clear()
         host.wall, host.start_offset_ms, host.reported_offset_ms = None, 0, 0
-        host.errand = self.get_due_errand(host)
-        if host.errand is None:
+        host.maintenance = self.get_due_maintenance(host)
+        if host.maintenance is None:
             self._start_node(host)
         self.schedule_event(host, 0, Tick())
         for other in self.hosts:
@@ -286,7 +286,7 @@ class Kernel(Timeline):
             self._check_no_busy_loop(host, event)
         self._apply_effects(host, effects)
         if isinstance(process, MaintenanceProcess) and process.task.done():
-            self.on_errand_done(host, process)
+            self.on_maintenance_done(host, process)
         return None
 
     def _check_no_busy_loop(self, host: Host, event: Event) -> None:
@@ -517,10 +517,10 @@ class Kernel(Timeline):
         if not host.is_up:
             return
         host.core = None
-        if host.errand is not None:
+        if host.maintenance is not None:
             host.disk.changes_left = 0
-            host.errand.kill()
-            host.errand = None
+            host.maintenance.kill()
+            host.maintenance = None
         host.incarnation += 1
         host.backlog.clear()
         host.tick_ms = None

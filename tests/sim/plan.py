@@ -22,9 +22,9 @@ from tallystick.network.proofs.quorum_certificates import (
     raft_quorum_size,
 )
 from tallystick.network.wire.genesis import Parameters
-from tests.sim import upkeep
-from tests.sim.changes import MemberChange, draw_member_changes
-from tests.sim.upkeep import MaintenancePlan
+from tests.sim import maintenance_plan
+from tests.sim.maintenance_plan import MaintenancePlan
+from tests.sim.member_change_plan import MemberChange, draw_member_changes
 
 Engine = Literal["pbft", "raft"]
 
@@ -284,7 +284,9 @@ def build_plan(seed: int, engine: Engine = "pbft") -> Plan:
         plan = _with_overfiller(plan)
     if seed >= REPAIRS_FROM and plan.upkeep is not None:
         rng = Random(f"plan/mending/{engine}/{seed}")
-        plan = replace(plan, upkeep=upkeep.add_repair_events(rng, plan.upkeep, plan.chaos_ms))
+        plan = replace(
+            plan, upkeep=maintenance_plan.add_repair_events(rng, plan.upkeep, plan.chaos_ms)
+        )
     if seed >= PRUNING_LATE_FROM and plan.upkeep is not None:
         plan = replace(plan, upkeep=replace(plan.upkeep, prunes_late_ms=400))
     if seed >= ACCIDENTS_FROM:
@@ -365,7 +367,7 @@ def _with_maintenance(plan: Plan) -> Plan:
     hostile = dict(plan.hostile)
     if plan.engine == "pbft" and plan.faults_max and rng.random() < 0.5:
         hostile[rng.choice(list(hostile) or range(plan.members))] = "liar-in-catch-up"
-    maintenance = upkeep.draw_maintenance(rng, chaos_ms)
+    maintenance = maintenance_plan.draw_maintenance(rng, chaos_ms)
     if (
         maintenance.prunes_every_ms
     ):  # transactions become prunable five seconds after they are ordered

@@ -15,7 +15,7 @@ from tallystick.network.proofs.business_calendar import (
 from tallystick.network.wire.transactions import Instruction, ManageQueue, SetCalendar, Transaction
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.network.wire.transactions.queues import BusinessDay, QueueAction, date_to_number
-from tests.sim import waiting
+from tests.sim import held_payments
 from tests.sim.plan import BANKS
 from tests.sim.settling import Move, SettlingWorkload
 
@@ -38,7 +38,9 @@ class QueueingWorkload(SettlingWorkload):
     def _unfunded_amount(self, payer: bytes) -> int:
         """Return a little more than the account has, if the per-payment cap allows it."""
         account = self.account(payer)
-        return min(waiting.CAP_MINOR, 1 + (0 if account is None else account.balance(self.asset)))
+        return min(
+            held_payments.CAP_MINOR, 1 + (0 if account is None else account.balance(self.asset))
+        )
 
     def pay_or_queue(self) -> list[Transaction]:
         payer, payee = self._sample_bank_accounts(2)

@@ -10,8 +10,8 @@ from tallystick.network.wire.genesis import Parameters
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.node.core.replica import Replica
-from tests.sim.changes import MemberChange
 from tests.sim.hosts import Host
+from tests.sim.member_change_plan import MemberChange
 from tests.sim.plan import IDEAL_CONDITIONS, Engine, build_plan
 from tests.sim.run import Simulation
 

@@ -27,9 +27,8 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.replica import Replica
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tests.sim import scoring, waiting
+from tests.sim import held_payments, scoring
 from tests.sim.busy_day import BusyDay
-from tests.sim.changing import MemberChangeDriver
 from tests.sim.checkers import Violation, require
 from tests.sim.checkers.absences import check_absences
 from tests.sim.checkers.ballots import RaftMessageChecker
@@ -40,6 +39,9 @@ from tests.sim.consortium import ConsortiumWorkload
 from tests.sim.crypto import TransactionSigner
 from tests.sim.disk import SimStore
 from tests.sim.hostile import ByzantineValidator
+from tests.sim.key_rotation import KeyRotationDriver, follow_rotations
+from tests.sim.maintenance_driver import MaintenanceDriver
+from tests.sim.member_change_driver import MemberChangeDriver
 from tests.sim.nemesis import Nemesis
 from tests.sim.plan import (
     BUSY_FROM,
@@ -58,12 +60,10 @@ from tests.sim.plan import (
     Plan,
     build_plan,
 )
+from tests.sim.protocol_upgrade import ProtocolUpgrade, StepwiseUpgrade
 from tests.sim.queueing import QueueingWorkload
-from tests.sim.raising import ProtocolUpgrade, StepwiseUpgrade
-from tests.sim.rotating import KeyRotationDriver, follow_rotations
 from tests.sim.settling import SettlingWorkload
 from tests.sim.strict_day import StrictDayWorkload
-from tests.sim.tending import MaintenanceDriver
 from tests.sim.workload import Attempt, Workload
 from tests.sim.world import OBSERVER, Host, MakeReplica, World
 
@@ -144,9 +144,11 @@ class Simulation:
             else None
         )
         if plan.seed >= HOLDS_FROM:
-            self.upgrader = ProtocolUpgrade(self.world, self.clients, self.purse, waiting.LEVEL + 1)
+            self.upgrader = ProtocolUpgrade(
+                self.world, self.clients, self.purse, held_payments.LEVEL + 1
+            )
             rng = Random(f"waiting/{plan.engine}/{plan.seed}")
-            self.clients.waiting = holds = waiting.HeldPaymentWorkload(self.clients, rng)
+            self.clients.waiting = holds = held_payments.HeldPaymentWorkload(self.clients, rng)
             if plan.seed >= SETTLING_FROM:
                 self._add_settling_workload(holds)
             elif plan.seed >= SCORING_FROM:
@@ -167,7 +169,7 @@ class Simulation:
                 self._make_far_future_payment,
             )
 
-    def _add_settling_workload(self, holds: waiting.HeldPaymentWorkload) -> None:
+    def _add_settling_workload(self, holds: held_payments.HeldPaymentWorkload) -> None:
         plan, workload_class = self.plan, workload_for_seed(self.plan.seed)
         levels = workload_class.first_level(plan.seed) + 1, workload_class.last_level + 1
         self.upgrader = StepwiseUpgrade(self.world, self.clients, self.purse, *levels)
@@ -554,8 +556,10 @@ def _network_context(seed: int) -> AbstractContextManager[object]:
     if seed >= SETTLING_FROM:
         return workload_for_seed(seed).network(seed)
     if seed >= HOLDS_FROM:
-        return waiting.patch_protocol_level(
-            scoring.build_initial_state if seed >= SCORING_FROM else waiting.build_level_3_state
+        return held_payments.patch_protocol_level(
+            scoring.build_initial_state
+            if seed >= SCORING_FROM
+            else held_payments.build_level_3_state
         )
     return nullcontext()
 

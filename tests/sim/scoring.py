@@ -42,7 +42,7 @@ from tallystick.network.wire.transactions import (
     Transaction,
 )
 from tallystick.network.wire.transactions.codec import decode
-from tests.sim import waiting
+from tests.sim import held_payments
 from tests.sim.checkers.scores import R28, ScoreChecker
 from tests.sim.crypto import TransactionSigner
 from tests.sim.world import World
@@ -59,7 +59,7 @@ def initial_scores(genesis: Genesis) -> ScoreChecker:
     return ScoreChecker(
         service,
         _random_rule(Random(f"scoring/{genesis.engine}/{genesis.name}")),
-        waiting.REVIEW_MAX_MINOR,
+        held_payments.REVIEW_MAX_MINOR,
     )
 
 
@@ -71,7 +71,7 @@ def build_initial_state(genesis: Genesis) -> BlockResult:
     """Return the initial state of `waiting.build_level_3_state`, with an approved scoring service
     and limits for rule R28.
     """
-    state, scores = waiting.build_level_3_state(genesis), initial_scores(genesis)
+    state, scores = held_payments.build_level_3_state(genesis), initial_scores(genesis)
     limits, rule_limit = (
         decode_limits(state.records[RULES_KEY]),
         require_present(scores.rule, "a rule").limit,
@@ -91,7 +91,7 @@ class ScoringWorkload:
     """
 
     world: World
-    waiting: waiting.HeldPaymentWorkload
+    waiting: held_payments.HeldPaymentWorkload
     scores: ScoreChecker
     rng: Random
     later: list[tuple[int, bytes]] = field(default_factory=list)
@@ -118,7 +118,7 @@ class ScoringWorkload:
 
     @property
     def _now_ms(self) -> int:
-        return self.waiting.clients.town.wall_clock_ms()
+        return self.waiting.clients.fake_ledger.wall_clock_ms()
 
     def _schedule_pair(self, payment: Payment, raw: bytes) -> bytes:
         """Return either the payment or its attestation, and schedule the other for later."""

@@ -37,7 +37,7 @@ from tallystick.network.wire.transactions.controls import Period, RestrictionFla
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.node.core.ledger.ledger import Ledger
 from tests.ledger_actions import T, TransactionBuilders, limit_row
-from tests.sim import waiting
+from tests.sim import held_payments
 from tests.sim.plan import BANKS
 from tests.sim.world import World
 
@@ -54,7 +54,7 @@ class SettlingWorkload(TransactionBuilders):
     asset = "USD"
     last_level: ClassVar[int] = 5
 
-    def __init__(self, world: World, holds: waiting.HeldPaymentWorkload, rng: Random) -> None:
+    def __init__(self, world: World, holds: held_payments.HeldPaymentWorkload, rng: Random) -> None:
         self.world, self.holds, self.clients, self.rng = world, holds, holds.clients, rng
         self.pending: dict[bytes, Instruction] = {}
         self.finished: list[Instruction] = []
@@ -73,7 +73,7 @@ class SettlingWorkload(TransactionBuilders):
     @classmethod
     def network(cls, seed: int) -> ExitStack:
         """Return a context in which networks start at the seed's first level."""
-        return waiting.patch_protocol_level(
+        return held_payments.patch_protocol_level(
             partial(_build_initial_state, cls.first_level(seed)), cls.last_level
         )
 
@@ -131,7 +131,7 @@ class SettlingWorkload(TransactionBuilders):
 
     @property
     def now_ms(self) -> int:
-        return self.clients.town.wall_clock_ms()
+        return self.clients.fake_ledger.wall_clock_ms()
 
     def _root_account(self, bank: int) -> bytes:
         return self.clients.payers[bank].account
@@ -146,7 +146,7 @@ class SettlingWorkload(TransactionBuilders):
         return [payer.account for payer in self.rng.sample(self.clients.payers, count)]
 
     def _random_amount(self) -> int:
-        return self.rng.choice((self.rng.randint(1, 1_500), waiting.CAP_MINOR // 2 + 1))
+        return self.rng.choice((self.rng.randint(1, 1_500), held_payments.CAP_MINOR // 2 + 1))
 
     # -- moves --
 
@@ -324,7 +324,7 @@ class SettlingWorkload(TransactionBuilders):
 
 def _build_initial_state(level: int, genesis: Genesis) -> BlockResult:
     """Return the initial state of `waiting.build_level_3_state` at another protocol level."""
-    state = waiting.build_level_3_state(genesis)
+    state = held_payments.build_level_3_state(genesis)
     members = MEMBERSHIP.decode(require_present(state.records[MEMBERS_KEY], "members"))
     state.records.update(build_upgrade_records(LEVELS[level], members))
     if LEVELS[level].controls:

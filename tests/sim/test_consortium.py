@@ -4,9 +4,9 @@ import pytest
 
 from tallystick.contracts import banks
 from tallystick.contracts.aml import controls
+from tests.sim.failures import describe_failures
 from tests.sim.plan import CONSORTIUM_FROM, Engine
 from tests.sim.run import run_seed
-from tests.sim.test_seeds import describe_failures
 
 COMMON_CASES = {"Bank: ADMIT", "Bank: SUSPEND", "Bank: suspended with payments queued"}
 """The cases that occur in about half of the seeds."""

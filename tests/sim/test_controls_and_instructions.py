@@ -7,9 +7,9 @@ import pytest
 
 from tallystick.contracts import clearance, state_machine
 from tallystick.contracts.aml import profile
+from tests.sim.failures import describe_failures
 from tests.sim.plan import SETTLING_FROM, Engine
 from tests.sim.run import run_seed
-from tests.sim.test_seeds import describe_failures
 
 CASES = {
     "Instruction SETTLED",

@@ -2,10 +2,10 @@
 
 import pytest
 
+from tests.sim.failures import describe_failures
+from tests.sim.key_rotation import RotatingSigner
 from tests.sim.plan import KEY_ROTATIONS_FROM, Engine
-from tests.sim.rotating import RotatingSigner
 from tests.sim.run import run_seed
-from tests.sim.test_seeds import describe_failures
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])

@@ -13,6 +13,7 @@ from tests.sim.checkers import Violation
 from tests.sim.checkers.chain import IdUse
 from tests.sim.disk import SimStore
 from tests.sim.hosts import OBSERVER
+from tests.sim.maintenance_plan import MaintenancePlan, TransferTuning
 from tests.sim.plan import (
     IDEAL_CONDITIONS,
     LATER_FROM,
@@ -24,7 +25,6 @@ from tests.sim.plan import (
     build_plan,
 )
 from tests.sim.run import Simulation
-from tests.sim.upkeep import MaintenancePlan, TransferTuning
 
 ENGINES = ["pbft", "raft"]
 

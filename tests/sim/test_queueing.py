@@ -7,9 +7,9 @@ import pytest
 from tallystick.contracts.queue_book import BankQueue
 from tallystick.contracts.queues import admission, schedule
 from tallystick.contracts.queues.netting_pass import NettingPass
+from tests.sim.failures import describe_failures
 from tests.sim.plan import BUSY_FROM, Engine
 from tests.sim.run import run_seed
-from tests.sim.test_seeds import describe_failures
 
 COMMON_CASES = {
     "Instruction AWAITING_COUNTERPARTY",

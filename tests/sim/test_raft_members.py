@@ -22,7 +22,7 @@ from tests.sim import kernel
 from tests.sim.checkers.epochs import BallotsByEpoch
 from tests.sim.hosts import Host
 from tests.sim.plan import Plan, build_plan
-from tests.sim.test_members import SpareSimulation, SpareWorld
+from tests.sim.spare_world import SpareSimulation, SpareWorld
 
 SEEDS = (30_001, 30_003, 30_005, 30_006, 30_009, 30_010, 30_013, 30_017)
 

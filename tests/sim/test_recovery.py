@@ -14,8 +14,8 @@ from tallystick.consensus.pbft.view_timer import ViewTimer
 from tallystick.consensus.raft.election_timer import ElectionTimer
 from tallystick.network.wire.genesis import Parameters
 from tests.selection import rotate_after
-from tests.sim.changes import MemberChange
 from tests.sim.hosts import Host
+from tests.sim.member_change_plan import MemberChange
 from tests.sim.plan import IDEAL_CONDITIONS, Engine
 from tests.sim.recovery import SPARE, Cluster
 

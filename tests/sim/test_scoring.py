@@ -10,9 +10,9 @@ from tallystick.contracts import fraud_score, holds
 from tallystick.contracts.roles import get_role_holder
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.proofs.hold_records import ATTESTED_RECORD, attestation_key
+from tests.sim.failures import describe_failures
 from tests.sim.plan import SCORING_FROM, Engine
 from tests.sim.run import run_seed
-from tests.sim.test_seeds import describe_failures
 
 CASES = {
     "said",

@@ -13,7 +13,8 @@ from random import Random
 
 import pytest
 
-from tests.sim.changes import KINDS
+from tests.sim.failures import describe_failures
+from tests.sim.member_change_plan import KINDS
 from tests.sim.plan import (
     ACCIDENTS,
     ACCIDENTS_FROM,
@@ -116,15 +117,6 @@ LONG_RUN: list[tuple[Engine, range]] = [
     ("raft", range(CONSORTIUM_FROM + 50, CONSORTIUM_FROM + 75)),
 ]
 CAMPAIGN = [(engine, first) for engine, seeds in LONG_RUN for first in seeds[::LONG_CHUNK]]
-
-
-def describe_failures(results: list[Result], engine: Engine = "pbft") -> list[str]:
-    """Return one line per failed seed, with the command that replays it."""
-    return [
-        f"{result.violation}  ->  ./scripts/replay {result.seed} --engine {engine}\n{result.cause}"
-        for result in results
-        if result.violation is not None
-    ]
 
 
 def run_passing_seeds(engine: Engine, seeds: range) -> list[Result]:

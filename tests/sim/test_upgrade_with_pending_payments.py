@@ -2,9 +2,9 @@
 
 import pytest
 
+from tests.sim.failures import describe_failures
 from tests.sim.plan import STRICT_FROM
 from tests.sim.run import run_seed
-from tests.sim.test_seeds import describe_failures
 
 UPGRADE_CASES = {
     "Upgrade to 7 with A_PERSON_DECIDES",

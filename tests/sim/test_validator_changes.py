@@ -21,9 +21,9 @@ from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.vote_signing import Phase, vote_message
 from tallystick.node.core.ledger.block_record import BlockRecord
-from tests.sim.changes import BOUNDARY_FAULTS, JOINER_KINDS, KINDS
 from tests.sim.checkers import Violation
 from tests.sim.checkers.epochs import BallotsByEpoch, VotesByEpoch
+from tests.sim.member_change_plan import BOUNDARY_FAULTS, JOINER_KINDS, KINDS
 from tests.sim.plan import (
     IDEAL_CONDITIONS,
     LATER_FROM,

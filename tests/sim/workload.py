@@ -147,7 +147,7 @@ class Workload:
     plan: Plan
     rng: Random
     purse: TransactionSigner
-    town: ClientEnvironment
+    fake_ledger: ClientEnvironment
     payers: list[Payer] = field(default_factory=list)
     sent: list[bytes] = field(default_factory=list)
     new_keys: dict[bytes, int] = field(default_factory=dict)
@@ -203,8 +203,8 @@ class Workload:
         if attempt.done or attempt.tries == RETRIES_MAX:
             return
         attempt.tries += 1
-        self.town.submit(attempt.bodies, attempt.wait, attempt)
-        self.town.after(self.plan.retry_ms, attempt)
+        self.fake_ledger.submit(attempt.bodies, attempt.wait, attempt)
+        self.fake_ledger.after(self.plan.retry_ms, attempt)
 
     # -- transactions ------------------------------------------------------------------------------
 
@@ -236,7 +236,8 @@ class Workload:
             "lane": 0,
             "account": payer.account,
             "id": PaymentId(self._count.to_bytes(32, "big")),
-            "valid_until_ms": self.town.wall_clock_ms() + self.rng.randint(*self.plan.validity_ms),
+            "valid_until_ms": self.fake_ledger.wall_clock_ms()
+            + self.rng.randint(*self.plan.validity_ms),
             "payload_root": bytes(32),
         }
         return common | changes
@@ -352,9 +353,13 @@ class Workload:
             case "same digest, other key":
                 return self._sign_with_foreign_key(payer)
             case "expired":
-                return self._sign_transfer(payer, valid_until_ms=self.town.wall_clock_ms() - 1_500)
+                return self._sign_transfer(
+                    payer, valid_until_ms=self.fake_ledger.wall_clock_ms() - 1_500
+                )
             case "too far":
-                far_ms = self.town.wall_clock_ms() + self.plan.parameters.max_validity_ms + 700
+                far_ms = (
+                    self.fake_ledger.wall_clock_ms() + self.plan.parameters.max_validity_ms + 700
+                )
                 return self._sign_transfer(payer, valid_until_ms=far_ms)
             case "other chain":
                 return self._sign_transfer(payer, chain=self.purse.chain ^ 1)
@@ -372,7 +377,9 @@ class Workload:
                 raw = self.pay()
                 return raw[:-1] + bytes([raw[-1] ^ 1])
             case "settle by passed":
-                return self._sign_transfer(payer, settle_by_ms=self.town.wall_clock_ms() - 900)
+                return self._sign_transfer(
+                    payer, settle_by_ms=self.fake_ledger.wall_clock_ms() - 900
+                )
             case _:
                 return rng.randbytes(rng.randrange(1, 90))
 
@@ -384,7 +391,7 @@ class Workload:
         self.sent.append(first)
         conflicting = replace(
             decode(first),
-            valid_until_ms=self.town.wall_clock_ms() + self.plan.validity_ms[1],
+            valid_until_ms=self.fake_ledger.wall_clock_ms() + self.plan.validity_ms[1],
             witnesses=(),
         )
         return self.purse.sign(conflicting, payer.key)

@@ -232,8 +232,8 @@ class World(Kernel):
     def stop(self) -> None:
         """Kill any maintenance commands that are still running at the end of the run."""
         for host in self.hosts:
-            if host.errand is not None:
-                host.errand.kill()
+            if host.maintenance is not None:
+                host.maintenance.kill()
 
     # -- healing -----------------------------------------------------------------------------------
 

@@ -13,7 +13,7 @@ from tests.sim.plan import build_plan
 from tests.sim.run import Simulation
 from tests.spec import raft_witness
 from tests.spec.pbft_witness import PbftChecker, SpecViolation
-from tests.unit.consensus.pbft.table import GENESIS, build_signed_vote, decode_block, make_block
+from tests.unit.consensus.pbft.cluster import GENESIS, build_signed_vote, decode_block, make_block
 
 ONE, OTHER = make_block(1, GENESIS, "one"), make_block(1, GENESIS, "other")
 TWO = make_block(2, ONE.link, "two")

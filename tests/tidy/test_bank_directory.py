@@ -5,7 +5,7 @@ Any other reader would miss the banks that were admitted later, and must use `Ba
 
 import re
 
-from tests.tidy.test_code import PACKAGES, ROOT
+from tests.tidy.repository import PACKAGES, ROOT
 
 DIRECT_READ = re.compile(r"(?<!working_set)\.participants\b")
 """`working_set.participants` is the ledger's own state."""

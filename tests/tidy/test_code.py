@@ -13,19 +13,8 @@ from pathlib import Path
 import grimp
 import pytest
 
-ROOT = Path(__file__).resolve().parent.parent.parent
-PACKAGES = (
-    "cli",
-    "common",
-    "consensus",
-    "contracts",
-    "network",
-    "node",
-    "server",
-    "services",
-    "wallet",
-    "tallystick",
-)
+from tests.tidy.repository import PACKAGES, ROOT
+
 PURE_PACKAGES = (
     "consensus",
     "contracts",

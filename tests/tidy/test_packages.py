@@ -7,7 +7,7 @@ import re
 import pytest
 
 from tallystick.common import install_hint
-from tests.tidy.test_tree import ROOT, read_tracked_texts
+from tests.tidy.repository import ROOT, read_tracked_texts
 
 _COMMAND = re.compile(r"(?:pipx?3?|uv) (?:install|add|tool install)\b([^\n`]*)")
 _OURS = re.compile(r"""(?<![\w/.=@-])tallystick[\w.-]*(?:\[[\w, {}-]*\])?(?P<source> @ )?""")

@@ -12,7 +12,12 @@ import pytest
 from tallystick.network.proofs.json_format import absence_from_bytes
 from tallystick.network.proofs.non_inclusion import ABSENCE, verify_absence
 from tallystick.network.wire.genesis import genesis_from_json
-from tests.vectors.test_formats import PUBLISHED, IndependentVerifier, root_by_size, tagged_hash
+from tests.vectors.independent_verifier import (
+    PUBLISHED,
+    IndependentVerifier,
+    root_by_size,
+    tagged_hash,
+)
 
 ABSENCES = PUBLISHED["absence"]
 GENESIS = genesis_from_json(PUBLISHED["genesis"]["file"].encode())

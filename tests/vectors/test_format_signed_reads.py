@@ -19,7 +19,7 @@ from tallystick.network.proofs.state_records import (
 from tallystick.network.proofs.statement_file import statement_from_bytes, statement_to_bytes
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.genesis import genesis_from_json
-from tests.vectors.test_formats import PUBLISHED
+from tests.vectors.independent_verifier import PUBLISHED
 
 SIGNED = PUBLISHED["signed"]
 FORMATS = {

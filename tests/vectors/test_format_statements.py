@@ -13,7 +13,7 @@ import pytest
 from tallystick.network.proofs.statement_file import STATEMENT, statement_from_bytes
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.genesis import genesis_from_json
-from tests.vectors.test_formats import PUBLISHED, IndependentVerifier, tagged_hash
+from tests.vectors.independent_verifier import PUBLISHED, IndependentVerifier, tagged_hash
 
 STATEMENTS = PUBLISHED["statement"]
 GENESIS = genesis_from_json(PUBLISHED["genesis"]["file"].encode())

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import verifier
-from tests.verifier.other import JsVerifier
+from tests.verifier.js_verifier import JsVerifier
 
 
 def build_or_skip() -> tuple[Path, Path]:
@@ -26,7 +26,7 @@ def page() -> Path:
 
 
 @pytest.fixture(scope="session")
-def other() -> JsVerifier:
+def js_verifier() -> JsVerifier:
     """Return a client that runs the same modules under Node.js."""
     return JsVerifier(build_or_skip()[1])
 

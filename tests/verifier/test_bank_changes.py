@@ -8,10 +8,10 @@ from tallystick.services.books.index.block_store.receipts import build_receipt_a
 from tallystick.services.db.connections import open_database
 from tests.books.ledgers import load_books
 from tests.books.member_banks import ELM, ELM_NAME, key_fields, shared_bank_scenario
-from tests.verifier.other import JsVerifier, encode_base64, genesis_request
+from tests.verifier.js_verifier import JsVerifier, encode_base64, genesis_request
 
 
-async def test_receipts_verify_and_name_the_change(other: JsVerifier, tmp_path: Path) -> None:
+async def test_receipts_verify_and_name_the_change(js_verifier: JsVerifier, tmp_path: Path) -> None:
     scenario = shared_bank_scenario()
     expected_rows = {
         "admit-elm": {
@@ -26,15 +26,15 @@ async def test_receipts_verify_and_name_the_change(other: JsVerifier, tmp_path: 
         "asset": {"issuer": f"participant {ELM}", "supply cap": "9000000.00 USD"},
     }
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
-    await load_books(database, scenario.town)
+    await load_books(database, scenario.fake_ledger)
     files = [
         receipt_to_bytes(await database.read(build_receipt_at, scenario.places[name]))
         for name in expected_rows
     ]
     await database.close()
-    genesis = genesis_to_json(scenario.town.genesis)
-    assert all(result["ok"] for result in other.verify_files(genesis, files))
+    genesis = genesis_to_json(scenario.fake_ledger.genesis)
+    assert all(result["ok"] for result in js_verifier.verify_files(genesis, files))
     requests = [{"describe": encode_base64(file)} for file in files]
-    _, *descriptions = other.ask([genesis_request(genesis), *requests])
+    _, *descriptions = js_verifier.ask([genesis_request(genesis), *requests])
     for rows, expected in zip(descriptions, expected_rows.values(), strict=True):
         assert {label: text for label, text in rows if label in expected} == expected

@@ -11,24 +11,11 @@ from tallystick.network.proofs.json_format import receipt_from_bytes
 from tallystick.network.proofs.verifier import verify_receipt
 from tallystick.testing import running_network
 from tallystick.wallet.core.payment_request import Share
-from tests.verifier.test_package import app, run_command
+from tests.verifier.npm_package import CALLS_SCRIPT, app, run_command
 from vectors.examples import sign_digest
 
 __all__ = ["app"]  # pytest fixture
 
-CALLS_SCRIPT = """
-import { open, verdictOf } from "tallystick";
-import { readFileSync } from "node:fs";
-const [user, calls] = process.argv.slice(2);
-const bank = await open("tallystick-demo", { as: user });
-const said = [];
-for (const [method, ...words] of JSON.parse(calls)) {
-  const outcome = await bank[method](...words).catch(({ code, message }) => ({ code, message }));
-  const verdict = outcome.receipt && verdictOf(Buffer.from(outcome.receipt), readFileSync("tallystick-demo/genesis.json"));
-  said.push({ ...outcome, paid: verdict?.legs });
-}
-console.log(JSON.stringify(said, (_, value) => (typeof value === "bigint" ? Number(value) : value)));
-"""
 TYPED_DATA_SCRIPT = """
 import { open } from "tallystick";
 const sign = ({ digest, typedData }) => {

@@ -31,8 +31,8 @@ from tallystick.network.proofs.verification_result import Verdict
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_from_json
-from tests.vectors.test_formats import PUBLISHED
-from tests.verifier.other import JsVerifier, ShortResult, to_short_result
+from tests.vectors.independent_verifier import PUBLISHED
+from tests.verifier.js_verifier import JsVerifier, ShortResult, to_short_result
 from vectors.examples import ExampleNetwork
 from vectors.instructions import ExampleTransactions
 from vectors.non_inclusion import example_entries, make_block_proof, make_closed_window_state
@@ -78,10 +78,10 @@ def published_absences() -> Iterator[bytes]:
         yield absence_to_bytes(msgspec.structs.replace(later_absences[0], transaction=raw))
 
 
-def test_verifiers_agree_on_published_non_inclusion_proofs(other: JsVerifier) -> None:
+def test_verifiers_agree_on_published_non_inclusion_proofs(js_verifier: JsVerifier) -> None:
     files, verifier = list(published_absences()), Verifier(genesis_from_json(GENESIS))
     seen_steps = set()
-    for file, js_result in zip(files, other.verify_files(GENESIS, files), strict=True):
+    for file, js_result in zip(files, js_verifier.verify_files(GENESIS, files), strict=True):
         python_result = check_proof_file(file, verifier, is_absence=True)
         assert [list(check.values()) for check in js_result["checks"]] == [
             [check.name, check.ok, check.sentence] for check in python_result.checks
@@ -95,11 +95,11 @@ def test_verifiers_agree_on_published_non_inclusion_proofs(other: JsVerifier) ->
 
 
 @pytest.mark.parametrize("kind", ["record", "absence"])
-def test_verifiers_agree_on_published_signed_reads(other: JsVerifier, kind: str) -> None:
+def test_verifiers_agree_on_published_signed_reads(js_verifier: JsVerifier, kind: str) -> None:
     cases = PUBLISHED["signed"][kind]
     texts = [*cases["verified"].values(), *(case["file"] for case in cases["refused"].values())]
     files = [text.encode() for text in texts]
-    js_results = other.verify_files(GENESIS, files)
+    js_results = js_verifier.verify_files(GENESIS, files)
     for file, js_result in zip(files, js_results, strict=True):
         verdict = check_proof_file(file, Verifier(genesis_from_json(GENESIS)), kind == "absence")
         assert [list(check.values()) for check in js_result["checks"]] == [
@@ -154,7 +154,7 @@ def signed_records() -> Iterator[tuple[str, ProvenRecord]]:
     yield "a blind of nothing", blinded_absence
 
 
-def test_verifiers_accept_only_canonical_state_proofs(other: JsVerifier) -> None:
+def test_verifiers_accept_only_canonical_state_proofs(js_verifier: JsVerifier) -> None:
     records = list(signed_records())
     files, verifier = (
         [record_to_bytes(record) for _, record in records],
@@ -162,7 +162,7 @@ def test_verifiers_accept_only_canonical_state_proofs(other: JsVerifier) -> None
     )
     python_results = [python_short_result(file, verifier, is_absence=False) for file in files]
     assert [
-        to_short_result(js_result) for js_result in other.verify_files(GENESIS, files)
+        to_short_result(js_result) for js_result in js_verifier.verify_files(GENESIS, files)
     ] == python_results
     accepted = [
         (name, record.value)
@@ -173,7 +173,7 @@ def test_verifiers_accept_only_canonical_state_proofs(other: JsVerifier) -> None
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_verifiers_agree_on_every_changed_byte(other: JsVerifier, name: str) -> None:
+def test_verifiers_agree_on_every_changed_byte(js_verifier: JsVerifier, name: str) -> None:
     """Only whitespace in a record file may change without invalidating it."""
     file, rng = FILES[name], random.Random(name)
     mutations: tuple[Callable[[int], int], ...] = (
@@ -186,7 +186,7 @@ def test_verifiers_agree_on_every_changed_byte(other: JsVerifier, name: str) -> 
     verifier, is_absence = Verifier(genesis_from_json(GENESIS)), name.endswith("absence")
     mismatches: list[Any] = []
     for (offset, byte), js_result in zip(
-        flips, other.verify_flips(GENESIS, file, flips), strict=True
+        flips, js_verifier.verify_flips(GENESIS, file, flips), strict=True
     ):
         mutated = file[:offset] + bytes([byte]) + file[offset + 1 :]
         python_result = python_short_result(mutated, verifier, is_absence)

@@ -5,7 +5,6 @@ nodes.
 import json
 import re
 import socket
-import subprocess
 import sys
 import textwrap
 from collections.abc import Iterator
@@ -14,7 +13,6 @@ from urllib.parse import quote
 
 import pytest
 
-import javascript
 import verifier
 from tallystick import LocalSigner
 from tallystick.contracts.protocol_levels import NEWEST
@@ -24,6 +22,7 @@ from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.server.http.client_levels import read_client_protocol_level
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.payment_request import PaymentRequest
+from tests.verifier.npm_package import app, run_command
 from vectors.examples import ExampleNetwork, example_payment
 from vectors.receipts import ReceiptBuilder
 from vectors.receipts_v2 import (
@@ -34,41 +33,9 @@ from vectors.receipts_v2 import (
     make_unknown_kind_receipt,
 )
 
+__all__ = ["app"]  # fixtures
+
 ROOT = Path(__file__).resolve().parent.parent.parent
-
-
-def run_command(*args: str, folder: Path) -> str:
-    result = subprocess.run(
-        args, cwd=folder, capture_output=True, text=True, timeout=240, check=False
-    )
-    assert result.returncode == 0, result.stderr[-2000:]
-    return result.stdout
-
-
-@pytest.fixture(scope="module")
-def app(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return an empty project with the packed package installed offline."""
-    try:
-        package = javascript.build_package()
-    except verifier.NotInstalled as error:
-        pytest.skip(f"the package was not built: {error}")
-    folder = tmp_path_factory.mktemp("app")
-    tarball = run_command("npm", "pack", "--silent", str(package), folder=folder).strip()
-    (folder / "package.json").write_text('{"name": "app", "version": "1.0.0", "type": "module"}')
-    run_command(
-        "npm",
-        "install",
-        "--offline",
-        "--ignore-scripts",
-        "--no-audit",
-        "--no-fund",
-        tarball,
-        folder=folder,
-    )
-    assert sorted(
-        entry.name for entry in (folder / "node_modules").iterdir() if entry.is_dir()
-    ) == ["tallystick"]
-    return folder
 
 
 @pytest.fixture(scope="module")

@@ -17,8 +17,8 @@ from playwright.sync_api import Browser, ConsoleMessage, Page, Request, expect, 
 from tallystick.network.proofs.state_proof import NO_BLIND, StateProof, bucket_hash, leaf_hash
 from tallystick.network.proofs.state_records import ProvenRecord, record_to_bytes
 from tallystick.network.wire.money import format_amount
-from tests.vectors.test_formats import PUBLISHED as FORMATS
-from tests.verifier.other import encode_base64
+from tests.vectors.independent_verifier import PUBLISHED as FORMATS
+from tests.verifier.js_verifier import encode_base64
 from tests.verifier.published import (
     GENUINE,
     PUBLISHED,

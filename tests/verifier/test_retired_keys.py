@@ -12,16 +12,16 @@ from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.network.proofs.verifier import verify_receipt
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.wallet.transport.trust_file import save_trust
+from tests.unit.network.proofs.epoch_steps import FIRST, make_certificate
 from tests.unit.network.proofs.evidence import GENESIS, make_small_chain
-from tests.unit.network.proofs.test_epochs import FIRST, make_certificate
-from tests.verifier.other import JsVerifier, encode_base64
+from tests.verifier.js_verifier import JsVerifier, encode_base64
 
 
 @pytest.mark.parametrize(
     ("extra_height", "extra_ms", "is_valid"), [(0, 0, True), (-1, 0, False), (1, -1, False)]
 )
 def test_block_after_known_end_of_its_epoch_is_refused(
-    other: JsVerifier, tmp_path: Path, extra_height: int, extra_ms: int, is_valid: bool
+    js_verifier: JsVerifier, tmp_path: Path, extra_height: int, extra_ms: int, is_valid: bool
 ) -> None:
     receipt = make_small_chain().receipt(2, 0)
     header = receipt.block.header
@@ -38,7 +38,7 @@ def test_block_after_known_end_of_its_epoch_is_refused(
     assert is_valid or "later than the end of epoch 0" in verdict.checks[-1].sentence
     files = {name: (tmp_path / f"{name}.json").read_bytes() for name in ("genesis", "trust")}
     network = {name: encode_base64(content) for name, content in files.items()}
-    _, result = other.ask([network, {"receipt": encode_base64(receipt_to_bytes(receipt))}])
+    _, result = js_verifier.ask([network, {"receipt": encode_base64(receipt_to_bytes(receipt))}])
     assert [tuple(check.values()) for check in result["checks"]] == [
         (check.name, check.ok, check.sentence) for check in verdict.checks
     ]

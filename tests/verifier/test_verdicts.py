@@ -21,9 +21,9 @@ from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.network.wire.keys import verify_spend_signature, verify_vote
 from tallystick.network.wire.reason_codes import RejectReason
-from tests.unit.network.wire.test_keys import BORDER_CASES
+from tests.unit.network.wire.border_keys import BORDER_CASES
 from tests.vectors.odd_signatures import vote_edge_cases
-from tests.verifier.other import (
+from tests.verifier.js_verifier import (
     JsVerifier,
     encode_base64,
     genesis_request,
@@ -42,7 +42,7 @@ from tests.verifier.published import (
 pytestmark = pytest.mark.timeout(900)
 
 
-def test_every_published_case_gives_expected_result(other: JsVerifier) -> None:
+def test_every_published_case_gives_expected_result(js_verifier: JsVerifier) -> None:
     cases, step_counts = PUBLISHED["receipts"], Counter[str]()
     requests: list[dict[str, Any]] = []
     for case in cases:
@@ -50,7 +50,7 @@ def test_every_published_case_gives_expected_result(other: JsVerifier) -> None:
             genesis_request(case_genesis_bytes(case)),
             {"receipt": encode_base64(case_file_bytes(case))},
         ]
-    for case, verdict in zip(cases, other.ask(requests)[1::2], strict=True):
+    for case, verdict in zip(cases, js_verifier.ask(requests)[1::2], strict=True):
         assert to_published_form(verdict) == case["expect"], case["name"]
         step_counts[case["expect"].get("step") or case["expect"].get("refused") or "VERIFIED"] += 1
     steps = {"members", "header", "link", "certificate", "transaction", "identity", "signatures"}
@@ -59,13 +59,13 @@ def test_every_published_case_gives_expected_result(other: JsVerifier) -> None:
     assert sum(step_counts.values()) > 140
 
 
-def test_every_published_bit_flip_gives_expected_result(other: JsVerifier) -> None:
+def test_every_published_bit_flip_gives_expected_result(js_verifier: JsVerifier) -> None:
     flips = PUBLISHED["flips"]
     cases_by_name = {case["name"]: case for case in PUBLISHED["receipts"]}
     for name, runs in flips["runs"].items():
         file = case_file_bytes(cases_by_name[name])
         mutations = [(offset, byte ^ flips["xor"]) for offset, byte in enumerate(file)]
-        results = other.verify_flips(case_genesis_bytes(cases_by_name[name]), file, mutations)
+        results = js_verifier.verify_flips(case_genesis_bytes(cases_by_name[name]), file, mutations)
         expected = [result for count, result in runs for _ in range(count)]
         assert [item if isinstance(item, str) else item[1] for item in results] == expected, name
         assert not any(item[0] for item in results if isinstance(item, list)), name
@@ -91,7 +91,7 @@ def make_mutations(file: bytes, name: str, per_byte: int) -> list[tuple[int, int
 
 @pytest.mark.parametrize("case", GENUINE, ids=lambda case: case["name"].replace(" ", "-"))
 def test_both_verifiers_reject_any_changed_receipt_byte(
-    other: JsVerifier, case: dict[str, Any]
+    js_verifier: JsVerifier, case: dict[str, Any]
 ) -> None:
     file, genesis = case_file_bytes(case), case_genesis_bytes(case)
     flips = make_mutations(file, case["name"], 3 if case is GENUINE[0] else 1)
@@ -99,7 +99,7 @@ def test_both_verifiers_reject_any_changed_receipt_byte(
     differences = [
         (offset, byte, python_result, js_result)
         for (offset, byte), js_result in zip(
-            flips, other.verify_flips(genesis, file, flips), strict=True
+            flips, js_verifier.verify_flips(genesis, file, flips), strict=True
         )
         if (
             python_result := verify_in_python(
@@ -113,17 +113,17 @@ def test_both_verifiers_reject_any_changed_receipt_byte(
     assert len(flips) > 0.9 * len(file)
 
 
-def test_both_verifiers_reject_truncated_receipts(other: JsVerifier) -> None:
+def test_both_verifiers_reject_truncated_receipts(js_verifier: JsVerifier) -> None:
     case = GENUINE[0]
     file, genesis = case_file_bytes(case), case_genesis_bytes(case)
     prefixes = [file[:size] for size in range(0, len(file), 3)]
     verifier = Verifier(genesis_from_json(genesis))
-    results = [to_short_result(verdict) for verdict in other.verify_files(genesis, prefixes)]
+    results = [to_short_result(verdict) for verdict in js_verifier.verify_files(genesis, prefixes)]
     assert results == [verify_in_python(prefix, verifier) for prefix in prefixes]
     assert not any(isinstance(result, list) for result in results)
 
 
-def test_both_verifiers_reject_swapped_adjacent_bytes(other: JsVerifier) -> None:
+def test_both_verifiers_reject_swapped_adjacent_bytes(js_verifier: JsVerifier) -> None:
     case = GENUINE[0]
     file, genesis = case_file_bytes(case), case_genesis_bytes(case)
     swapped = [
@@ -135,7 +135,7 @@ def test_both_verifiers_reject_swapped_adjacent_bytes(other: JsVerifier) -> None
         if file[offset] != file[offset + 1]
     ]
     verifier = Verifier(genesis_from_json(genesis))
-    results = [to_short_result(verdict) for verdict in other.verify_files(genesis, swapped)]
+    results = [to_short_result(verdict) for verdict in js_verifier.verify_files(genesis, swapped)]
     assert results == [verify_in_python(variant, verifier) for variant in swapped]
     assert not any(result[0] is True for result in results)
 
@@ -160,7 +160,7 @@ def get_at_path(document: Any, path: tuple[str | int, ...]) -> Any:
     return document
 
 
-def test_verifiers_agree_on_mixed_receipts(other: JsVerifier) -> None:
+def test_verifiers_agree_on_mixed_receipts(js_verifier: JsVerifier) -> None:
     """Any mix that still verifies must take both its transaction and its outcome from the same
     receipt.
     """
@@ -179,7 +179,7 @@ def test_verifiers_agree_on_mixed_receipts(other: JsVerifier) -> None:
                 files.append(msgspec.json.format(msgspec.json.encode(mixed), indent=2) + b"\n")
     genesis = case_genesis_bytes(cases[0])
     verifier = Verifier(genesis_from_json(genesis))
-    results = [to_short_result(verdict) for verdict in other.verify_files(genesis, files)]
+    results = [to_short_result(verdict) for verdict in js_verifier.verify_files(genesis, files)]
     assert results == [verify_in_python(content, verifier) for content in files]
     genuine_pairs = [(document["transaction"], document["outcome"]) for document in documents]
     for file, result in zip(files, results, strict=True):
@@ -215,14 +215,14 @@ def iter_changed_geneses(genesis: bytes) -> Iterator[bytes]:
         yield genesis.replace(original, replacement, 1)
 
 
-def test_verifiers_agree_on_any_changed_genesis_byte(other: JsVerifier) -> None:
+def test_verifiers_agree_on_any_changed_genesis_byte(js_verifier: JsVerifier) -> None:
     case = GENUINE[0]
     file = case_file_bytes(case)
     geneses = list(iter_changed_geneses(case_genesis_bytes(case)))
     requests: list[dict[str, Any]] = []
     for genesis in geneses:
         requests += [genesis_request(genesis), {"receipt": encode_base64(file)}]
-    results = [to_short_result(verdict) for verdict in other.ask(requests)[1::2]]
+    results = [to_short_result(verdict) for verdict in js_verifier.ask(requests)[1::2]]
     expected = [verify_with_genesis(file, genesis) for genesis in geneses]
     differences = [
         (index, python_result, js_result)
@@ -246,16 +246,16 @@ def iter_vote_cases(folder: Path) -> Iterator[tuple[str, list[str]]]:
         yield "vote", [vote.key.hex(), vote.message.hex(), vote.signature.hex()]
 
 
-def test_verifiers_agree_on_edge_case_votes(other: JsVerifier, shared_vectors: Path) -> None:
+def test_verifiers_agree_on_edge_case_votes(js_verifier: JsVerifier, shared_vectors: Path) -> None:
     cases = list(iter_vote_cases(shared_vectors))
-    results = other.ask({kind: case} for kind, case in cases)
+    results = js_verifier.ask({kind: case} for kind, case in cases)
     expected = [verify_vote(*map(bytes.fromhex, case)) for _, case in cases]
     assert results == expected
     assert len(cases) == 284
     assert 0 < sum(results) < len(results)
 
 
-def test_verifiers_agree_on_edge_case_payer_signatures(other: JsVerifier) -> None:
+def test_verifiers_agree_on_edge_case_payer_signatures(js_verifier: JsVerifier) -> None:
     """Try r, s and the key at and around their limits."""
     order = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
     prime = 2**256 - 2**32 - 977
@@ -278,13 +278,13 @@ def test_verifiers_agree_on_edge_case_payer_signatures(other: JsVerifier) -> Non
         [key, digest, valid_signature + "00"],
         [key, digest[:-2], valid_signature],
     ]
-    results = other.ask({"spend": case} for case in cases)
+    results = js_verifier.ask({"spend": case} for case in cases)
     assert results == [verify_spend_signature(*map(bytes.fromhex, case)) for case in cases]
     assert sum(results) == 2  # the original signature, which appears twice among the cases
 
 
-def test_both_verifiers_have_same_reason_codes(other: JsVerifier) -> None:
-    (table,) = other.ask([{"reasons": True}])
+def test_both_verifiers_have_same_reason_codes(js_verifier: JsVerifier) -> None:
+    (table,) = js_verifier.ask([{"reasons": True}])
     expected = [
         (reason.number, reason.code, reason.on_ledger, reason.sentence) for reason in RejectReason
     ]

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import verifier
-from tests.verifier.other import JsVerifier, encode_base64, genesis_request
+from tests.verifier.js_verifier import JsVerifier, encode_base64, genesis_request
 from tests.verifier.published import (
     PUBLISHED,
     case_file_bytes,
@@ -93,7 +93,7 @@ def bundle_verifier(source: Path, folder: Path) -> Path:
 
 
 @pytest.mark.parametrize(("file", "found", "put", "case"), MUTANTS.values(), ids=MUTANTS)
-@pytest.mark.usefixtures("other")
+@pytest.mark.usefixtures("js_verifier")
 def test_published_vectors_detect_verifier_with_missing_check(
     tmp_path: Path, file: str, found: str, put: str, case: str
 ) -> None:

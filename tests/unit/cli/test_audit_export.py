@@ -24,7 +24,7 @@ from tests.unit.node.maintenance.export.histories import (
     certify_blocks,
     forge_table,
 )
-from tests.vectors.levels.play import genesis
+from tests.vectors.levels.history_builder import genesis
 
 EXPORT = f"export --genesis genesis.json --through {THIRD}"
 

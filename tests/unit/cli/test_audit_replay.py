@@ -7,16 +7,16 @@ from typer.testing import CliRunner
 
 from tallystick.cli.audit.commands import audit_app
 from tallystick.network.wire.genesis import genesis_to_json
-from tests.unit.node.core.lab import ReplicaNetwork
-from tests.unit.node.maintenance.backup.test_backup import write_backup
-from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows
+from tests.unit.node.core.replica_network import ReplicaNetwork
+from tests.unit.node.maintenance.backup.backups import write_backup
+from tests.unit.node.maintenance.sample_ledgers import build_populated_cluster, read_stored_rows
 
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder, lab = tmp_path_factory.mktemp("audit"), build_populated_cluster()
-    write_backup(lab, folder / "backup", read_stored_rows(lab))
-    (folder / "genesis.json").write_bytes(genesis_to_json(lab.genesis))
+    folder, replicas = tmp_path_factory.mktemp("audit"), build_populated_cluster()
+    write_backup(replicas, folder / "backup", read_stored_rows(replicas))
+    (folder / "genesis.json").write_bytes(genesis_to_json(replicas.genesis))
     (folder / "other.json").write_bytes(genesis_to_json(ReplicaNetwork(1).genesis))
     (folder / "empty").mkdir()
     return folder

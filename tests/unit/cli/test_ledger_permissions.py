@@ -21,8 +21,8 @@ from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.folder_lock import FolderNotWritable
 from tallystick.node.storage.leveldb import LevelStore
 from tests.unit.node.maintenance.disk import write_database
-from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows
-from tests.unit.node.storage.test_temporary_copy import read_only
+from tests.unit.node.maintenance.sample_ledgers import build_populated_cluster, read_stored_rows
+from tests.unit.node.storage.permissions import read_only
 
 
 @pytest.fixture

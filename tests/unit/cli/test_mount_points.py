@@ -11,8 +11,8 @@ from tallystick.cli.bootstrap.spare_node import prepare_spare
 from tallystick.cli.onboarding import node_setup
 from tallystick.node.config import load_config
 from tallystick.node.storage.folder_contents import is_folder_unused, walk_user_entries
-from tests.unit.cli.onboarding.test_onboarding import NOW_MS, prepare_node
-from tests.unit.cli.test_books import run_books_init
+from tests.unit.cli.books_commands import run_books_init
+from tests.unit.cli.onboarding.invitations import NOW_MS, prepare_node
 
 
 def make_fresh_volume(path: Path) -> Path:

@@ -23,7 +23,7 @@ from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
 from tallystick.node.runtime.token_vote_signer import VoteKeyUnavailable
 from tallystick.node.runtime.vote_signer import FileVoteSigner
 from tallystick.node.storage.key_sources import create_key_file
-from tests.unit.cli.test_storage_encryption import (
+from tests.unit.cli.encrypted_node import (
     configure_new_key,
     edit_config,
     fill_store,

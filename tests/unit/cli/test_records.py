@@ -21,7 +21,7 @@ from tallystick.network.proofs.state_records import (
 )
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, Parameters, genesis_from_json
-from tests.security.edge import Reply
+from tests.security.raw_client import Reply
 from tests.security.real_node import RealNetwork
 
 MISSING_ACCOUNT = "account/" + "77" * 20

@@ -9,11 +9,9 @@ import signal
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
 from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.ledger.commands import ledger_app
-from tallystick.cli.node.commands import node_app
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.node.composition import compose_node
@@ -26,9 +24,14 @@ from tallystick.node.storage.keyring import has_keyring, read_keyring_header
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.store_factory import open_store
 from tallystick.server.config import ConfigError
-
-RUNNER = CliRunner()
-ROWS = {b"t%04d" % number: b"%d" % number for number in range(700)}
+from tests.unit.cli.encrypted_node import (
+    ROWS,
+    RUNNER,
+    configure_new_key,
+    edit_config,
+    fill_store,
+    run_node_command,
+)
 
 
 @pytest.fixture
@@ -37,30 +40,6 @@ def node_dir(tmp_path: Path) -> Path:
     result = RUNNER.invoke(network_app, ["init", str(tmp_path / "net"), "--members", "1"])
     assert result.exit_code == 0, result.output
     return tmp_path / "net" / "nodes" / "bank-a"
-
-
-def fill_store(node: Path) -> None:
-    store = open_store(node / "data", [open_key("file:keys/storage.key", node)])
-    store.write([ROWS])
-    store.close()
-
-
-def edit_config(node: Path, old: str, new: str) -> None:
-    path = node / "node.toml"
-    assert old in path.read_text()
-    path.write_text(path.read_text().replace(old, new))
-
-
-def configure_new_key(node: Path) -> str:
-    """Create a key, configure it as `configure_new_key` and return its id."""
-    create_key_file(node / "keys" / "next.key")
-    edit_config(node, "[storage]", '[storage]\nnew_key = "file:keys/next.key"')
-    return open_key("file:keys/next.key", node).id
-
-
-def run_node_command(*arguments: str) -> tuple[int, str]:
-    result = RUNNER.invoke(node_app, list(arguments))
-    return result.exit_code, result.output
 
 
 def test_new_network_is_encrypted_with_key_outside_data_dir(node_dir: Path) -> None:

@@ -21,12 +21,12 @@ from tallystick.network.proofs.signed_notes import (
     parse_note,
 )
 from tests.security.real_node import RealNetwork
-from tests.unit.cli.test_checkpoints import (
+from tests.unit.cli.checkpoint_network import (
     fetch_latest_checkpoint_height,
     network,
     run_cli,
-    write_client_config,
 )
+from tests.unit.cli.tile_commands import run_audit, run_export
 
 __all__ = ["network"]  # re-export the fixture, so that this module gets its own node
 
@@ -53,27 +53,6 @@ def serve_folder(folder: Path) -> Iterator[str]:
         server.shutdown()
         thread.join()
         server.server_close()
-
-
-def run_export(node: RealNetwork, folder: Path, *extra_args: object) -> tuple[int, str]:
-    token = node.folder / "tokens" / "regulator.jwt"
-    return run_cli(
-        "ledger",
-        "export",
-        "--config",
-        write_client_config(node),
-        "--token",
-        token,
-        "--tiles",
-        folder,
-        *extra_args,
-    )
-
-
-def run_audit(node: RealNetwork, source: object, *extra_args: object) -> tuple[int, str]:
-    return run_cli(
-        "checkpoint", "audit", source, "--genesis", node.folder / "genesis.json", *extra_args
-    )
 
 
 def wait_for_height(node: RealNetwork, height: int) -> None:

@@ -9,7 +9,7 @@ from tallystick.consensus.block_batching import (
     RATE_SPAN_MS,
     BlockBatcher,
 )
-from tests.unit.consensus.pbft.table import TIMING
+from tests.unit.consensus.pbft.cluster import TIMING
 
 
 def make_batching(pipeline: int = 2, block_max: int = 10) -> BlockBatcher:

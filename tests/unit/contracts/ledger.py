@@ -49,7 +49,7 @@ from tallystick.network.wire.transactions import (
     Transfer,
     Witness,
 )
-from tests.deciding import payment_fields
+from tests.decision_fields import payment_fields
 
 T = TypeVar("T", bound=Transaction)
 HOUR_MS = 3_600_000

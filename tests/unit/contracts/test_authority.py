@@ -23,7 +23,7 @@ from tests.vectors.levels.authority import (
     run_cosigned,
     set_keys,
 )
-from tests.vectors.levels.play import HOUR_MS, HistoryBuilder
+from tests.vectors.levels.history_builder import HOUR_MS, HistoryBuilder
 from tests.vectors.levels.queues import QueueScenario
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Scenario
 

@@ -36,8 +36,8 @@ from tests.ledger_actions import limit_row
 from tests.unit.network.wire.examples import admit_bank
 from tests.vectors.levels.banks import NOT_INDEPENDENT, SCENARIOS, BankScenario
 from tests.vectors.levels.controls import HELD
+from tests.vectors.levels.history_builder import ALDER, BIRCH, HistoryBuilder, public_keys
 from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, MAY_HOLD
-from tests.vectors.levels.play import ALDER, BIRCH, HistoryBuilder, public_keys
 from tests.vectors.levels.queues import LARGE, UNFUNDED
 from tests.vectors.levels.rotation import activate, approve_spare, read_membership
 

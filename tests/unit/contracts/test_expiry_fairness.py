@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.vectors.levels.history_builder import HOUR_MS
 from tests.vectors.levels.instructions import AUTHORIZED, VOID
-from tests.vectors.levels.play import HOUR_MS
 from tests.vectors.levels.scenario import DAY_MS, Scenario
 
 

@@ -9,8 +9,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Issue, Leg, Transfer
 from tallystick.network.wire.transactions.controls import LimitRow, RestrictionFlag
 from tests.sim.workload import CAP_MINOR
-from tests.unit.node.core.controlled import SHOP, ControlsNetwork
-from tests.unit.node.core.waiting import BANK, KEY
+from tests.unit.node.core.controls_network import SHOP, ControlsNetwork
+from tests.unit.node.core.review_network import BANK, KEY
 
 
 def run_history() -> tuple[bytes, set[int]]:

@@ -55,7 +55,7 @@ from tests.unit.contracts.ledger import (
     make_witnesses,
     rejection_reason,
 )
-from tests.unit.contracts.test_membership import make_change as change_members
+from tests.unit.contracts.member_changes import make_change as change_members
 
 DAY_MS = 86_400_000
 R01, R04 = 1, 4
@@ -67,12 +67,12 @@ class GovernanceHarness:
     account is the governor.
     """
 
-    town: FundedLedger
+    fake_ledger: FundedLedger
 
     def __post_init__(self) -> None:
-        self.ledger = self.town.ledger
+        self.ledger = self.fake_ledger.ledger
         self.ledger.upgrade_to(2)
-        self.alice, self.bob = AccountId(self.town.alice), AccountId(self.town.bob)
+        self.alice, self.bob = AccountId(self.fake_ledger.alice), AccountId(self.fake_ledger.bob)
 
     def change(
         self,

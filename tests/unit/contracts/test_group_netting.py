@@ -18,7 +18,7 @@ from tallystick.network.wire.transactions import Instruction, ReplaceKeys
 from tallystick.wallet.core.advice import get_advice
 from tests.unit.contracts.banks import BanksLedger, business_day
 from tests.unit.contracts.ledger import fake_public_key, rejection_reason
-from tests.unit.contracts.test_netting import is_valid_selection
+from tests.unit.contracts.netting_model import is_valid_selection
 
 DAY = replace(business_day(0), interbank_cutoff_ms=business_day(0).close_ms)
 SMALLEST_BUDGET = {"block_work_max": 16_000}

@@ -29,7 +29,7 @@ from tallystick.network.wire.transactions import (
     Ruling,
     TwoAbove,
 )
-from tests.deciding import payment_fields
+from tests.decision_fields import payment_fields
 from tests.unit.contracts.ledger import (
     BANK_A,
     BANK_B,

@@ -15,6 +15,7 @@ from tallystick.network.wire.transactions import Change, Instruction, NewAsset, 
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tests.ledger_actions import NO_CHANGE, limit_row
 from tests.vectors.levels.controls import HELD, REVIEW
+from tests.vectors.levels.history_builder import ALDER, GOVERNOR, HOUR_MS
 from tests.vectors.levels.instructions import (
     AUTHORIZED,
     CAPTURE,
@@ -23,7 +24,6 @@ from tests.vectors.levels.instructions import (
     RELEASE,
     VOID,
 )
-from tests.vectors.levels.play import ALDER, GOVERNOR, HOUR_MS
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Scenario
 
 

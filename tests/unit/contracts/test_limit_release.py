@@ -12,8 +12,8 @@ from tallystick.network.wire.transactions import Ruling
 from tallystick.network.wire.transactions.controls import Period
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD
+from tests.vectors.levels.history_builder import HOUR_MS
 from tests.vectors.levels.instructions import AUTHORIZED, CANCEL, CAPTURE, COMMITTED, VOID
-from tests.vectors.levels.play import HOUR_MS
 from tests.vectors.levels.scenario import DAY_MS, Scenario
 
 

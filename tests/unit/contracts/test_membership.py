@@ -26,9 +26,8 @@ from tests.unit.contracts.ledger import (
     make_witnesses,
     rejection_reason,
 )
+from tests.unit.contracts.member_changes import SIGNER_NAMES, make_change
 from tests.unit.network.wire.examples import checkpoint_key
-
-SIGNER_NAMES = {CENTRAL_BANK: "cb", BANK_A: "a", BANK_B: "b"}
 
 
 def make_member(
@@ -62,28 +61,6 @@ def five(count: int = 5, spares: tuple[SpareEntry, ...] | None = None) -> Genesi
         make_genesis(),
         members=tuple(make_member(n, (BANK_A, BANK_B)[n % 2]) for n in range(count)),
         spares=default_spares if spares is None else spares,
-    )
-
-
-def make_change(
-    ledger: FakeLedger,
-    leaving: tuple[int, ...] = (),
-    joining: tuple[MemberEntry, ...] = (),
-    spares: tuple[SpareEntry, ...] = (),
-    by: ParticipantId = CENTRAL_BANK,
-) -> ChangeMembers:
-    return ChangeMembers(
-        ledger.chain,
-        0,
-        ledger.root(by),
-        ledger.new_id(),
-        ledger.until(),
-        bytes(32),
-        tuple(map(NodeId, leaving)),
-        joining,
-        spares,
-        (),
-        make_witnesses(SIGNER_NAMES[by]),
     )
 
 

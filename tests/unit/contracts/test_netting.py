@@ -15,6 +15,7 @@ from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.transactions import Instruction
 from tests.unit.contracts.banks import BanksLedger
 from tests.unit.contracts.ledger import PARAMETERS
+from tests.unit.contracts.netting_model import is_valid_selection
 
 INSTRUCTIONS_PER_BLOCK = 740
 """How many fit into a block with the default work limit."""
@@ -30,21 +31,6 @@ CASES = st.tuples(
         )
     ),
 )
-
-
-def is_valid_selection(
-    funds: Sequence[int], payments: Sequence[Obligation], chosen: Collection[int]
-) -> bool:
-    balances, skipped = list(funds), set()
-    for index, (debtor, creditor, amount, is_ordered) in enumerate(payments):
-        if index in chosen:
-            if debtor in skipped:
-                return False
-            balances[debtor] -= amount
-            balances[creditor] += amount
-        elif is_ordered:
-            skipped.add(debtor)
-    return min(balances) >= 0
 
 
 def settle_funded_fronts(funds: Sequence[int], payments: Sequence[Obligation]) -> set[int]:

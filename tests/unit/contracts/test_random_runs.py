@@ -18,7 +18,7 @@ from tallystick.wallet.core.control_builder import DELEGATED_ROLES
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.authority import recall
 from tests.vectors.levels.delegation import CustodyScenario, signed_alone
-from tests.vectors.levels.play import HOUR_MS
+from tests.vectors.levels.history_builder import HOUR_MS
 from tests.vectors.levels.scenario import DAY_MS, outcome_label
 
 

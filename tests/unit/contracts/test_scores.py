@@ -5,109 +5,27 @@ ignored.
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts import check_block, execute_block
+from tallystick.contracts import check_block
 from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REPORT
 from tallystick.contracts.aml.rules.fraud_score import NO_SCORE
 from tallystick.contracts.deadlines import id_reservation_ms
-from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, Unit
 from tallystick.network.proofs.governance_records import (
-    ROLE,
-    RULES_KEY,
     SCORES_OFF,
     ScoreRule,
-    decode_limits,
-    latest_limits,
-    role_key,
-    setting_digest,
 )
-from tallystick.network.proofs.receipts import Outcome, Status
+from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
-    Attest,
-    Change,
-    NewLimit,
-    NewRole,
-    Payment,
     Subject,
-    Transfer,
 )
 from tests.unit.contracts.ledger import (
-    BANK_A,
-    CENTRAL_BANK,
     HOUR_MS,
     PARAMETERS,
-    make_checked,
-    make_funded_ledger,
     rejection_reason,
 )
+from tests.unit.contracts.scoring_harness import STRICT, ScoringHarness
 
-STRICT = ScoreRule(7_000, high_waits=True, none_waits=True)
 HELD, SETTLED = Status.HELD, Status.SETTLED
-
-
-class ScoringHarness:
-    """A test ledger at protocol level 3 with an approved fraud service. Alice's limit per payment
-    is 500.
-    """
-
-    def __init__(self, rule: ScoreRule = STRICT, people_decide: int | None = 50_000) -> None:
-        self.town = make_funded_ledger()
-        self.ledger = ledger = self.town.ledger
-        ledger.upgrade_to(3)
-        if people_decide is not None:
-            ledger.set_review_limit(people_decide)
-        opened = ledger.execute(*(ledger.opens(BANK_A, "a", [key]) for key in ("service", "other")))
-        self.accounts = {"service": opened[0].opened, "other": opened[1].opened}
-        self.assign_role("service")
-        assert self.set_score_rule(rule.limit).status == Status.SETTLED
-
-    def change(self, **parts: object) -> Outcome:
-        fields = {"limits": (), "tiers": (), "assets": (), "roles": ()} | parts
-        return self.ledger.execute(
-            self.ledger.says(Change, self.ledger.root(CENTRAL_BANK), "cb", **fields)
-        )[0]
-
-    def assign_role(self, name: str, role: str = "score") -> None:
-        current = self.ledger.records.get(role_key(role))
-        new_role = NewRole(
-            role, self.accounts[name], 0, setting_digest(current and ROLE.decode(current))
-        )
-        assert self.change(roles=(new_role,)).status == Status.SETTLED
-
-    def set_score_rule(self, limit: int) -> Outcome:
-        current = latest_limits(decode_limits(self.ledger.records[RULES_KEY])).get((28, "USD", 2))
-        return self.change(limits=(NewLimit(28, "USD", 2, limit, 0, setting_digest(current)),))
-
-    def payment(self, amount: int = 5) -> Payment:
-        until_ms = self.ledger.time_ms + HOUR_MS
-        return self.ledger.asks(self.town.alice, self.town.bob, amount, "alice", until_ms=until_ms)
-
-    def build_attestation(
-        self, payment: Payment | Transfer, points: int, by: str = "service", **overrides: object
-    ) -> Attest:
-        fields = {
-            "id": make_checked(payment).digest,
-            "subject": Subject.SCORE,
-            "value": points,
-            "basis": bytes(32),
-        }
-        return self.ledger.says(Attest, self.accounts[by], by, **(fields | overrides))
-
-    def order_with_score(self, payment: Payment, points: int | None = None) -> tuple[int, int, int]:
-        """Order the payment and return its status with R28's result and observed value."""
-        if points is not None:
-            self.ledger.execute(self.build_attestation(payment, points))
-        (encoded_findings,) = execute_block(self.ledger, self.ledger.block(payment)).findings
-        (finding,) = (
-            candidate
-            for candidate in SHOWN_FINDINGS.decode(encoded_findings).findings
-            if candidate.rule == 28
-        )
-        assert finding.unit == Unit.BASIS_POINTS
-        return self.ledger.execute(payment)[0].status, finding.outcome, finding.observed
-
-    def count_attestations(self) -> int:
-        return sum(key.startswith(b"attested/") for key in self.ledger.records)
 
 
 UNSCORED = HELD, HOLD, NO_SCORE
@@ -141,7 +59,7 @@ def test_score_above_maximum_is_clamped(points: int) -> None:
 @pytest.mark.parametrize("points", [10_000, None])
 def test_score_never_blocks_plain_transfer(points: int | None) -> None:
     harness = ScoringHarness()
-    transfer = harness.ledger.pays(harness.town.alice, harness.town.bob, 5, "alice")
+    transfer = harness.ledger.pays(harness.fake_ledger.alice, harness.fake_ledger.bob, 5, "alice")
     attestations = [] if points is None else [harness.build_attestation(transfer, points)]
     assert harness.ledger.execute(*attestations, transfer)[-1].status == SETTLED
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from tallystick.network.proofs.signing_limits import find_signing_limit_error, signing_limits_key
 from tallystick.network.wire.transactions import SigningLimit
 from tests.vectors.levels.delegation import NEEDS_TWO, SCENARIOS, CustodyScenario, signed_alone
-from tests.vectors.levels.play import HOUR_MS, HistoryBuilder
+from tests.vectors.levels.history_builder import HOUR_MS, HistoryBuilder
 from tests.vectors.levels.scenario import DAY_MS
 
 PER_PAYMENT, PER_DAY = 100, 400

@@ -16,7 +16,7 @@ from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import RaiseLevel, Ready
 from tallystick.network.wire.vote_signing import ready_message
-from tests.vectors.levels.play import ALDER, GOVERNOR, HistoryBuilder, vote_key
+from tests.vectors.levels.history_builder import ALDER, GOVERNOR, HistoryBuilder, vote_key
 
 MEANING = level_digest(LEVELS[2])
 

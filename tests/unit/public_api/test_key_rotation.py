@@ -1,41 +1,26 @@
 """Tests of `members rotate-keys` and `members lift-limit`, with real nodes, TLS and key files."""
 
-import json
 import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
-from typer.testing import CliRunner
 
 from tallystick import Settled, load_genesis, verify_receipt
-from tallystick.__main__ import app
 from tallystick.cli.node.rotation_files import RotationFiles
 from tallystick.network.proofs.checkpoints import verify_checkpoint
-from tallystick.network.wire.genesis import Parameters
 from tallystick.node.config import load_config
 from tallystick.node.storage.key_files import read_storage_key_id
 from tallystick.testing import RunningNetwork, running_network
-from tests.unit.public_api.test_members import wait_for_epoch, wait_until
-
-PARAMETERS = Parameters(idle_block_ms=300, checkpoint_ms=500)
-
-
-def run_cli(network: RunningNetwork, bank: str, *args: object) -> tuple[int, Any]:
-    env = {"TALLYSTICK_NETWORK": str(network.folder), "TALLYSTICK_AS": bank}
-    result = CliRunner().invoke(app, [*map(str, args), "--json"], env=env, catch_exceptions=False)
-    return result.exit_code, json.loads(result.stdout)
-
-
-def get_config(network: RunningNetwork, name: str) -> Path:
-    return network.folder / "nodes" / name / "node.toml"
-
-
-def rotate(network: RunningNetwork, name: str, *args: object, bank: str = "") -> tuple[int, Any]:
-    command = "members", "rotate-keys", "--config", get_config(network, name)
-    return run_cli(network, bank or name, *command, *args)
+from tests.unit.public_api.validator_commands import (
+    PARAMETERS,
+    get_config,
+    rotate,
+    run_cli,
+    wait_for_epoch,
+    wait_until,
+)
 
 
 def list_staged_files(network: RunningNetwork, name: str) -> list[str]:

@@ -1,7 +1,5 @@
 """Every earlier name in the glossary works like its current name, which alone is documented."""
 
-import re
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,14 +11,7 @@ import tallystick.__main__ as program
 from tallystick import BlockingWallet, Wallet
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.change_file import read_entries
-
-GLOSSARY = (Path(__file__).parents[3] / "GLOSSARY.md").read_text("utf-8")
-
-
-def read_renames(heading: str) -> list[tuple[str, str]]:
-    section = GLOSSARY.partition(f"### {heading}\n")[2].partition("\n### ")[0]
-    return re.findall(r"^\| `(.+)` \| `(.+)` \|$", section, re.MULTILINE)
-
+from tests.unit.public_api.glossary import read_renames
 
 METHODS = [
     (earlier.removeprefix("Wallet."), current.removeprefix("Wallet."))

@@ -17,9 +17,11 @@ from tallystick.network.wire.membership import SpareEntry
 from tallystick.services.books.index.account_proofs import enable_proofs, store_proof
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import build_validator_set_change, parse_id
-from tests.unit.public_api.test_key_rotation import PARAMETERS, rotate, run_cli
-from tests.unit.public_api.test_members import wait_until
-from tests.verifier.test_package import app, run_command  # noqa: F401
+from tests.unit.public_api.validator_commands import PARAMETERS, rotate, run_cli, wait_until
+from tests.verifier.npm_package import (
+    app,  # noqa: F401
+    run_command,
+)
 
 LAST_EPOCH = 70
 

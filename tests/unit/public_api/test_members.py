@@ -2,8 +2,6 @@
 payments continue without loss.
 """
 
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 from typer.testing import CliRunner
@@ -14,10 +12,10 @@ from tallystick.cli.members import commands as membership
 from tallystick.node.config import load_config
 from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.blocking import BlockingWallet
+from tests.unit.public_api.validator_commands import read_epochs, wait_for_epoch, wait_until
 
 OLD_ID, SPARE_ID = 1, 501
 """The validator id and spare id of bank-b."""
-TIMEOUT_S = 120.0
 
 
 def network_with_spare(folder: Path) -> tuple[RunningNetwork, PreparedSpare]:
@@ -34,21 +32,6 @@ def network_with_spare(folder: Path) -> tuple[RunningNetwork, PreparedSpare]:
         with (folder / "nodes" / name / "node.toml").open("a") as file:
             file.write("\n" + prepared.peer)
     return network, prepared
-
-
-def read_epochs(network: RunningNetwork, *names: str) -> set[int]:
-    return {network._nodes[name].driver.status().epoch for name in names}
-
-
-def wait_until(condition: Callable[[], bool], message: str) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, message
-        time.sleep(0.05)
-
-
-def wait_for_epoch(network: RunningNetwork, epoch: int, *names: str) -> None:
-    wait_until(lambda: read_epochs(network, *names) == {epoch}, f"{names} are not in epoch {epoch}")
 
 
 def pay_and_verify(wallet: BlockingWallet, network: RunningNetwork, count: int) -> int:

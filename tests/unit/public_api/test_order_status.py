@@ -23,7 +23,7 @@ from tallystick import (
 from tallystick.errors import Denied, Held, NotSent, RefundTooLarge
 from tallystick.network.wire.genesis import Parameters
 from tallystick.testing import RunningNetwork, running_network
-from tests.unit.wallet.desk import make_wallet_app
+from tests.unit.wallet.cli_harness import make_wallet_app
 
 LIMIT = {"asset": "USD", "tier": 1, "one_payment": "100.00", "people_decide": "500.00"}
 """Customers' payments above 100.00 need a manual review."""

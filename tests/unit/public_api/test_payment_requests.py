@@ -20,7 +20,7 @@ from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.outcomes import Interim
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.history.incoming import Incoming
-from tests.unit.wallet.desk import make_wallet_app
+from tests.unit.wallet.cli_harness import make_wallet_app
 
 LIMIT = {
     "asset": "USD",

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import components
-from tests.unit.services.books.web.test_static_files import OWN_FILES
+from tests.unit.services.books.web.static_files import OWN_FILES
 
 
 @pytest.fixture(scope="module")

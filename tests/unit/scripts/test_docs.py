@@ -16,7 +16,7 @@ import pytest
 import tallystick
 from reference.docstrings import to_markdown
 from reference.formatting import render_table, wrap
-from tests.unit.public_api.test_legacy_aliases import read_renames
+from tests.unit.public_api.glossary import read_renames
 
 ROOT = Path(__file__).resolve().parents[3]
 REFERENCE = ROOT / "docs/reference"

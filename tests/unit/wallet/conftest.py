@@ -1,4 +1,4 @@
-"""Shared fixtures for wallet tests: a clock that ignores machine pauses, a CLI desk, and SIGINT
+"""Shared fixtures for wallet tests: a clock that ignores machine pauses, a CLI harness, and SIGINT
 handling.
 """
 
@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.pauses import ignore_process_pauses
-from tests.unit.wallet.desk import CliHarness
+from tests.unit.wallet.cli_harness import CliHarness
 
-SERVER_FIXTURES = {"desk", "world", "cluster", "stage", "harness"}
+SERVER_FIXTURES = {"wallet_cli", "fake_cluster", "cluster", "harness"}
 """Fixtures that run fake nodes or a books service in this process. Async tests also start
 servers.
 """
@@ -32,7 +32,7 @@ def ignore_machine_pauses(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Iterator[CliHarness]:
+def wallet_cli(tmp_path: Path) -> Iterator[CliHarness]:
     harness = CliHarness(tmp_path)
     yield harness
     harness.close()

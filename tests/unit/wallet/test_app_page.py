@@ -1,7 +1,6 @@
 """Runs the examples of the SDK guides: together they form a shop and its passing tests."""
 
 import os
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -9,9 +8,8 @@ from pathlib import Path
 import pytest
 
 from tallystick import testing
+from tests.unit.wallet.documented_programs import BLOCK, ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
-BLOCK = re.compile(r"```python\n# (?P<name>\w+\.py)[^\n]*\n(?P<code>.*?)```", re.DOTALL)
 GUIDES = ("accept-payments.md", "send-payments.md", "test-your-app.md")
 
 

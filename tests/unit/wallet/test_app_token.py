@@ -13,7 +13,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.tls import Credentials
-from tests.issuing import FakeIssuer, run_fake_issuer
+from tests.fake_issuer import FakeIssuer, run_fake_issuer
 
 
 class ManualClock:

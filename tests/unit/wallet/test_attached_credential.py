@@ -5,17 +5,20 @@ from aiohttp import web
 
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.submission.attached_credential import attach_payee_credential
+from tests.unit.wallet.fake_cluster import FakeCluster, fake_cluster
 from tests.unit.wallet.fake_node import FakeNode, settle_all
-from tests.unit.wallet.test_client import FakeCluster, world
 
-__all__ = ["world"]  # pytest fixture
+__all__ = ["fake_cluster"]  # pytest fixture
 
 
 @pytest.mark.parametrize(
     ("is_earlier_release", "expected"), [(False, [["B"], None]), (True, [["B"], None, None])]
 )
 async def test_credential_is_sent_only_inside_its_context_manager(
-    world: FakeCluster, monkeypatch: pytest.MonkeyPatch, is_earlier_release: bool, expected: list
+    fake_cluster: FakeCluster,
+    monkeypatch: pytest.MonkeyPatch,
+    is_earlier_release: bool,
+    expected: list,
 ) -> None:
     received, handle_submit = [], FakeNode._handle_submit
 
@@ -27,8 +30,8 @@ async def test_credential_is_sent_only_inside_its_context_manager(
         return await handle_submit(node, request)
 
     monkeypatch.setattr(FakeNode, "_handle_submit", record_credentials)
-    wallet = await world.start(settle_all)
+    wallet = await fake_cluster.start(settle_all)
     with attach_payee_credential("B"):
-        assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
-    assert isinstance(await wallet.pay(world.creditor, "5.00", "USD"), Settled)
+        assert isinstance(await wallet.pay(fake_cluster.creditor, "4.00", "USD"), Settled)
+    assert isinstance(await wallet.pay(fake_cluster.creditor, "5.00", "USD"), Settled)
     assert received == expected

@@ -19,11 +19,11 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Expired, Settled
 from tallystick.wallet.errors import BadFile, NotTaken, Unreachable
 from tallystick.wallet.transport.network_file import Balancer, NetworkFile
+from tests.unit.wallet.fake_cluster import SHORT_TIMEOUTS, FakeCluster, fake_cluster, make_transfer
 from tests.unit.wallet.fake_node import NodeBehavior, never_respond, refuse_with, settle_all
 from tests.unit.wallet.networks import small_network
-from tests.unit.wallet.test_client import SHORT_TIMEOUTS, FakeCluster, make_transfer, world
 
-__all__ = ["world"]  # pytest fixture
+__all__ = ["fake_cluster"]  # pytest fixture
 
 
 @asynccontextmanager
@@ -49,14 +49,17 @@ async def run_balancer(ports: Iterator[int]) -> AsyncIterator[int]:
 
 @asynccontextmanager
 async def balanced_wallet(
-    world: FakeCluster, *behaviors: NodeBehavior, first: tuple[int, ...] = (), unpinned: int = 0
+    fake_cluster: FakeCluster,
+    *behaviors: NodeBehavior,
+    first: tuple[int, ...] = (),
+    unpinned: int = 0,
 ) -> AsyncIterator[Wallet]:
     """Yield a wallet that reaches these nodes through a single load balancer address.
 
     `first` selects the nodes for the first connections; later ones are round-robin. The last
     `unpinned` nodes are left out of the wallet's network file.
     """
-    direct = await world.start(*behaviors)
+    direct = await fake_cluster.start(*behaviors)
     ports = [urlsplit(entry.url).port or 0 for entry in direct.network.endpoints]
     backends = direct.network.endpoints[: len(behaviors) - unpinned]
     async with run_balancer(chain((ports[index] for index in first), cycle(ports))) as port:
@@ -69,10 +72,10 @@ async def balanced_wallet(
         network_file = replace_fields(direct.network, balancers=(entry,))
         wallet = Wallet(
             network_file,
-            world.network.signers[1],
+            fake_cluster.network.signers[1],
             token="t0ken",
             patience=SHORT_TIMEOUTS,
-            now_ms=lambda: world.now_ms,
+            now_ms=lambda: fake_cluster.now_ms,
         )
         wallet.checker._member_pins = direct.checker._member_pins
         async with wallet:
@@ -84,67 +87,71 @@ def replace_fields(file: NetworkFile, **changes: Any) -> NetworkFile:
     return NetworkFile(**fields | changes)
 
 
-async def test_retry_sends_same_bytes_to_another_backend(world: FakeCluster) -> None:
-    async with balanced_wallet(world, never_respond, settle_all, settle_all, settle_all) as wallet:
-        assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
-    assert len(set(world.submitted)) == 1
-    assert len(world.submitted) > 1
+async def test_retry_sends_same_bytes_to_another_backend(fake_cluster: FakeCluster) -> None:
+    async with balanced_wallet(
+        fake_cluster, never_respond, settle_all, settle_all, settle_all
+    ) as wallet:
+        assert isinstance(await wallet.pay(fake_cluster.creditor, "4.00", "USD"), Settled)
+    assert len(set(fake_cluster.submitted)) == 1
+    assert len(fake_cluster.submitted) > 1
 
 
 async def test_repeated_refusals_from_one_validator_count_once(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
     refusing_node = refuse_with(RejectReason.BAD_SIGNATURE)
     async with balanced_wallet(
-        world, refusing_node, settle_all, settle_all, settle_all, first=(0,) * 6
+        fake_cluster, refusing_node, settle_all, settle_all, settle_all, first=(0,) * 6
     ) as wallet:
-        assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
-    assert len(world.nodes[0].asked) >= 5
+        assert isinstance(await wallet.pay(fake_cluster.creditor, "4.00", "USD"), Settled)
+    assert len(fake_cluster.nodes[0].asked) >= 5
 
 
-async def test_refusal_is_trusted_after_two_validators_agree(world: FakeCluster) -> None:
-    async with balanced_wallet(world, *[refuse_with(RejectReason.BAD_SIGNATURE)] * 4) as wallet:
+async def test_refusal_is_trusted_after_two_validators_agree(fake_cluster: FakeCluster) -> None:
+    async with balanced_wallet(
+        fake_cluster, *[refuse_with(RejectReason.BAD_SIGNATURE)] * 4
+    ) as wallet:
         with pytest.raises(NotTaken) as exc_info:
-            await wallet.pay(world.creditor, "4.00", "USD")
+            await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert exc_info.value.reason is RejectReason.BAD_SIGNATURE
-    assert sum(bool(node.asked) for node in world.nodes) >= 2
+    assert sum(bool(node.asked) for node in fake_cluster.nodes) >= 2
 
 
 async def test_bulk_payments_settle_despite_refusing_backend(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
     refusing_node = refuse_with(RejectReason.BAD_SIGNATURE)
     async with balanced_wallet(
-        world, refusing_node, settle_all, never_respond, settle_all
+        fake_cluster, refusing_node, settle_all, never_respond, settle_all
     ) as wallet:
-        signed = [wallet.sign(make_transfer(wallet, world, number)) for number in range(600)]
+        signed = [wallet.sign(make_transfer(wallet, fake_cluster, number)) for number in range(600)]
         outcomes = await wallet.submit_many(signed)
     assert {type(outcome) for outcome in outcomes} == {Settled}
-    assert len(world.ledger.receipts) == 600, "each was ordered once"
+    assert len(fake_cluster.ledger.receipts) == 600, "each was ordered once"
 
 
-async def test_unpinned_backend_never_receives_token(world: FakeCluster) -> None:
+async def test_unpinned_backend_never_receives_token(fake_cluster: FakeCluster) -> None:
     async with balanced_wallet(
-        world, settle_all, settle_all, first=(1,) * 200, unpinned=1
+        fake_cluster, settle_all, settle_all, first=(1,) * 200, unpinned=1
     ) as wallet:
         with pytest.raises(Unreachable) as exc_info:
-            await wallet.pay(world.creditor, "4.00", "USD")
+            await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert "does not match the one pinned" in exc_info.value.message
-    assert not world.nodes[1].tokens
+    assert not fake_cluster.nodes[1].tokens
 
 
 async def test_expiry_needs_two_validators_behind_balancer(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
-    async with balanced_wallet(world, *[never_respond] * 4) as wallet:
-        signed = wallet.sign(make_transfer(wallet, world))
+    async with balanced_wallet(fake_cluster, *[never_respond] * 4) as wallet:
+        signed = wallet.sign(make_transfer(wallet, fake_cluster))
         wallet.now_ms = lambda: signed.valid_until_ms + 1
-        world.ledger.time_ms = signed.valid_until_ms + 1
+        fake_cluster.ledger.time_ms = signed.valid_until_ms + 1
         outcome = await wallet.send(signed)
     assert isinstance(outcome, Expired)
     assert outcome.evidence is not None
     assert len(outcome.evidence.nodes) >= 2
-    assert set(outcome.evidence.nodes) <= {node.name for node in world.nodes}
+    assert set(outcome.evidence.nodes) <= {node.name for node in fake_cluster.nodes}
 
 
 FILE = {

@@ -5,11 +5,11 @@ import pytest
 from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.errors import NotSent
-from tests.unit.wallet.test_changes import InMemoryWallet
+from tests.unit.wallet.in_memory_wallet import InMemoryWallet
 
 
-async def plan_limit_change(town: InMemoryWallet, **fields: str) -> PlannedChange:
-    return await town.plan_change({"limit": [{"asset": "EUR", "tier": 1, **fields}]})
+async def plan_limit_change(memory_wallet: InMemoryWallet, **fields: str) -> PlannedChange:
+    return await memory_wallet.plan_change({"limit": [{"asset": "EUR", "tier": 1, **fields}]})
 
 
 async def apply_score_rule(wallet: InMemoryWallet, **fields: str) -> ScoreRule | None:

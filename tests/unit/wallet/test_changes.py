@@ -8,26 +8,17 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.proofs.quorum_certificates import Certificate
-from tallystick.network.proofs.receipts import BlockProof
-from tallystick.network.proofs.state_proof import StateProof
-from tallystick.network.proofs.state_records import ProvenRecord, parse_record_name
-from tallystick.network.wire.blocks import Header, Result
-from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.genesis import account_id
-from tallystick.network.wire.ids import NodeId, PaymentId
+from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.transactions import Change
-from tallystick.wallet._api.governance import ChangeSource, PlannedChange
-from tallystick.wallet.client import Wallet
+from tallystick.wallet._api.governance import ChangeSource
 from tallystick.wallet.core.approval_terms import approval_validity_ms
 from tallystick.wallet.core.change_description import NameFormatter, describe_change
 from tallystick.wallet.core.change_file import read_entries
 from tallystick.wallet.core.tx_builder import has_same_intent
 from tallystick.wallet.errors import NotSent
-from tallystick.wallet.keys.signers import LocalSigner
-from tallystick.wallet.reads.protocol_level import NetworkLevel
-from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
-from tests.vectors.levels.play import ALDER, BIRCH, GOVERNOR, HistoryBuilder
+from tests.unit.wallet.in_memory_wallet import InMemoryWallet
+from tests.vectors.levels.history_builder import ALDER, BIRCH, GOVERNOR
 
 CHANGE_FILE = """\
 # More for customers that we know well
@@ -39,45 +30,8 @@ in_24_hours = "1,250.00"
 """
 
 
-class InMemoryWallet(Wallet):
-    """A governor's wallet that reads from an in-memory ledger and submits to its next block."""
-
-    def __init__(self, level: int = 2) -> None:
-        self.play, self._level = HistoryBuilder(level), level
-        dummy_endpoint = EndpointEntry("nowhere", "https://127.0.0.1:1", "00" * 32)
-        network = NetworkFile("town", self.play.ledger.genesis, (dummy_endpoint,))
-        super().__init__(network, LocalSigner(bytes([1]) * 32), now_ms=lambda: self.play.time_ms)
-
-    async def record(self, name: str) -> ProvenRecord:
-        ledger, key = self.play.ledger, parse_record_name(name)
-        account = ledger.accounts.get(key.removeprefix(b"account/"))
-        value = account.encode() if account is not None else ledger.records.get(key)
-        header_fields = (
-            1,
-            ledger.chain,
-            0,
-            0,
-            ledger.height,
-            ZERO,
-            ZERO,
-            self.play.time_ms,
-            NodeId(0),
-            ZERO,
-        )
-        certificate = Certificate(2, 0, 0, ledger.height, ZERO, ZERO, ())
-        block = BlockProof(Header(*header_fields), Result(ZERO, ZERO, ZERO), certificate, None, ())
-        return ProvenRecord("tallystick/record", 1, key, value, ZERO, StateProof(b"", ()), block)
-
-    async def level(self) -> NetworkLevel:
-        return NetworkLevel(self._level, (), 1, 1, 1)
-
-    def settle(self, *planned: PlannedChange) -> list[int]:
-        """Sign and execute changes in one block. The result has 0 for each change that settled."""
-        return self.play.block(*(self.sign(plan.transaction).raw for plan in planned))
-
-
 @pytest.fixture
-def town() -> InMemoryWallet:
+def memory_wallet() -> InMemoryWallet:
     return InMemoryWallet()
 
 
@@ -89,51 +43,55 @@ def as_mapping(text: str) -> ChangeSource:
     return tables
 
 
-async def test_change_file_is_summarized_and_applied(town: InMemoryWallet, tmp_path: Path) -> None:
+async def test_change_file_is_summarized_and_applied(
+    memory_wallet: InMemoryWallet, tmp_path: Path
+) -> None:
     file = tmp_path / "limits.toml"
     file.write_text(CHANGE_FILE)
-    plan = await town.plan_change(file)
+    plan = await memory_wallet.plan_change(file)
     assert plan.sentences == (
         "Accounts of tier 1 may send at most 7.50 EUR in one payment, from the next block on. Now: 5.00 EUR, since block 0.",
         "Accounts of tier 1 may send at most 1,250.00 EUR within 24 hours, from the next block on. Now: 10.00 EUR, since block 0.",
     )
-    assert plan.transaction.account == town.play.root(GOVERNOR)
-    assert town.settle(plan) == [0]
-    second_plan = await town.plan_change(file)
+    assert plan.transaction.account == memory_wallet.play.root(GOVERNOR)
+    assert memory_wallet.settle(plan) == [0]
+    second_plan = await memory_wallet.plan_change(file)
     assert "Now: 7.50 EUR, since block 2." in str(second_plan)
 
 
-async def test_payment_limit_above_daily_limit_is_refused(town: InMemoryWallet) -> None:
+async def test_payment_limit_above_daily_limit_is_refused(memory_wallet: InMemoryWallet) -> None:
     """No payment could reach that limit, so one of the two is a typo, such as 1,000 for
     1,000,000.
     """
     limit = {"asset": "EUR", "tier": "1", "one_payment": "750,000.00", "in_24_hours": "1,000.00"}
     with pytest.raises(NotSent, match="per-payment limit of 750,000"):
-        await town.plan_change({"limit": [limit]})
+        await memory_wallet.plan_change({"limit": [limit]})
     del limit["in_24_hours"]
     assert "The 24-hour limit still rejects any payment above 10.00 EUR." in str(
-        await town.plan_change({"limit": [limit]})
+        await memory_wallet.plan_change({"limit": [limit]})
     )
     del limit["one_payment"]
     daily_limit_only = {"limit": [limit | {"in_24_hours": "4.00"}]}
     assert "still rejects any payment above 4.00 EUR" in str(
-        await town.plan_change(daily_limit_only)
+        await memory_wallet.plan_change(daily_limit_only)
     )
 
 
 async def test_description_shows_current_and_planned_limits(
-    town: InMemoryWallet,
+    memory_wallet: InMemoryWallet,
 ) -> None:
     def make_change(amount: str, **extra: int) -> ChangeSource:
         return {"limit": [{"asset": "EUR", "tier": 1, "one_payment": amount, **extra}]}
 
-    assert town.settle(await town.plan_change(make_change("900", from_block=1_000))) == [0]
-    immediate_text = str(await town.plan_change(make_change("7.50")))
+    assert memory_wallet.settle(
+        await memory_wallet.plan_change(make_change("900", from_block=1_000))
+    ) == [0]
+    immediate_text = str(await memory_wallet.plan_change(make_change("7.50")))
     assert (
         "Now: 5.00 EUR, since block 0. Planned: 900.00 EUR from block 1000 on; this change cancels that."
         in immediate_text
     )
-    scheduled_text = str(await town.plan_change(make_change("7.50", from_block=2_000)))
+    scheduled_text = str(await memory_wallet.plan_change(make_change("7.50", from_block=2_000)))
     assert (
         "Now: 5.00 EUR, since block 0. Planned: 900.00 EUR from block 1000 on; until then."
         in scheduled_text
@@ -141,31 +99,31 @@ async def test_description_shows_current_and_planned_limits(
 
 
 async def test_change_validity_is_capped_at_network_maximum(
-    town: InMemoryWallet,
+    memory_wallet: InMemoryWallet,
 ) -> None:
     """The latest block may be a few seconds old, and 0.2.0 nodes validate a change against its
     time.
     """
-    town.terms = replace(town.terms, max_validity_ms=60_000)
-    plan = await town.plan_change(as_mapping(CHANGE_FILE))
-    assert plan.transaction.valid_until_ms == town.play.time_ms + 30_000
+    memory_wallet.terms = replace(memory_wallet.terms, max_validity_ms=60_000)
+    plan = await memory_wallet.plan_change(as_mapping(CHANGE_FILE))
+    assert plan.transaction.valid_until_ms == memory_wallet.play.time_ms + 30_000
     assert approval_validity_ms(60_000) == 30_000
     assert approval_validity_ms(86_400_000) == 86_340_000
 
 
-async def test_rebuilding_change_preserves_its_intent(town: InMemoryWallet) -> None:
+async def test_rebuilding_change_preserves_its_intent(memory_wallet: InMemoryWallet) -> None:
     """A command that is rerun with the same id therefore gets the first outcome."""
     id_ = PaymentId(b"\x07" * 32)
-    first = await town.plan_change(as_mapping(CHANGE_FILE), id=id_)
-    town.settle(first)
-    second = await town.plan_change(as_mapping(CHANGE_FILE), id=id_)
+    first = await memory_wallet.plan_change(as_mapping(CHANGE_FILE), id=id_)
+    memory_wallet.settle(first)
+    second = await memory_wallet.plan_change(as_mapping(CHANGE_FILE), id=id_)
     assert first.transaction.limits != second.transaction.limits
     assert has_same_intent(first.transaction, second.transaction)
 
 
-async def test_tiers_assets_and_roles_accept_bank_names(town: InMemoryWallet) -> None:
-    ledger = town.play.ledger
-    town.play.block(town.play.open_account(BIRCH, (3,), (6,)))
+async def test_tiers_assets_and_roles_accept_bank_names(memory_wallet: InMemoryWallet) -> None:
+    ledger = memory_wallet.play.ledger
+    memory_wallet.play.block(memory_wallet.play.open_account(BIRCH, (3,), (6,)))
     bob = account_id(ledger.chain, BIRCH, 1)
     text = f"""
         [[account]]
@@ -188,8 +146,8 @@ async def test_tiers_assets_and_roles_accept_bank_names(town: InMemoryWallet) ->
         one_payment = 100
         in_24_hours = 1000.5
     """
-    plan = await town.plan_change(as_mapping(text))
-    alder, birch = town.play.root(ALDER).hex(), town.play.root(BIRCH).hex()
+    plan = await memory_wallet.plan_change(as_mapping(text))
+    alder, birch = memory_wallet.play.root(ALDER).hex(), memory_wallet.play.root(BIRCH).hex()
     assert plan.sentences == (
         "KWD becomes an asset with 3 decimal places. Central bank issues it, up to a supply cap of 9,000,000.000 KWD.",
         "Accounts of tier 3 may send at most 100.000 KWD in one payment, from the next block on. Currently no limit is set, so all their payments are rejected.",
@@ -198,36 +156,42 @@ async def test_tiers_assets_and_roles_accept_bank_names(town: InMemoryWallet) ->
         f"Alder's own account {alder} becomes compliance: it sets limits and tiers.",
         f"Birch's own account {birch} becomes successor: it may replace the governor after 10 days without activity by the governor.",
     )
-    assert town.settle(plan) == [0]
+    assert memory_wallet.settle(plan) == [0]
     assert ledger.accounts[bob].tier == 3
-    assert (await town.plan_change(as_mapping(CHANGE_FILE))).transaction.account == town.play.root(
-        ALDER
-    )
+    assert (
+        await memory_wallet.plan_change(as_mapping(CHANGE_FILE))
+    ).transaction.account == memory_wallet.play.root(ALDER)
     kwd_change = as_mapping('[[limit]]\nasset = "KWD"\ntier = 3\none_payment = "7.50"')
-    assert "7.500 KWD" in str(await town.plan_change(kwd_change))
+    assert "7.500 KWD" in str(await memory_wallet.plan_change(kwd_change))
 
 
 async def test_concurrent_changes_do_not_overwrite_each_other(
-    town: InMemoryWallet,
+    memory_wallet: InMemoryWallet,
 ) -> None:
     first, second = [
-        await town.plan_change(as_mapping(CHANGE_FILE.replace("7.50", amount)))
+        await memory_wallet.plan_change(as_mapping(CHANGE_FILE.replace("7.50", amount)))
         for amount in ("8.00", "9.00")
     ]
-    assert town.settle(first, second) == [0, 150]
+    assert memory_wallet.settle(first, second) == [0, 150]
 
 
-async def test_change_is_described_without_network_state(town: InMemoryWallet) -> None:
-    plan = await town.plan_change(as_mapping(CHANGE_FILE))
-    lines = list(describe_change(plan.transaction, town.terms, NameFormatter(town.network.genesis)))
+async def test_change_is_described_without_network_state(memory_wallet: InMemoryWallet) -> None:
+    plan = await memory_wallet.plan_change(as_mapping(CHANGE_FILE))
+    lines = list(
+        describe_change(
+            plan.transaction, memory_wallet.terms, NameFormatter(memory_wallet.network.genesis)
+        )
+    )
     assert (
         lines[0]
         == "Accounts of tier 1 may send at most 7.50 EUR in one payment, from the next block on."
     )
     empty_change = Change(*list(plan.transaction.__reduce__()[1])[:6], (), (), (), ())
-    assert list(describe_change(empty_change, town.terms, NameFormatter(town.network.genesis))) == [
-        "Nothing changes: this only shows that the governor is active."
-    ]
+    assert list(
+        describe_change(
+            empty_change, memory_wallet.terms, NameFormatter(memory_wallet.network.genesis)
+        )
+    ) == ["Nothing changes: this only shows that the governor is active."]
 
 
 async def test_change_is_refused_at_level_1() -> None:
@@ -255,11 +219,11 @@ SAVED_VARIANTS = {
 
 @pytest.mark.parametrize("saved", SAVED_VARIANTS.values(), ids=SAVED_VARIANTS)
 async def test_change_file_tolerates_editor_variants(
-    town: InMemoryWallet, tmp_path: Path, saved: bytes
+    memory_wallet: InMemoryWallet, tmp_path: Path, saved: bytes
 ) -> None:
     file = tmp_path / "limits.toml"
     file.write_bytes(saved)
-    limits = (await town.plan_change(file)).transaction.limits
+    limits = (await memory_wallet.plan_change(file)).transaction.limits
     assert [limit.limit_minor for limit in limits] == [750, 125_000]
 
 
@@ -277,12 +241,12 @@ INVALID_LINES = {
 
 @pytest.mark.parametrize(("line", "said"), INVALID_LINES.items())
 async def test_error_names_line_and_cause(
-    town: InMemoryWallet, tmp_path: Path, line: str, said: str
+    memory_wallet: InMemoryWallet, tmp_path: Path, line: str, said: str
 ) -> None:
     file = tmp_path / "limits.toml"
     file.write_text(CHANGE_FILE.replace('asset = "EUR"', line))
     with pytest.raises(NotSent) as caught:
-        await town.plan_change(file)
+        await memory_wallet.plan_change(file)
     assert said in str(caught.value)
 
 
@@ -296,7 +260,7 @@ INVALID_VALUES = {
 
 @pytest.mark.parametrize(("line", "said"), INVALID_VALUES.items())
 async def test_ambiguous_or_invalid_value_is_refused(
-    town: InMemoryWallet, tmp_path: Path, line: str, said: str
+    memory_wallet: InMemoryWallet, tmp_path: Path, line: str, said: str
 ) -> None:
     tier = "tier = 1\n" if not line.startswith("tier") else ""
     file = tmp_path / "limits.toml"
@@ -306,20 +270,22 @@ async def test_ambiguous_or_invalid_value_is_refused(
         else f'[[limit]]\n{tier}{line}\nasset = "EUR"'
     )
     with pytest.raises(NotSent) as caught:
-        await town.plan_change(file)
+        await memory_wallet.plan_change(file)
     assert said in str(caught.value)
 
 
-async def test_word_document_gives_clear_error(town: InMemoryWallet, tmp_path: Path) -> None:
+async def test_word_document_gives_clear_error(
+    memory_wallet: InMemoryWallet, tmp_path: Path
+) -> None:
     file = tmp_path / "limits.docx"
     file.write_bytes(b"PK\x03\x04 and the rest")
     with pytest.raises(NotSent, match="a Word or Excel document: save it as plain text"):
-        await town.plan_change(file)
+        await memory_wallet.plan_change(file)
 
 
-async def test_changes_for_two_roles_require_two_files(town: InMemoryWallet) -> None:
+async def test_changes_for_two_roles_require_two_files(memory_wallet: InMemoryWallet) -> None:
     role_change = '[[role]]\nrole = "compliance"\nholder = "Alder"'
-    assert town.settle(await town.plan_change(as_mapping(role_change))) == [0]
+    assert memory_wallet.settle(await memory_wallet.plan_change(as_mapping(role_change))) == [0]
     combined = as_mapping(CHANGE_FILE + role_change)
     with pytest.raises(NotSent, match="split the file"):
-        await town.plan_change(combined)
+        await memory_wallet.plan_change(combined)

@@ -10,19 +10,15 @@ import signal
 import subprocess
 import sys
 import threading
-import time
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tallystick.cli.wallet_support import output, submission
-from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core import approvals, tx_builder
-from tests.unit.wallet.desk import LONG_TIMEOUT_SCRIPT, CliHarness
+from tests.unit.wallet.cli_harness import LONG_TIMEOUT_SCRIPT, CliHarness, write_signed_approval
+from tests.unit.wallet.fake_cluster import reject_reused_ids
 from tests.unit.wallet.fake_node import FakeNode, never_respond
-from tests.unit.wallet.test_client import reject_reused_ids
 
 TALLYSTICK = shlex.join([sys.executable, "-c", LONG_TIMEOUT_SCRIPT])
 SIGINT_PREAMBLE = """
@@ -35,35 +31,16 @@ ignored.
 
 
 @pytest.fixture
-def desk(desk: CliHarness) -> CliHarness:
-    desk.node.manner = reject_reused_ids
-    return desk
+def wallet_cli(wallet_cli: CliHarness) -> CliHarness:
+    wallet_cli.node.manner = reject_reused_ids
+    return wallet_cli
 
 
-def write_signed_approval(desk: CliHarness) -> Path:
-    """Write a fully signed approval file and return its path."""
-    network = desk.network
-    payment = tx_builder.transfer(
-        network.terms,
-        account=network.accounts[1],
-        creditor=network.accounts[2],
-        amount="4.00",
-        asset="USD",
-        id=PaymentId(bytes(32)),
-        now_ms=time.time_ns() // 1_000_000,
-    )
-    signer = network.signers[1]
-    approval = approvals.create_approval(payment, network.digester, (signer.key,), 1)
-    path = desk.folder / "approval.json"
-    path.write_bytes(approvals.to_bytes(approvals.sign(approval, signer)))
-    return path
-
-
-def run_shell(desk: CliHarness, line: str) -> tuple[int, str]:
+def run_shell(wallet_cli: CliHarness, line: str) -> tuple[int, str]:
     """Run a bash command line and return the exit code of `tallystick` and the standard error
     output.
     """
-    env = os.environ | {"TALLYSTICK_NETWORK": str(desk.folder), "TALLYSTICK_AS": "bank-a"}
+    env = os.environ | {"TALLYSTICK_NETWORK": str(wallet_cli.folder), "TALLYSTICK_AS": "bank-a"}
     args = ["bash", "-c", f"{line}; exit ${{PIPESTATUS[0]}}"]
     process = subprocess.run(args, env=env, capture_output=True, text=True, check=False)
     assert "Traceback" not in process.stderr, process.stderr
@@ -83,36 +60,38 @@ def run_shell(desk: CliHarness, line: str) -> tuple[int, str]:
     ],
 )
 def test_settled_payment_exits_0_despite_output_failure(
-    desk: CliHarness, where: str, warns: bool
+    wallet_cli: CliHarness, where: str, warns: bool
 ) -> None:
-    code, stderr = run_shell(desk, f"{TALLYSTICK} pay {desk.creditor} 4.00 USD --id INV-1 {where}")
+    code, stderr = run_shell(
+        wallet_cli, f"{TALLYSTICK} pay {wallet_cli.creditor} 4.00 USD --id INV-1 {where}"
+    )
     assert code == 0, stderr
-    (raw,) = desk.node.asked
+    (raw,) = wallet_cli.node.asked
     assert ("No space left on device" in stderr) == warns
     assert (decode(raw).id.hex() in stderr) == warns
 
 
-def test_sending_commands_keep_exit_code_on_output_failure(desk: CliHarness) -> None:
-    approval = write_signed_approval(desk)
+def test_sending_commands_keep_exit_code_on_output_failure(wallet_cli: CliHarness) -> None:
+    approval = write_signed_approval(wallet_cli)
     for args in (
-        f"issue {desk.creditor} 4.00 USD",
+        f"issue {wallet_cli.creditor} 4.00 USD",
         "members change --leaving 3",
         f"approval send {approval}",
     ):
-        submitted_before = len(desk.node.asked)
-        code, stderr = run_shell(desk, f"{TALLYSTICK} {args} > /dev/full")
-        assert (code, len(desk.node.asked)) == (0, submitted_before + 1), (args, stderr)
-        assert decode(desk.node.asked[-1]).id.hex() in stderr
+        submitted_before = len(wallet_cli.node.asked)
+        code, stderr = run_shell(wallet_cli, f"{TALLYSTICK} {args} > /dev/full")
+        assert (code, len(wallet_cli.node.asked)) == (0, submitted_before + 1), (args, stderr)
+        assert decode(wallet_cli.node.asked[-1]).id.hex() in stderr
 
 
-def test_read_command_reports_output_failure(desk: CliHarness) -> None:
-    code, stderr = run_shell(desk, f"{TALLYSTICK} status > /dev/full")
+def test_read_command_reports_output_failure(wallet_cli: CliHarness) -> None:
+    code, stderr = run_shell(wallet_cli, f"{TALLYSTICK} status > /dev/full")
     assert (code, "No space left on device" in stderr) == (2, True)
-    assert run_shell(desk, f"{TALLYSTICK} status | true") == (0, "")
+    assert run_shell(wallet_cli, f"{TALLYSTICK} status | true") == (0, "")
 
 
 def test_internal_error_after_sending_exits_with_unknown_outcome_code(
-    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+    wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def break_wallet_and_hang(node: FakeNode, raws: list[bytes]) -> Any:
         monkeypatch.setattr(
@@ -120,52 +99,54 @@ def test_internal_error_after_sending_exits_with_unknown_outcome_code(
         )
         return never_respond(node, raws)
 
-    desk.node.manner = break_wallet_and_hang
-    result = desk.run("pay", desk.creditor, "4.00", "USD", "--id", "INV-1", "--timeout", "0.2")
+    wallet_cli.node.manner = break_wallet_and_hang
+    result = wallet_cli.run(
+        "pay", wallet_cli.creditor, "4.00", "USD", "--id", "INV-1", "--timeout", "0.2"
+    )
     assert result.exit_code == 3, result.output
-    for raw in desk.node.asked:
+    for raw in wallet_cli.node.asked:
         assert decode(raw).id.hex() in result.stderr
 
 
 def test_internal_error_while_printing_settled_payment_exits_0(
-    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+    wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(submission, "show_outcome", lambda *_: {}["nothing"])
-    result = desk.run("pay", desk.creditor, "4.00", "USD", "--json")
+    result = wallet_cli.run("pay", wallet_cli.creditor, "4.00", "USD", "--json")
     assert result.exit_code == 0, result.output
     error = json.loads(result.stdout)["error"]
     assert "It has settled" in error["sentence"]
-    assert error["id"] == decode(desk.node.asked[0]).id.hex()
+    assert error["id"] == decode(wallet_cli.node.asked[0]).id.hex()
 
 
 def test_internal_error_before_sending_propagates(
-    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+    wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallystick.wallet.client.Wallet.sign", lambda *_: {}["nothing"])
-    result = desk.run("pay", desk.creditor, "4.00", "USD")
+    result = wallet_cli.run("pay", wallet_cli.creditor, "4.00", "USD")
     assert isinstance(result.exception, KeyError)
-    assert desk.node.asked == []
+    assert wallet_cli.node.asked == []
 
 
 @pytest.mark.usefixtures("ctrl_c_is_heard")
 def test_interrupted_send_prints_id_and_next_steps(
-    desk: CliHarness,
+    wallet_cli: CliHarness,
 ) -> None:
     def interrupt_and_hang(node: FakeNode, raws: list[bytes]) -> Any:
         os.kill(os.getpid(), signal.SIGINT)
         return never_respond(node, raws)
 
-    approval = write_signed_approval(desk)
-    desk.node.manner = interrupt_and_hang
+    approval = write_signed_approval(wallet_cli)
+    wallet_cli.node.manner = interrupt_and_hang
     for args in (
-        ("issue", desk.creditor, "4.00", "USD"),
+        ("issue", wallet_cli.creditor, "4.00", "USD"),
         ("account", "open"),
         ("members", "change", "--leaving", "3"),
         ("approval", "send", str(approval)),
     ):
-        result = desk.run(*args)
+        result = wallet_cli.run(*args)
         assert (result.exit_code, "may have been sent" in result.stderr) == (3, True), result.output
-        transaction = decode(desk.node.asked[-1])
+        transaction = decode(wallet_cli.node.asked[-1])
         assert transaction.id.hex() in result.stderr
         assert "receipt show" in result.stderr
         assert "run the same command again" in result.stderr
@@ -173,43 +154,45 @@ def test_interrupted_send_prints_id_and_next_steps(
 
 @pytest.mark.usefixtures("ctrl_c_is_heard")
 def test_interrupt_before_sending_reports_nothing_sent(
-    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+    wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def raise_interrupt(*_: Any) -> None:
         raise KeyboardInterrupt
 
     monkeypatch.setattr("tallystick.cli.wallet_support.wallet_factory.read_secret", raise_interrupt)
-    result = desk.run("pay", desk.creditor, "4.00", "USD")
+    result = wallet_cli.run("pay", wallet_cli.creditor, "4.00", "USD")
     assert (result.exit_code, "Nothing was sent" in result.stderr) == (
         output.EXIT_INTERRUPTED,
         True,
     )
-    assert desk.node.asked == []
+    assert wallet_cli.node.asked == []
 
 
-def test_non_utf8_terminal_is_not_an_output_failure(desk: CliHarness) -> None:
+def test_non_utf8_terminal_is_not_an_output_failure(wallet_cli: CliHarness) -> None:
     line = f"PYTHONIOENCODING=latin-1 {TALLYSTICK} account show --json"
-    assert run_shell(desk, line)[0] == 0
+    assert run_shell(wallet_cli, line)[0] == 0
     with output.safe_output() as stream:
         stream.write("")
     assert stream.write_error is None
 
 
-def test_retry_with_same_id_after_output_failure_pays_once(desk: CliHarness) -> None:
-    line = f"{TALLYSTICK} pay {desk.creditor} 4.00 USD --id INV-1"
-    assert run_shell(desk, f"{line} > /dev/full")[0] == 0
-    assert run_shell(desk, line)[0] == 0
-    settled = [receipt for receipt in desk.ledger.receipts.values() if not receipt.outcome.reason]
+def test_retry_with_same_id_after_output_failure_pays_once(wallet_cli: CliHarness) -> None:
+    line = f"{TALLYSTICK} pay {wallet_cli.creditor} 4.00 USD --id INV-1"
+    assert run_shell(wallet_cli, f"{line} > /dev/full")[0] == 0
+    assert run_shell(wallet_cli, line)[0] == 0
+    settled = [
+        receipt for receipt in wallet_cli.ledger.receipts.values() if not receipt.outcome.reason
+    ]
     assert len(settled) == 1
     assert re.fullmatch("[0-9a-f]{64}", settled[0].outcome.id.hex())
 
 
-def test_repeated_issuance_returns_first_outcome(desk: CliHarness) -> None:
-    args = ("issue", desk.creditor, "4.00", "USD", "--id", "INV-1", "--json")
-    first, second = (json.loads(desk.run(*args).stdout) for _ in range(2))
+def test_repeated_issuance_returns_first_outcome(wallet_cli: CliHarness) -> None:
+    args = ("issue", wallet_cli.creditor, "4.00", "USD", "--id", "INV-1", "--json")
+    first, second = (json.loads(wallet_cli.run(*args).stdout) for _ in range(2))
     assert (first["outcome"], second["outcome"]) == ("settled", "settled")
     assert second["height"] == first["height"]
-    conflicting = desk.run("issue", desk.creditor, "5.00", "USD", "--id", "INV-1")
+    conflicting = wallet_cli.run("issue", wallet_cli.creditor, "5.00", "USD", "--id", "INV-1")
     assert (conflicting.exit_code, "ID_TAKEN" in conflicting.output) == (1, True)
 
 
@@ -217,7 +200,7 @@ def test_repeated_issuance_returns_first_outcome(desk: CliHarness) -> None:
     ("request_", "ctrl_c"), [(signal.SIGINT, "default_int_handler"), (signal.SIGTERM, "SIG_IGN")]
 )
 def test_signal_during_send_reports_transaction_id(
-    desk: CliHarness, request_: signal.Signals, ctrl_c: str
+    wallet_cli: CliHarness, request_: signal.Signals, ctrl_c: str
 ) -> None:
     submitted = threading.Event()
 
@@ -225,24 +208,24 @@ def test_signal_during_send_reports_transaction_id(
         submitted.set()
         return never_respond(node, raws)
 
-    desk.node.manner = notify_and_hang
-    env = os.environ | {"TALLYSTICK_NETWORK": str(desk.folder), "TALLYSTICK_AS": "bank-a"}
+    wallet_cli.node.manner = notify_and_hang
+    env = os.environ | {"TALLYSTICK_NETWORK": str(wallet_cli.folder), "TALLYSTICK_AS": "bank-a"}
     program = SIGINT_PREAMBLE.format(ctrl_c=ctrl_c) + LONG_TIMEOUT_SCRIPT
-    args = [sys.executable, "-c", program, "pay", desk.creditor, "4.00", "USD"]
+    args = [sys.executable, "-c", program, "pay", wallet_cli.creditor, "4.00", "USD"]
     with subprocess.Popen(args, env=env, stderr=subprocess.PIPE, text=True) as process:
         assert submitted.wait(60)
         process.send_signal(request_)
         stderr = process.communicate()[1]
     assert process.returncode == 3, stderr
-    assert decode(desk.node.asked[0]).id.hex() in stderr
+    assert decode(wallet_cli.node.asked[0]).id.hex() in stderr
     assert "Traceback" not in stderr
 
 
 @pytest.mark.usefixtures("ctrl_c_is_heard")
-def test_ctrl_c_after_outcome_keeps_exit_code(desk):
+def test_ctrl_c_after_outcome_keeps_exit_code(wallet_cli):
     """The user presses Ctrl-C repeatedly until the process exits."""
-    env = os.environ | {"TALLYSTICK_NETWORK": str(desk.folder), "TALLYSTICK_AS": "bank-a"}
-    args = [sys.executable, "-c", LONG_TIMEOUT_SCRIPT, "pay", desk.creditor, "4.00", "USD"]
+    env = os.environ | {"TALLYSTICK_NETWORK": str(wallet_cli.folder), "TALLYSTICK_AS": "bank-a"}
+    args = [sys.executable, "-c", LONG_TIMEOUT_SCRIPT, "pay", wallet_cli.creditor, "4.00", "USD"]
     with subprocess.Popen(args, env=env, stdout=subprocess.PIPE, text=True) as process:
         assert "settled" in process.stdout.readline()
         while process.poll() is None:

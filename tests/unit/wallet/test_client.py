@@ -3,10 +3,8 @@ unproven result.
 """
 
 import asyncio
-from collections.abc import AsyncIterator
 from dataclasses import replace
 from inspect import signature
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -15,7 +13,6 @@ from aiohttp import web
 
 from tallystick.network.proofs.json_format import receipt_to_document
 from tallystick.network.wire.errors import OperationalError
-from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_id, decode
 from tallystick.wallet.blocking import BlockingWallet
@@ -35,9 +32,14 @@ from tallystick.wallet.errors import (
     WrongNetwork,
 )
 from tallystick.wallet.transport.app_token import AppToken
-from tallystick.wallet.transport.endpoints import Patience
-from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.tls import Credentials
+from tests.unit.wallet.fake_cluster import (
+    SHORT_TIMEOUTS,
+    FakeCluster,
+    fake_cluster,
+    make_transfer,
+    reject_reused_ids,
+)
 from tests.unit.wallet.fake_node import (
     FakeLedger,
     FakeNode,
@@ -49,108 +51,40 @@ from tests.unit.wallet.fake_node import (
     reply_received,
     settle_all,
 )
-from tests.unit.wallet.networks import NOW_MS, SmallNetwork, small_network
-from tests.unit.wallet.test_endpoints import ManualClock
+from tests.unit.wallet.manual_clock import ManualClock
 
-SHORT_TIMEOUTS = Patience(
-    connect_s=1.0,
-    attempt_s=0.2,
-    bulk_s=0.5,
-    answer_s=0.2,
-    pause_s=0.01,
-    pause_s_max=0.02,
-    rest_s=0.05,
-    rest_s_max=0.1,
-    unreachable_s=0.3,
-    after_deadline_s=0.5,
-)
+__all__ = ["fake_cluster"]  # fixtures
 
 
-class FakeCluster:
-    """Four fake nodes that share one ledger, and a wallet for bank A."""
-
-    def __init__(self, network: SmallNetwork, folder: Path) -> None:
-        self.network = network
-        self.ledger = FakeLedger(network)
-        self.folder = folder
-        self.nodes: list[FakeNode] = []
-        self.wallets: list[Wallet] = []
-        self.now_ms = NOW_MS
-
-    async def start(self, *behaviors: NodeBehavior, patience: Patience = SHORT_TIMEOUTS) -> Wallet:
-        """Start one fake validator per behaviour, in genesis order, and return a wallet connected
-        to them.
-        """
-        entries = []
-        for index, behavior in enumerate(behaviors):
-            node = FakeNode(f"node-{index}", self.ledger, behavior, index)
-            entries.append(await node.start(self.folder))
-            self.nodes.append(node)
-        file = NetworkFile("small", self.network.genesis, tuple(entries))
-        wallet = Wallet(
-            file,
-            self.network.signers[1],
-            token="t0ken",
-            patience=patience,
-            now_ms=lambda: self.now_ms,
-        )
-        # The fake validators' TLS keys are generated here and are not in genesis, so pin them in
-        # the checker.
-        wallet.checker._member_pins = {entry.pin for entry in entries}
-        self.wallets.append(wallet)
-        return wallet
-
-    async def stop(self) -> None:
-        for wallet in self.wallets:
-            await wallet.close()
-        for node in self.nodes:
-            await node.stop()
-
-    @property
-    def submitted(self) -> list[bytes]:
-        return [raw for node in self.nodes for raw in node.asked]
-
-    @property
-    def creditor(self) -> Any:
-        return self.network.accounts[2]
-
-
-@pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[FakeCluster]:
-    fake_cluster = FakeCluster(small_network(), tmp_path)
-    yield fake_cluster
-    await fake_cluster.stop()
-
-
-async def test_payment_settles_with_verified_receipt(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all, settle_all, settle_all, settle_all)
-    outcome = await wallet.pay(world.creditor, "4.00", "USD")
+async def test_payment_settles_with_verified_receipt(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all, settle_all, settle_all, settle_all)
+    outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert isinstance(outcome, Settled)
-    assert outcome.receipt.transaction == world.submitted[0]
-    assert decode(world.submitted[0]).amount_minor == 400  # type: ignore[union-attr]
-    assert len(world.submitted) == 1
-    assert world.nodes[0].tokens == ["Bearer t0ken"]
+    assert outcome.receipt.transaction == fake_cluster.submitted[0]
+    assert decode(fake_cluster.submitted[0]).amount_minor == 400  # type: ignore[union-attr]
+    assert len(fake_cluster.submitted) == 1
+    assert fake_cluster.nodes[0].tokens == ["Bearer t0ken"]
 
 
-async def test_ledger_rejection_is_returned_as_outcome(world: FakeCluster) -> None:
-    wallet = await world.start(reject_with(RejectReason.INSUFFICIENT_FUNDS))
-    outcome = await wallet.pay(world.creditor, "4.00", "USD")
+async def test_ledger_rejection_is_returned_as_outcome(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(reject_with(RejectReason.INSUFFICIENT_FUNDS))
+    outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert isinstance(outcome, Rejected)
     assert outcome.reason is RejectReason.INSUFFICIENT_FUNDS
 
 
 async def test_client_fails_over_from_silent_node_and_resends_same_bytes(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
-    wallet = await world.start(
+    wallet = await fake_cluster.start(
         never_respond, settle_all, patience=replace(SHORT_TIMEOUTS, rest_s=60.0, rest_s_max=60.0)
     )
-    outcome = await wallet.pay(world.creditor, "4.00", "USD")
+    outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert isinstance(outcome, Settled)
-    assert world.nodes[0].asked == world.nodes[1].asked
-    assert len(set(world.submitted)) == 1
-    assert isinstance(await wallet.pay(world.creditor, "5.00", "USD"), Settled)
-    counts = [len(node.asked) for node in world.nodes]
+    assert fake_cluster.nodes[0].asked == fake_cluster.nodes[1].asked
+    assert len(set(fake_cluster.submitted)) == 1
+    assert isinstance(await wallet.pay(fake_cluster.creditor, "5.00", "USD"), Settled)
+    counts = [len(node.asked) for node in fake_cluster.nodes]
     assert counts == [1, 2], "the silent one rests, so nobody waits for it"
 
 
@@ -173,58 +107,58 @@ def order_then_fail(status: int) -> NodeBehavior:
 
 
 @SERVER_ERROR_STATUSES
-async def test_client_fails_over_to_next_node_on_server_error(world, status):
-    wallet = await world.start(order_then_fail(status), settle_all)
-    assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
+async def test_client_fails_over_to_next_node_on_server_error(fake_cluster, status):
+    wallet = await fake_cluster.start(order_then_fail(status), settle_all)
+    assert isinstance(await wallet.pay(fake_cluster.creditor, "4.00", "USD"), Settled)
 
 
 @SERVER_ERROR_STATUSES
-async def test_server_errors_from_all_nodes_give_unknown_outcome(world, status):
-    wallet = await world.start(order_then_fail(status), order_then_fail(status))
+async def test_server_errors_from_all_nodes_give_unknown_outcome(fake_cluster, status):
+    wallet = await fake_cluster.start(order_then_fail(status), order_then_fail(status))
     with pytest.raises(OutcomeUnknown) as caught:
-        await wallet.pay(world.creditor, "4.00", "USD", timeout_s=0.2)
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD", timeout_s=0.2)
     assert caught.value.reference is not None
 
 
-async def test_client_fails_over_from_stopped_node(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all, settle_all)
-    await world.nodes[0].stop()
-    assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
+async def test_client_fails_over_from_stopped_node(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all, settle_all)
+    await fake_cluster.nodes[0].stop()
+    assert isinstance(await wallet.pay(fake_cluster.creditor, "4.00", "USD"), Settled)
 
 
 @pytest.mark.parametrize(
     "reason", [RejectReason.OVERLOADED, RejectReason.NOT_READY, RejectReason.QUOTA_SPENT]
 )
-async def test_overloaded_node_is_skipped(world: FakeCluster, reason: RejectReason) -> None:
-    wallet = await world.start(refuse_with(reason), settle_all)
-    assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
+async def test_overloaded_node_is_skipped(fake_cluster: FakeCluster, reason: RejectReason) -> None:
+    wallet = await fake_cluster.start(refuse_with(reason), settle_all)
+    assert isinstance(await wallet.pay(fake_cluster.creditor, "4.00", "USD"), Settled)
 
 
-async def test_all_nodes_overloaded_raises_retryable_error(world: FakeCluster) -> None:
-    wallet = await world.start(
+async def test_all_nodes_overloaded_raises_retryable_error(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(
         refuse_with(RejectReason.OVERLOADED), refuse_with(RejectReason.OVERLOADED)
     )
     with pytest.raises(NotTaken) as caught:
-        await wallet.pay(world.creditor, "4.00", "USD", timeout_s=0.2)
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD", timeout_s=0.2)
     assert caught.value.reason is RejectReason.OVERLOADED
     assert caught.value.retryable
-    assert len(world.submitted) > 2, "it tried more than one round"
+    assert len(fake_cluster.submitted) > 2, "it tried more than one round"
 
 
-async def test_refusal_is_final_once_f_plus_1_validators_agree(world: FakeCluster) -> None:
+async def test_refusal_is_final_once_f_plus_1_validators_agree(fake_cluster: FakeCluster) -> None:
     refuse = refuse_with(RejectReason.BAD_SIGNATURE)
-    wallet = await world.start(refuse, refuse, settle_all, settle_all)
+    wallet = await fake_cluster.start(refuse, refuse, settle_all, settle_all)
     with pytest.raises(NotTaken) as caught:
-        await wallet.pay(world.creditor, "4.00", "USD")
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert caught.value.reason is RejectReason.BAD_SIGNATURE
-    assert len(world.submitted) == 2
+    assert len(fake_cluster.submitted) == 2
 
 
-async def test_single_false_refusal_does_not_stop_payment(world: FakeCluster) -> None:
-    wallet = await world.start(
+async def test_single_false_refusal_does_not_stop_payment(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(
         refuse_with(RejectReason.BAD_SIGNATURE), settle_all, settle_all, settle_all
     )
-    assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
+    assert isinstance(await wallet.pay(fake_cluster.creditor, "4.00", "USD"), Settled)
 
 
 def wrong_receipt(node: FakeNode, raws: list[bytes]) -> Any:
@@ -309,82 +243,60 @@ DISHONEST_BEHAVIORS = [
 
 @pytest.mark.parametrize("lie", DISHONEST_BEHAVIORS)
 async def test_client_fails_over_to_next_node_on_dishonest_response(
-    world: FakeCluster, lie: NodeBehavior
+    fake_cluster: FakeCluster, lie: NodeBehavior
 ) -> None:
-    wallet = await world.start(lie, settle_all, patience=replace(SHORT_TIMEOUTS, rest_s_max=60.0))
-    outcome = await wallet.pay(world.creditor, "4.00", "USD")
+    wallet = await fake_cluster.start(
+        lie, settle_all, patience=replace(SHORT_TIMEOUTS, rest_s_max=60.0)
+    )
+    outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert isinstance(outcome, Settled)
-    assert outcome.receipt.transaction == world.nodes[0].asked[0]
+    assert outcome.receipt.transaction == fake_cluster.nodes[0].asked[0]
     assert wallet.endpoints.ordered()[0].name == "node-1", "the liar is asked last from now on"
 
 
 @pytest.mark.parametrize("lie", DISHONEST_BEHAVIORS)
 async def test_outcome_is_unknown_if_all_responses_are_dishonest(
-    world: FakeCluster, lie: NodeBehavior
+    fake_cluster: FakeCluster, lie: NodeBehavior
 ) -> None:
-    wallet = await world.start(lie)
+    wallet = await fake_cluster.start(lie)
     with pytest.raises(OutcomeUnknown) as caught:
-        await wallet.pay(world.creditor, "4.00", "USD", timeout_s=0.1)
-    assert caught.value.reference.body_id == body_id(world.submitted[0])
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD", timeout_s=0.1)
+    assert caught.value.reference.body_id == body_id(fake_cluster.submitted[0])
 
 
-async def test_resending_signed_transaction_gives_same_outcome(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all, settle_all)
-    signed = wallet.sign(make_transfer(wallet, world))
+async def test_resending_signed_transaction_gives_same_outcome(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all, settle_all)
+    signed = wallet.sign(make_transfer(wallet, fake_cluster))
     first = await wallet.send(signed)
     repeated = await wallet.send(signed)
     assert first == repeated
-    assert world.ledger.height == 1
+    assert fake_cluster.ledger.height == 1
 
 
-def make_transfer(wallet: Wallet, world: FakeCluster, number: int = 0) -> Any:
-    from tallystick.wallet.core import tx_builder
-
-    return tx_builder.transfer(
-        wallet.terms,
-        account=wallet.account,
-        creditor=world.creditor,
-        amount="4.00",
-        asset="USD",
-        id=PaymentId(number.to_bytes(32, "big")),
-        now_ms=world.now_ms,
-        valid_for_ms=10_000,
-    )
-
-
-def reject_reused_ids(node: FakeNode, raws: list[bytes]) -> Any:
-    """Reject a second digest under a used id, as the real ledger does."""
-    for raw in raws:
-        if body_id(raw) not in node.ledger.receipts:
-            is_taken = any(
-                receipt.outcome.id == decode(raw).id for receipt in node.ledger.receipts.values()
-            )
-            node.ledger.add_block([raw], RejectReason.ID_TAKEN if is_taken else None)
-    return settle_all(node, raws)
-
-
-async def test_paying_again_with_same_id_returns_first_outcome(world: FakeCluster) -> None:
-    wallet = await world.start(reject_reused_ids)
-    first = await wallet.pay(world.creditor, "4.00", "USD", id="INV-7")
-    world.now_ms += 1_000
-    repeated = await wallet.pay(world.creditor, "4.00", "USD", id="INV-7")
+async def test_paying_again_with_same_id_returns_first_outcome(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(reject_reused_ids)
+    first = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-7")
+    fake_cluster.now_ms += 1_000
+    repeated = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-7")
     assert repeated == first
-    conflicting = await wallet.pay(world.creditor, "9.00", "USD", id="INV-7")
+    conflicting = await wallet.pay(fake_cluster.creditor, "9.00", "USD", id="INV-7")
     assert isinstance(conflicting, Rejected)
     assert conflicting.reason is RejectReason.ID_TAKEN
 
 
-async def test_wait_returns_received_and_accepted_outcomes(world: FakeCluster) -> None:
-    wallet = await world.start(reply_received)
-    outcome = await wallet.pay(world.creditor, "4.00", "USD", wait="received")
+async def test_wait_returns_received_and_accepted_outcomes(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(reply_received)
+    outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD", wait="received")
     assert isinstance(outcome, Received)
-    world.nodes[0].manner = reply_accepted
-    outcome = await wallet.pay(world.creditor, "4.00", "USD", wait="accepted")
+    fake_cluster.nodes[0].manner = reply_accepted
+    outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD", wait="accepted")
     assert isinstance(outcome, Accepted)
     assert outcome.holders == (0, 1)
 
 
-async def test_acceptance_with_invalid_acknowledgements_is_not_trusted(world: FakeCluster) -> None:
+async def test_acceptance_with_invalid_acknowledgements_is_not_trusted(
+    fake_cluster: FakeCluster,
+) -> None:
     def one_holder(node: FakeNode, raws: list[bytes]) -> Any:
         return reply_accepted(node, raws, holders=1)
 
@@ -398,64 +310,66 @@ async def test_acceptance_with_invalid_acknowledgements_is_not_trusted(world: Fa
         results[0]["siblings"] = results[0]["siblings"][1:]
         return results
 
-    wallet = await world.start(one_holder)
+    wallet = await fake_cluster.start(one_holder)
     for behavior in (one_holder, false_holder, other_batch):
-        world.nodes[0].manner = behavior
+        fake_cluster.nodes[0].manner = behavior
         with pytest.raises(OutcomeUnknown):
-            await wallet.pay(world.creditor, "4.00", "USD", wait="accepted", timeout_s=0.05)
+            await wallet.pay(fake_cluster.creditor, "4.00", "USD", wait="accepted", timeout_s=0.05)
 
 
-async def test_unreachable_error_is_raised_if_no_node_responds(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all)
-    await world.nodes[0].stop()
+async def test_unreachable_error_is_raised_if_no_node_responds(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all)
+    await fake_cluster.nodes[0].stop()
     with pytest.raises(Unreachable):
-        await wallet.pay(world.creditor, "4.00", "USD")
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD")
 
 
 async def test_failed_token_refresh_after_refusal_raises_denied_error(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
     """The node has the signed bytes and could still submit them later."""
 
     class SingleUseToken(AppToken):
         async def current(self) -> str:
-            if world.nodes[0].asked:
+            if fake_cluster.nodes[0].asked:
                 raise OperationalError("the issuer is silent")
             return "expired"
 
-    wallet = await world.start(refuse_with(RejectReason.UNAUTHENTICATED))
+    wallet = await fake_cluster.start(refuse_with(RejectReason.UNAUTHENTICATED))
     wallet.endpoints.credentials = Credentials(SingleUseToken("https://issuer.example", "payments"))
     with pytest.raises(Denied):
-        await wallet.pay(world.creditor, "4.00", "USD")
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD")
 
 
-async def test_node_with_wrong_tls_key_receives_nothing(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all)
+async def test_node_with_wrong_tls_key_receives_nothing(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all)
     entry = wallet.network.endpoints[0]
     pinned = msgspec.structs.replace(entry, tls_key_hash=bytes(32).hex())
     file = msgspec.structs.replace(wallet.network, endpoints=(pinned,))
-    pinned_wallet = Wallet(file, world.network.signers[1], token="t0ken", patience=SHORT_TIMEOUTS)
+    pinned_wallet = Wallet(
+        file, fake_cluster.network.signers[1], token="t0ken", patience=SHORT_TIMEOUTS
+    )
     with pytest.raises(Unreachable, match="does not match the one pinned"):
-        await pinned_wallet.pay(world.creditor, "4.00", "USD")
+        await pinned_wallet.pay(fake_cluster.creditor, "4.00", "USD")
     await pinned_wallet.close()
-    assert world.nodes[0].tokens == []
+    assert fake_cluster.nodes[0].tokens == []
 
 
-async def test_denied_token_raises_immediately(world: FakeCluster) -> None:
+async def test_denied_token_raises_immediately(fake_cluster: FakeCluster) -> None:
     deny = refuse_with(RejectReason.UNAUTHENTICATED)
-    wallet = await world.start(deny, deny)
+    wallet = await fake_cluster.start(deny, deny)
     with pytest.raises(Denied, match="UNAUTHENTICATED"):
-        await wallet.pay(world.creditor, "4.00", "USD")
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD")
 
 
 async def test_unordered_payment_expires_when_two_nodes_confirm_it(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
-    wallet = await world.start(never_respond, never_respond, never_respond, never_respond)
-    signed = wallet.sign(make_transfer(wallet, world))
+    wallet = await fake_cluster.start(never_respond, never_respond, never_respond, never_respond)
+    signed = wallet.sign(make_transfer(wallet, fake_cluster))
 
     wallet.now_ms = lambda: signed.valid_until_ms + 1
-    world.ledger.time_ms = signed.valid_until_ms + 1
+    fake_cluster.ledger.time_ms = signed.valid_until_ms + 1
     outcome = await wallet.send(signed)
     assert isinstance(outcome, Expired)
     assert outcome.receipt is None
@@ -464,29 +378,29 @@ async def test_unordered_payment_expires_when_two_nodes_confirm_it(
     assert outcome.evidence.certified_time_ms > signed.valid_until_ms
 
 
-async def test_local_clock_alone_does_not_expire_payment(world: FakeCluster) -> None:
-    wallet = await world.start(never_respond, never_respond)
-    signed = wallet.sign(make_transfer(wallet, world))
-    world.ledger.time_ms = signed.valid_until_ms  # the ledger could still order it
+async def test_local_clock_alone_does_not_expire_payment(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(never_respond, never_respond)
+    signed = wallet.sign(make_transfer(wallet, fake_cluster))
+    fake_cluster.ledger.time_ms = signed.valid_until_ms  # the ledger could still order it
     wallet.now_ms = lambda: signed.valid_until_ms + 1
     with pytest.raises(OutcomeUnknown):
         await wallet.send(signed, timeout_s=0.5)
 
 
-async def test_receipt_found_after_deadline_is_accepted(world: FakeCluster) -> None:
-    wallet = await world.start(never_respond, never_respond)
-    signed = wallet.sign(make_transfer(wallet, world))
-    world.ledger.add_block([signed.raw])
-    world.ledger.time_ms = signed.valid_until_ms + 1
+async def test_receipt_found_after_deadline_is_accepted(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(never_respond, never_respond)
+    signed = wallet.sign(make_transfer(wallet, fake_cluster))
+    fake_cluster.ledger.add_block([signed.raw])
+    fake_cluster.ledger.time_ms = signed.valid_until_ms + 1
     wallet.now_ms = lambda: signed.valid_until_ms + 1
     assert isinstance(await wallet.send(signed), Settled)
 
 
-async def test_first_attempt_expires_by_ledger_time(world: FakeCluster) -> None:
+async def test_first_attempt_expires_by_ledger_time(fake_cluster: FakeCluster) -> None:
     refuse_late = refuse_with(RejectReason.PAST_DEADLINE)
-    wallet = await world.start(refuse_late, refuse_late)
-    signed = wallet.sign(make_transfer(wallet, world))
-    world.ledger.time_ms = signed.valid_until_ms + 1  # the local clock is slow
+    wallet = await fake_cluster.start(refuse_late, refuse_late)
+    signed = wallet.sign(make_transfer(wallet, fake_cluster))
+    fake_cluster.ledger.time_ms = signed.valid_until_ms + 1  # the local clock is slow
     outcome = await wallet.send(signed)
     assert isinstance(outcome, Expired)
     assert outcome.evidence is not None
@@ -495,7 +409,7 @@ async def test_first_attempt_expires_by_ledger_time(world: FakeCluster) -> None:
 
 @pytest.mark.parametrize("many", [False, True])
 async def test_payment_refused_as_late_but_ordered_is_paid_once(
-    world: FakeCluster, many: bool
+    fake_cluster: FakeCluster, many: bool
 ) -> None:
     withheld: list[bytes] = []
 
@@ -512,58 +426,61 @@ async def test_payment_refused_as_late_but_ordered_is_paid_once(
             )  # ordered by the malicious node; ledger time lags the clocks
         return refuse_with(RejectReason.PAST_DEADLINE)(node, raws)
 
-    wallet = await world.start(liar, honest, honest)
-    signed = wallet.sign(make_transfer(wallet, world))
+    wallet = await fake_cluster.start(liar, honest, honest)
+    signed = wallet.sign(make_transfer(wallet, fake_cluster))
     outcomes = await wallet.submit_many([signed]) if many else [await wallet.send(signed)]
     assert [type(outcome) for outcome in outcomes] == [Settled]
 
 
-async def test_refusal_carries_payment_reference(world: FakeCluster) -> None:
+async def test_refusal_carries_payment_reference(fake_cluster: FakeCluster) -> None:
     refuse = refuse_with(RejectReason.TOO_FAR_DEADLINE)
-    wallet = await world.start(refuse, refuse)
+    wallet = await fake_cluster.start(refuse, refuse)
     with pytest.raises(NotTaken) as caught:
-        await wallet.pay(world.creditor, "4.00", "USD")
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert caught.value.reference is not None
-    assert wallet.digester.digest(decode(world.nodes[0].asked[0])) == caught.value.reference.digest
+    assert (
+        wallet.digester.digest(decode(fake_cluster.nodes[0].asked[0]))
+        == caught.value.reference.digest
+    )
 
 
 @pytest.mark.parametrize("reason", [RejectReason.TOO_FAR_DEADLINE, RejectReason.OVERLOADED])
 async def test_bulk_refusal_carries_each_reference(
-    world: FakeCluster, reason: RejectReason
+    fake_cluster: FakeCluster, reason: RejectReason
 ) -> None:
     def refuse_whole_request(node: FakeNode, raws: list[bytes]) -> RejectReason:
         return reason  # one response for the whole request
 
-    wallet = await world.start(refuse_whole_request, refuse_whole_request)
-    signed = [wallet.sign(make_transfer(wallet, world, number)) for number in (1, 2, 3)]
+    wallet = await fake_cluster.start(refuse_whole_request, refuse_whole_request)
+    signed = [wallet.sign(make_transfer(wallet, fake_cluster, number)) for number in (1, 2, 3)]
     results = await wallet.submit_many(signed, timeout_s=0.5)
     references = [result.reference for result in results if isinstance(result, NotTaken)]
     assert references == [transaction.reference for transaction in signed]
 
 
-async def test_pruned_payment_is_never_reported_as_unpaid(world: FakeCluster) -> None:
+async def test_pruned_payment_is_never_reported_as_unpaid(fake_cluster: FakeCluster) -> None:
     """The payment is resubmitted days later, when the nodes have pruned its block and its id is
     free again.
     """
     refuse_pruned = refuse_with(RejectReason.BELOW_SNAPSHOT)
-    wallet = await world.start(refuse_pruned, refuse_pruned, refuse_pruned)
-    signed = wallet.sign(make_transfer(wallet, world))
+    wallet = await fake_cluster.start(refuse_pruned, refuse_pruned, refuse_pruned)
+    signed = wallet.sign(make_transfer(wallet, fake_cluster))
     wallet.now_ms = lambda: signed.valid_until_ms + 1_000_000
     with pytest.raises(OutcomeUnknown):
         await wallet.send(signed)
     (result,) = await wallet.submit_many([signed])
     assert isinstance(result, OutcomeUnknown)
-    world.nodes[2].manner = settle_all
+    fake_cluster.nodes[2].manner = settle_all
     assert isinstance(await wallet.send(signed), Settled)
 
 
-async def test_balances_are_verified_with_proofs(world: FakeCluster) -> None:
-    wallet = await world.start(never_respond)
+async def test_balances_are_verified_with_proofs(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(never_respond)
     balance = await wallet.balance()
     assert str(balance.amounts["USD"]) == "123.45"
     assert balance.minor == {"USD": 12_345}
 
-    original_account = world.ledger.account
+    original_account = fake_cluster.ledger.account
 
     def inflate_balance(account: bytes) -> dict[str, Any]:
         response = original_account(account)
@@ -573,29 +490,29 @@ async def test_balances_are_verified_with_proofs(world: FakeCluster) -> None:
         ).hex()
         return response
 
-    world.ledger.account = inflate_balance  # type: ignore[method-assign]
+    fake_cluster.ledger.account = inflate_balance  # type: ignore[method-assign]
     with pytest.raises(Untrusted, match="failed verification"):
         await wallet.balance()
 
 
-async def test_balance_reflects_previous_payment(world: FakeCluster) -> None:
+async def test_balance_reflects_previous_payment(fake_cluster: FakeCluster) -> None:
     """The first node is behind. An older proof is accepted only if all nodes are, and then the
     newest is used.
     """
-    wallet = await world.start(settle_all, settle_all, settle_all)
-    world.ledger.height = 10
-    paid = await wallet.pay(world.creditor, "4.00", "USD")
+    wallet = await fake_cluster.start(settle_all, settle_all, settle_all)
+    fake_cluster.ledger.height = 10
+    paid = await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert isinstance(paid, Settled)
-    world.nodes[0].ledger = FakeLedger(world.network)
+    fake_cluster.nodes[0].ledger = FakeLedger(fake_cluster.network)
     assert (await wallet.balance()).height > paid.height
-    world.nodes[1].ledger = FakeLedger(world.network, height=5)
-    await world.nodes[2].stop()
+    fake_cluster.nodes[1].ledger = FakeLedger(fake_cluster.network, height=5)
+    await fake_cluster.nodes[2].stop()
     assert (await wallet.balance()).height == 6
 
 
-async def test_outcome_is_found_by_account_and_id(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all)
-    outcome = await wallet.pay(world.creditor, "4.00", "USD", id="INV-8")
+async def test_outcome_is_found_by_account_and_id(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all)
+    outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-8")
     assert await wallet.resolve(wallet.account, "INV-8") == outcome
     assert await wallet.resolve(wallet.account, "INV-8", outcome.reference.digest) == outcome
     with pytest.raises(NotFound):
@@ -604,35 +521,35 @@ async def test_outcome_is_found_by_account_and_id(world: FakeCluster) -> None:
         await wallet.resolve(wallet.account, "INV-9")
 
 
-async def test_resolve_tries_other_nodes_after_archived_response(world: FakeCluster) -> None:
+async def test_resolve_tries_other_nodes_after_archived_response(fake_cluster: FakeCluster) -> None:
     """The wallet uses another node's receipt. If no node has one, it does not report the payment as
     never ordered.
     """
-    wallet = await world.start(settle_all, settle_all, settle_all, settle_all)
-    outcome = await wallet.pay(world.creditor, "4.00", "USD", id="INV-8")
-    for node in world.nodes[:3]:
+    wallet = await fake_cluster.start(settle_all, settle_all, settle_all, settle_all)
+    outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-8")
+    for node in fake_cluster.nodes[:3]:
         node.pruned = True
     assert await wallet.resolve(wallet.account, "INV-8") == outcome
     for lagging in range(4):
-        for number, node in enumerate(world.nodes):
+        for number, node in enumerate(fake_cluster.nodes):
             node.pruned, node.lags = number != lagging, number == lagging
         with pytest.raises(Archived):
             await wallet.resolve(wallet.account, "INV-8")
 
 
-async def test_connecting_to_another_network_fails(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all)
+async def test_connecting_to_another_network_fails(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all)
     async with Wallet.connect(
-        wallet.network, world.network.signers[1], patience=SHORT_TIMEOUTS
+        wallet.network, fake_cluster.network.signers[1], patience=SHORT_TIMEOUTS
     ) as connected:
-        assert connected.account == world.network.accounts[1]
-    world.nodes[0].genesis_hash = bytes(32)
+        assert connected.account == fake_cluster.network.accounts[1]
+    fake_cluster.nodes[0].genesis_hash = bytes(32)
     with pytest.raises(WrongNetwork):
         await Wallet.connect(wallet.network, patience=SHORT_TIMEOUTS)
 
 
-async def test_locally_refused_payment_is_not_sent(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all)
+async def test_locally_refused_payment_is_not_sent(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all)
     for changes in (
         {"amount": "4.001"},
         {"asset": "no asset"},
@@ -640,15 +557,19 @@ async def test_locally_refused_payment_is_not_sent(world: FakeCluster) -> None:
         {"valid_for_s": 10**9},
         {"id": "a\x07b"},
     ):
-        fields: dict[str, Any] = {"creditor": world.creditor, "amount": "4.00", "asset": "USD"}
+        fields: dict[str, Any] = {
+            "creditor": fake_cluster.creditor,
+            "amount": "4.00",
+            "asset": "USD",
+        }
         with pytest.raises(NotTaken):
             await wallet.pay(**(fields | changes))
-    assert world.submitted == []
+    assert fake_cluster.submitted == []
 
 
-async def test_submit_many_tolerates_silent_and_dishonest_nodes(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all, never_respond, duplicated_results, settle_all)
-    signed = [wallet.sign(make_transfer(wallet, world, number)) for number in range(1_203)]
+async def test_submit_many_tolerates_silent_and_dishonest_nodes(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all, never_respond, duplicated_results, settle_all)
+    signed = [wallet.sign(make_transfer(wallet, fake_cluster, number)) for number in range(1_203)]
     progress: list[int] = []
     results = await wallet.submit_many(signed, progress=progress.append)
     assert all(isinstance(result, Settled) for result in results)
@@ -658,7 +579,7 @@ async def test_submit_many_tolerates_silent_and_dishonest_nodes(world: FakeClust
     assert progress[-1] == len(signed)
 
 
-async def test_submit_many_returns_individual_outcomes(world: FakeCluster) -> None:
+async def test_submit_many_returns_individual_outcomes(fake_cluster: FakeCluster) -> None:
     def refuse_odd_ids(node: FakeNode, raws: list[bytes]) -> Any:
         results = settle_all(node, raws)
         for raw, result in zip(raws, results, strict=True):
@@ -666,8 +587,8 @@ async def test_submit_many_returns_individual_outcomes(world: FakeCluster) -> No
                 result.update(state="refused", reason="BAD_SIGNATURE")
         return results
 
-    wallet = await world.start(refuse_odd_ids, refuse_odd_ids)
-    signed = [wallet.sign(make_transfer(wallet, world, number)) for number in range(20)]
+    wallet = await fake_cluster.start(refuse_odd_ids, refuse_odd_ids)
+    signed = [wallet.sign(make_transfer(wallet, fake_cluster, number)) for number in range(20)]
     results = await wallet.submit_many(signed)
     for number, result in enumerate(results):
         if number % 2:
@@ -676,7 +597,7 @@ async def test_submit_many_returns_individual_outcomes(world: FakeCluster) -> No
             assert isinstance(result, Settled)
 
 
-async def test_submit_many_retries_in_bulk_while_overloaded(world: FakeCluster) -> None:
+async def test_submit_many_retries_in_bulk_while_overloaded(fake_cluster: FakeCluster) -> None:
     calls = 0
 
     def overloaded_at_first(node: FakeNode, raws: list[bytes]) -> Any:
@@ -684,28 +605,28 @@ async def test_submit_many_retries_in_bulk_while_overloaded(world: FakeCluster) 
         calls += 1
         return RejectReason.OVERLOADED if calls < 20 else settle_all(node, raws)
 
-    wallet = await world.start(overloaded_at_first)
-    signed = [wallet.sign(make_transfer(wallet, world, number)) for number in range(40)]
+    wallet = await fake_cluster.start(overloaded_at_first)
+    signed = [wallet.sign(make_transfer(wallet, fake_cluster, number)) for number in range(40)]
     results = await wallet.submit_many(signed)
     assert all(isinstance(result, Settled) for result in results)
     assert calls == 20, "one request each time"
 
 
-async def test_submit_many_reports_unreachable_nodes(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all)
-    await world.nodes[0].stop()
-    signed = [wallet.sign(make_transfer(wallet, world, number)) for number in range(3)]
+async def test_submit_many_reports_unreachable_nodes(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all)
+    await fake_cluster.nodes[0].stop()
+    signed = [wallet.sign(make_transfer(wallet, fake_cluster, number)) for number in range(3)]
     results = await wallet.submit_many(signed, timeout_s=0.3)
     assert all(isinstance(result, Unreachable) for result in results)
 
 
-async def test_bulk_receipt_with_flipped_outcome_is_not_trusted(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all)
-    signed = wallet.sign(make_transfer(wallet, world))
-    world.ledger.add_block([signed.raw])
-    receipt = world.ledger.receipts[signed.reference.body_id]
+async def test_bulk_receipt_with_flipped_outcome_is_not_trusted(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all)
+    signed = wallet.sign(make_transfer(wallet, fake_cluster))
+    fake_cluster.ledger.add_block([signed.raw])
+    receipt = fake_cluster.ledger.receipts[signed.reference.body_id]
     flipped = msgspec.structs.replace(receipt.outcome, status=2, reason=105)
-    world.ledger.receipts[signed.reference.body_id] = msgspec.structs.replace(
+    fake_cluster.ledger.receipts[signed.reference.body_id] = msgspec.structs.replace(
         receipt, outcome=flipped
     )
     (result,) = await wallet.submit_many([signed], timeout_s=0.3)
@@ -738,54 +659,56 @@ def overloaded_as_in_0_1_0(node: FakeNode, raws: list[bytes]) -> Any:
     return web.json_response({"code": "QUOTA_SPENT", "detail": detail}, status=429)
 
 
-async def test_settled_payment_is_never_reported_as_not_accepted(world: FakeCluster) -> None:
+async def test_settled_payment_is_never_reported_as_not_accepted(fake_cluster: FakeCluster) -> None:
     """An overloaded node's refusal covers only the latest request. The same bytes may already be in
     a block.
     """
-    wallet = await world.start(settle_all, settle_all)
-    signed = wallet.sign(make_transfer(wallet, world))
+    wallet = await fake_cluster.start(settle_all, settle_all)
+    signed = wallet.sign(make_transfer(wallet, fake_cluster))
     assert isinstance(await wallet.send(signed), Settled)
-    for node in world.nodes:
+    for node in fake_cluster.nodes:
         node.manner = overloaded_as_in_0_1_0
     repeated = await wallet.send(signed, timeout_s=0.2)
     assert isinstance(repeated, Settled)
     assert repeated.settled_before
     (result,) = await wallet.submit_many([signed], timeout_s=0.2)
     assert isinstance(result, Settled)
-    new_payment = wallet.sign(make_transfer(wallet, world, 2))
+    new_payment = wallet.sign(make_transfer(wallet, fake_cluster, 2))
     with pytest.raises(NotTaken, match="This request was not accepted") as caught:
         await wallet.send(new_payment, timeout_s=0.2)
     assert "Nothing was accepted" not in str(caught.value)
 
 
 async def test_overloaded_nodes_do_not_hide_earlier_payment(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
-    wallet = await world.start(reject_reused_ids)
-    first = await wallet.pay(world.creditor, "4.00", "USD", id="INV-7")
+    wallet = await fake_cluster.start(reject_reused_ids)
+    first = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-7")
     assert isinstance(first, Settled)
     assert not first.settled_before
-    world.now_ms += 1_000
-    repeated = await wallet.pay(world.creditor, "4.00", "USD", id="INV-7")
+    fake_cluster.now_ms += 1_000
+    repeated = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-7")
     assert (repeated, repeated.settled_before) == (first, True)
     assert str(repeated).startswith("already settled")
-    world.nodes[0].manner = refuse_with(RejectReason.OVERLOADED)
-    world.now_ms += 1_000
-    while_overloaded = await wallet.pay(world.creditor, "4.00", "USD", id="INV-7", timeout_s=0.2)
+    fake_cluster.nodes[0].manner = refuse_with(RejectReason.OVERLOADED)
+    fake_cluster.now_ms += 1_000
+    while_overloaded = await wallet.pay(
+        fake_cluster.creditor, "4.00", "USD", id="INV-7", timeout_s=0.2
+    )
     assert (while_overloaded, while_overloaded.settled_before) == (first, True)
 
 
-async def test_issue_with_same_id_is_not_repeated(world: FakeCluster) -> None:
-    wallet = await world.start(reject_reused_ids)
-    first = await wallet.issue(world.creditor, "4.00", "USD", id="month-1")
-    world.now_ms += 1_000
-    repeated = await wallet.issue(world.creditor, "4.00", "USD", id="month-1")
+async def test_issue_with_same_id_is_not_repeated(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(reject_reused_ids)
+    first = await wallet.issue(fake_cluster.creditor, "4.00", "USD", id="month-1")
+    fake_cluster.now_ms += 1_000
+    repeated = await wallet.issue(fake_cluster.creditor, "4.00", "USD", id="month-1")
     assert (repeated, repeated.settled_before) == (first, True)
 
 
-async def test_open_account_with_same_id_returns_first_account(world: FakeCluster) -> None:
-    wallet = await world.start(reject_reused_ids)
-    key = world.network.signers[2].key
+async def test_open_account_with_same_id_returns_first_account(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(reject_reused_ids)
+    key = fake_cluster.network.signers[2].key
     first = await wallet.open_account([key], id="customer-1")
     repeated = await wallet.open_account([key], id="customer-1")
     assert (repeated, repeated.opened) == (first, first.opened)
@@ -793,13 +716,13 @@ async def test_open_account_with_same_id_returns_first_account(world: FakeCluste
     assert isinstance(conflicting, Rejected)
 
 
-async def test_closed_wallet_sends_nothing(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all)
-    signed = wallet.sign(make_transfer(wallet, world))
+async def test_closed_wallet_sends_nothing(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all)
+    signed = wallet.sign(make_transfer(wallet, fake_cluster))
     await wallet.close()
     for call in (
-        wallet.pay(world.creditor, "4.00", "USD"),
-        wallet.issue(world.creditor, "4.00", "USD"),
+        wallet.pay(fake_cluster.creditor, "4.00", "USD"),
+        wallet.issue(fake_cluster.creditor, "4.00", "USD"),
         wallet.open_account([wallet.signer.key]),
         wallet.send(signed),
         wallet.submit_many([signed]),
@@ -810,27 +733,29 @@ async def test_closed_wallet_sends_nothing(world: FakeCluster) -> None:
     ):
         with pytest.raises(Closed, match="the wallet is closed; nothing was sent"):
             await call
-    assert world.submitted == []
+    assert fake_cluster.submitted == []
     assert all(endpoint.session is None for endpoint in wallet.endpoints.all)
     async with wallet:
         assert isinstance(await wallet.send(signed), Settled)
 
 
-async def test_closing_wallet_during_payment_gives_unknown_outcome(world: FakeCluster) -> None:
-    wallet = await world.start(reply_received)
-    payment = asyncio.create_task(wallet.pay(world.creditor, "4.00", "USD"))
-    while not world.submitted:
+async def test_closing_wallet_during_payment_gives_unknown_outcome(
+    fake_cluster: FakeCluster,
+) -> None:
+    wallet = await fake_cluster.start(reply_received)
+    payment = asyncio.create_task(wallet.pay(fake_cluster.creditor, "4.00", "USD"))
+    while not fake_cluster.submitted:
         await asyncio.sleep(0.01)
     await wallet.close()
     with pytest.raises(OutcomeUnknown):
         await payment
 
 
-async def test_resolve_accepts_error_or_its_reference(world: FakeCluster) -> None:
-    wallet = await world.start(reply_received)
+async def test_resolve_accepts_error_or_its_reference(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(reply_received)
     with pytest.raises(OutcomeUnknown) as caught:
-        await wallet.pay(world.creditor, "4.00", "USD", timeout_s=0.1)
-    world.ledger.add_block([world.submitted[0]])
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD", timeout_s=0.1)
+    fake_cluster.ledger.add_block([fake_cluster.submitted[0]])
     for target in (caught.value, caught.value.reference):
         outcome = await wallet.resolve(target)
         assert isinstance(outcome, Settled)
@@ -841,7 +766,7 @@ async def test_resolve_accepts_error_or_its_reference(world: FakeCluster) -> Non
 
 @pytest.mark.parametrize("words_only", [False, True])
 async def test_request_over_quota_is_split_into_smaller_ones(
-    world: FakeCluster, words_only: bool
+    fake_cluster: FakeCluster, words_only: bool
 ) -> None:
     """The wallet detects this from a field of the problem document, or from the message if the
     field is missing.
@@ -859,8 +784,8 @@ async def test_request_over_quota_is_split_into_smaller_ones(
             problem["transactions_max"] = 100
         return web.json_response(problem, status=429 if words_only else 413)
 
-    wallet = await world.start(enforce_quota)
-    signed = [wallet.sign(make_transfer(wallet, world, number)) for number in range(250)]
+    wallet = await fake_cluster.start(enforce_quota)
+    signed = [wallet.sign(make_transfer(wallet, fake_cluster, number)) for number in range(250)]
     reported: dict[int, Any] = {}
     results = await wallet.submit_many(signed, ended=reported.__setitem__)
     assert all(isinstance(result, Settled) for result in results)
@@ -868,22 +793,22 @@ async def test_request_over_quota_is_split_into_smaller_ones(
     assert [reported[number] for number in range(250)] == results
 
 
-async def test_slow_node_is_avoided_for_later_payments(world: FakeCluster) -> None:
+async def test_slow_node_is_avoided_for_later_payments(fake_cluster: FakeCluster) -> None:
     released = asyncio.Event()
 
     async def respond_slowly(node: FakeNode, raws: list[bytes]) -> Any:
         await released.wait()
         return settle_all(node, raws)
 
-    wallet = await world.start(
+    wallet = await fake_cluster.start(
         respond_slowly,
         settle_all,
         patience=replace(SHORT_TIMEOUTS, first_s=0.05, answer_s=5.0, attempt_s=5.0),
     )
     clock = wallet.endpoints._clock_s = ManualClock()
 
-    first = asyncio.create_task(wallet.pay(world.creditor, "4.00", "USD"))
-    while not world.nodes[0].asked:
+    first = asyncio.create_task(wallet.pay(fake_cluster.creditor, "4.00", "USD"))
+    while not fake_cluster.nodes[0].asked:
         await asyncio.sleep(0.01)
     clock.now_s += 3.0
     released.set()
@@ -891,12 +816,12 @@ async def test_slow_node_is_avoided_for_later_payments(world: FakeCluster) -> No
     released.clear()
     wallet.endpoints.took(wallet.endpoints.all[1], "final", clock.now_s - 0.05)
     for amount in ("5.00", "6.00"):
-        assert isinstance(await wallet.pay(world.creditor, amount, "USD"), Settled)
-    assert [len(node.asked) for node in world.nodes] == [1, 2]
+        assert isinstance(await wallet.pay(fake_cluster.creditor, amount, "USD"), Settled)
+    assert [len(node.asked) for node in fake_cluster.nodes] == [1, 2]
 
 
 async def test_deadline_uses_ledger_time_when_it_is_ahead_of_local_clock(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
     """If the validators' clocks were ahead, block time stays constant until the clocks catch up."""
 
@@ -905,9 +830,11 @@ async def test_deadline_uses_ledger_time_when_it_is_ahead_of_local_clock(
             return refuse_with(RejectReason.PAST_DEADLINE)(node, raws)
         return settle_all(node, raws)
 
-    wallet = await world.start(refuse_if_late, refuse_if_late, refuse_if_late, refuse_if_late)
-    world.ledger.time_ms = world.now_ms + 3_600_000
+    wallet = await fake_cluster.start(
+        refuse_if_late, refuse_if_late, refuse_if_late, refuse_if_late
+    )
+    fake_cluster.ledger.time_ms = fake_cluster.now_ms + 3_600_000
     for _ in range(2):
-        outcome = await wallet.pay(world.creditor, "4.00", "USD", id="INV-7")
+        outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-7")
         assert isinstance(outcome, Settled)
-    assert len({decode(raw).id for raw in world.submitted}) == 1
+    assert len({decode(raw).id for raw in fake_cluster.submitted}) == 1

@@ -21,6 +21,7 @@ from tallystick.wallet.transport.endpoints import (
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile, load_genesis
 from tallystick.wallet.transport.tls import Credentials
 from tests.unit.wallet.fake_node import FakeLedger, FakeNode, write_tls_files
+from tests.unit.wallet.manual_clock import ManualClock
 from tests.unit.wallet.networks import small_network
 
 
@@ -29,13 +30,6 @@ def build_entries(count: int) -> list[EndpointEntry]:
         EndpointEntry(f"n{index}", f"https://127.0.0.1:{index + 1}", "00" * 32)
         for index in range(count)
     ]
-
-
-class ManualClock:
-    now_s = 100.0
-
-    def __call__(self) -> float:
-        return self.now_s
 
 
 def default_order(endpoints: Endpoints) -> list[str]:

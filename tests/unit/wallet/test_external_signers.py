@@ -2,7 +2,6 @@
 
 import asyncio
 import base64
-import json
 import threading
 from hashlib import sha256
 from pathlib import Path
@@ -23,6 +22,7 @@ from tallystick.network.wire.keys import SECP256K1_ORDER, verify_spend_signature
 from tallystick.wallet.keys import external
 from tallystick.wallet.keys.external import find_signer_problem, run_signing
 from tallystick.wallet.web3.session import to_signer
+from tests.unit.wallet.key_files import create_key
 
 DIGEST = sha256(b"payment").digest()
 LOCAL = LocalSigner(bytes(31) + b"\7")
@@ -31,12 +31,6 @@ SPKI = serialization.PublicFormat.SubjectPublicKeyInfo
 LOW_S = LOCAL.sign(DIGEST)
 R, HIGH_S = int.from_bytes(LOW_S[:32]), SECP256K1_ORDER - int.from_bytes(LOW_S[32:])
 DER = utils.encode_dss_signature(R, HIGH_S)
-
-
-def create_key(uri: str) -> bytes:
-    result = CliRunner().invoke(app, ["new", uri, "--json"])
-    assert result.exit_code == 0, result.output
-    return bytes.fromhex(json.loads(result.stdout)["public_key"])
 
 
 def write_command(folder: Path, public_key: str, sign: str) -> str:

@@ -22,8 +22,8 @@ from tallystick.wallet.core.outcomes import RuleFinding
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
+from tests.books.held_payment_scenario import people_decide
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger, make_test_genesis
-from tests.books.waiting import people_decide
 from tests.unit.wallet.networks import small_network
 
 TERMS = Terms.of(small_network().genesis)

@@ -10,17 +10,17 @@ import pytest
 from tallystick.services.books.api import block_waiters
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.history import books_http
+from tests.books.harness import BooksHarness
+from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import CAP_MINOR
-from tests.books.stage import BooksHarness
-from tests.books.waiting import build_held_payment_scenario
-from tests.unit.wallet.test_history import build_network_file
+from tests.unit.wallet.books_network import build_network_file
 
 
 async def test_case_list_waits_for_books_to_catch_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scenario = build_held_payment_scenario()
-    ledger, old_digest = scenario.town, scenario.began["waits"].digest.hex()
+    ledger, old_digest = scenario.fake_ledger, scenario.began["waits"].digest.hex()
 
     async def get_node_height(_: float) -> int:
         return ledger.ledger.height

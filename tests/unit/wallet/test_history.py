@@ -12,16 +12,16 @@ import pytest
 
 from tallystick.cli.account.history import _print_history, format_entry_line
 from tallystick.network.proofs.statement_file import compute_asset_totals
-from tallystick.network.transport.tls import spki_hash
 from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import BadFile, Denied, NotTaken, Unreachable
 from tallystick.wallet.transport.endpoints import Patience
-from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
+from tallystick.wallet.transport.network_file import NetworkFile
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, FakeLedger, build_everyday_scenario
-from tests.books.stage import BooksHarness
 from tests.books.workbooks import read_sheets
+from tests.unit.wallet.books_network import build_network_file
 
 QUICK = Patience(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.5)
 
@@ -32,21 +32,15 @@ def day():
 
 
 @pytest.fixture
-def stage(tmp_path, day):
-    with BooksHarness(tmp_path, day.town) as harness:
+def harness(tmp_path, day):
+    with BooksHarness(tmp_path, day.fake_ledger) as harness:
         yield harness
 
 
-def build_network_file(harness, port=None):
-    pin = spki_hash(harness.certificate.encode()).hex()
-    books = EndpointEntry("books", f"https://127.0.0.1:{port or harness.edge.port}", pin)
-    return NetworkFile("town", harness.town.genesis, (), (), (books,))
-
-
 @pytest.fixture
-async def alice(stage, day):
+async def alice(harness, day):
     async with Wallet(
-        build_network_file(stage), None, day.alice.account, stage.bank(day.alice)
+        build_network_file(harness), None, day.alice.account, harness.bank(day.alice)
     ) as wallet:
         yield wallet
 
@@ -153,14 +147,14 @@ async def test_rejected_amount_is_shown_in_parentheses(alice, capsys):
     assert "(5000.00)" in capsys.readouterr().out
 
 
-async def test_incoming_stream_yields_payment_with_verified_receipt(alice, stage, day):
+async def test_incoming_stream_yields_payment_with_verified_receipt(alice, harness, day):
     def pay():
-        town = day.town
-        town.seal(
-            town.make_transfer(day.alice, day.bob, 1_00),
-            town.make_transfer(day.bob, day.alice, 7_00),
+        fake_ledger = day.fake_ledger
+        fake_ledger.seal(
+            fake_ledger.make_transfer(day.alice, day.bob, 1_00),
+            fake_ledger.make_transfer(day.bob, day.alice, 7_00),
         )
-        stage.index_new_blocks()
+        harness.index_new_blocks()
 
     async with alice.incoming() as payments, asyncio.timeout(120):
         await asyncio.to_thread(pay)
@@ -174,7 +168,7 @@ async def test_incoming_stream_yields_payment_with_verified_receipt(alice, stage
     assert payment.receipt.outcome.id == payment.id
 
 
-async def test_incoming_stream_resumes_from_cursor_without_gaps(stage, alice):
+async def test_incoming_stream_resumes_from_cursor_without_gaps(harness, alice):
     incoming = [
         entry for entry in await alice.history(limit=99, newest_first=False) if entry.moved > 0
     ]
@@ -189,17 +183,17 @@ async def test_incoming_stream_resumes_from_cursor_without_gaps(stage, alice):
     assert received_ids == [entry.id for entry in incoming]
 
 
-async def test_initial_cursor_does_not_miss_first_payment(stage, day, alice):
+async def test_initial_cursor_does_not_miss_first_payment(harness, day, alice):
     """A shop saves its cursor as soon as it starts listening, then restarts before the first
     payment arrives.
     """
     async with alice.incoming() as payments:
         cursor = payments.place
-    town = stage.town
+    fake_ledger = harness.fake_ledger
 
     def pay():
-        town.seal(town.make_transfer(day.bob, day.alice, 3_00))
-        stage.index_new_blocks()
+        fake_ledger.seal(fake_ledger.make_transfer(day.bob, day.alice, 3_00))
+        harness.index_new_blocks()
 
     await asyncio.to_thread(pay)
     async with alice.incoming(after=cursor) as payments, asyncio.timeout(120):
@@ -215,9 +209,9 @@ async def test_incoming_stream_from_cursor_zero_starts_at_first_payment(alice):
         assert (await anext(payments)).id == first.id
 
 
-async def test_level_1_account_token_gets_no_receipts(stage, day):
-    token = stage.customer(day.alice)
-    async with Wallet(build_network_file(stage), None, day.alice.account, token) as wallet:
+async def test_level_1_account_token_gets_no_receipts(harness, day):
+    token = harness.customer(day.alice)
+    async with Wallet(build_network_file(harness), None, day.alice.account, token) as wallet:
         with pytest.raises(Denied, match="no receipt"):  # it would reveal the payer's totals
             _ = [entry async for entry in wallet.incoming(after="0-0")]
         payment = await anext(wallet.incoming(after="0-0", receipts=False))
@@ -225,20 +219,22 @@ async def test_level_1_account_token_gets_no_receipts(stage, day):
         assert payment.moved > 0
 
 
-async def test_unreachable_or_missing_books_service_gives_clear_error(stage, day):
-    wallet = Wallet(build_network_file(stage, port=1), None, day.alice.account, "x", patience=QUICK)
+async def test_unreachable_or_missing_books_service_gives_clear_error(harness, day):
+    wallet = Wallet(
+        build_network_file(harness, port=1), None, day.alice.account, "x", patience=QUICK
+    )
     with pytest.raises(Unreachable):
         await wallet.history()
     with pytest.raises(Unreachable, match="The books service did not respond"):
         await anext(wallet.incoming())
-    no_books = NetworkFile("town", stage.town.genesis, ())
+    no_books = NetworkFile("town", harness.fake_ledger.genesis, ())
     with pytest.raises(BadFile, match="lists no books service"):
         await Wallet(no_books, None, day.alice.account).history()
 
 
-def test_blocking_wallet_supports_history_and_incoming_payments(stage, day):
+def test_blocking_wallet_supports_history_and_incoming_payments(harness, day):
     runner = asyncio.Runner()
-    wallet = Wallet(build_network_file(stage), None, day.alice.account, stage.bank(day.alice))
+    wallet = Wallet(build_network_file(harness), None, day.alice.account, harness.bank(day.alice))
     with BlockingWallet(wallet, runner) as blocking:
         for payment in blocking.incoming(after="0-0"):
             assert payment.moved > 0
@@ -253,18 +249,18 @@ async def test_wallet_verifies_statement_of_past_day(tmp_path):
     """The day's last block does not prove that no other followed before midnight. The next day's
     first block does.
     """
-    town = FakeLedger()
-    holder = town.open(ALDER)
-    town.seal(town.make_issue(holder, 5_00))
-    town.now_ms += 20 * 3_600_000
-    town.seal()
-    town.seal()
-    with BooksHarness(tmp_path, town) as harness:
+    fake_ledger = FakeLedger()
+    holder = fake_ledger.open(ALDER)
+    fake_ledger.seal(fake_ledger.make_issue(holder, 5_00))
+    fake_ledger.now_ms += 20 * 3_600_000
+    fake_ledger.seal()
+    fake_ledger.seal()
+    with BooksHarness(tmp_path, fake_ledger) as harness:
         async with Wallet(
             build_network_file(harness), None, holder.account, harness.bank(holder)
         ) as wallet:
             await wallet.keep_proofs(period="2026-01-05")
-            harness.run(generate_proofs(harness.database, town.genesis))
+            harness.run(generate_proofs(harness.database, fake_ledger.genesis))
             proven = await wallet.proven_statement("2026-01-05")
     assert [total.closing_minor for total in compute_asset_totals(proven)] == [5_00]
 

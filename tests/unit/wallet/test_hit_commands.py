@@ -16,25 +16,25 @@ from tallystick.services.books.compliance.alerts.store import (
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
 from tallystick.wallet.transport.responses import BRACKETS_MAX
-from tests.books.investigated import LISTED_NAME, build_mule_scenario
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.stage import BooksHarness
-from tests.unit.wallet.test_history import build_network_file
+from tests.books.mule_scenario import LISTED_NAME, build_mule_scenario
+from tests.unit.wallet.books_network import build_network_file
 
 STORY = build_mule_scenario()
 
 
 @pytest.fixture
-def stage(tmp_path, monkeypatch):
+def harness(tmp_path, monkeypatch):
     """Case 1 has a rule's alert, and one hit with two alerts. Case 2 has another hit."""
-    with BooksHarness(tmp_path, STORY.town) as harness:
+    with BooksHarness(tmp_path, STORY.fake_ledger) as harness:
         write_durably, account = harness.database.write_durably, STORY.mule.account
         harness.run(write_durably(raise_alerts, [STORY.make_fan_in_alert()]))
         harness.hit = harness.run(
             write_durably(STORY.store_sanctions_hit, harness.vault, account)
         ).hex()
         details = AlertDetails((), (("Entry", "1"),) * BRACKETS_MAX, LISTED_NAME, harness.hit)
-        later_ms = STORY.town.now_ms + 1
+        later_ms = STORY.fake_ledger.now_ms + 1
         second_alert = NewAlert(
             AlertSource.SANCTIONS, ALDER, "2", "eu", later_ms, account, details=details
         )
@@ -64,19 +64,19 @@ def list_hit_states(harness, *options):
     return [(hit["case"], hit["state"], len(hit["alerts"])) for hit in hit_rows]
 
 
-def test_officer_can_list_confirm_and_clear_hits(stage):
-    run, hit = stage.command, stage.hit[:12]
-    assert list_hit_states(stage) == [(1, "open", 2), (2, "open", 1)]
+def test_officer_can_list_confirm_and_clear_hits(harness):
+    run, hit = harness.command, harness.hit[:12]
+    assert list_hit_states(harness) == [(1, "open", 2), (2, "open", 1)]
     code, table = run("list", "--limit", "1")
-    assert (code, hit in table, stage.other[:12] in table) == (0, True, False)
+    assert (code, hit in table, harness.other[:12] in table) == (0, True, False)
     assert "more than 1 hits" in table
     assert run("confirm", "1", hit.upper(), "--reason", "Same birth date.\x1b[2J")[0] == 0
-    assert list_hit_states(stage) == [(2, "open", 1)]
+    assert list_hit_states(harness) == [(2, "open", 1)]
     code, refusal = run("clear", "1", hit, "--reason", "A namesake.")
     assert (code, "already confirmed" in refusal) == (2, True)
     assert run("confirm", "1", hit, "--reason", "Again.")[0] == 4
     assert run("clear", "1", hit, "--reason", "A namesake.", "--reverse")[0] == 0
-    assert list_hit_states(stage, "--all") == [(2, "open", 1), (1, "cleared", 2)]
+    assert list_hit_states(harness, "--all") == [(2, "open", 1), (1, "cleared", 2)]
     output = run("show", "1", hit)[1]
     for text in (
         LISTED_NAME,
@@ -85,33 +85,33 @@ def test_officer_can_list_confirm_and_clear_hits(stage):
         "cleared by anna.keller: A namesake.",
     ):
         assert text in output
-    log = stage.get("/v1/access-log?user=anna.keller", stage.officer).document["entries"]
+    log = harness.get("/v1/access-log?user=anna.keller", harness.officer).document["entries"]
     decisions = [entry["subject"].split()[-1] for entry in log if entry["action"] == "decision"]
     assert decisions == ["hit_cleared", "hit_confirmed"]
     assert "/v1/cases/1" in [entry["subject"] for entry in log if entry["action"] == "view"]
 
 
-def test_decision_requires_reason_and_bank_officer(stage):
-    run, hit, reason = stage.command, stage.hit, ("--reason", "A namesake.")
-    assert list_hit_states(stage) == [(1, "open", 2), (2, "open", 1)]
+def test_decision_requires_reason_and_bank_officer(harness):
+    run, hit, reason = harness.command, harness.hit, ("--reason", "A namesake.")
+    assert list_hit_states(harness) == [(1, "open", 2), (2, "open", 1)]
     assert run("clear", "1", hit)[0] == run("clear", "1", hit, "--reason", " \u200b")[0] == 2
     assert "at least 6 hex digits" in run("clear", "1", hit[:2], *reason)[1]
     assert "case 2 has no hit" in run("clear", "2", hit, *reason)[1]
-    birch = stage.token("read:own compliance", BIRCH)
+    birch = harness.token("read:own compliance", BIRCH)
     assert run("list", token=birch) == (0, "no open hits\n")
     assert "has no case 1" in run("clear", "1", hit, *reason, token=birch)[1]
     for token in (
-        stage.bank(STORY.mule),
-        stage.token("read:all compliance"),
-        stage.token("read:accounts compliance", accounts=[STORY.mule.account.hex()]),
+        harness.bank(STORY.mule),
+        harness.token("read:all compliance"),
+        harness.token("read:accounts compliance", accounts=[STORY.mule.account.hex()]),
     ):
         for args in (("list",), ("show", "1", hit), ("clear", "1", hit, *reason)):
             code, output = run(*args, token=token)
             assert (code, LISTED_NAME in output) == (4, False)
-    assert list_hit_states(stage) == [(1, "open", 2), (2, "open", 1)]
+    assert list_hit_states(harness) == [(1, "open", 2), (2, "open", 1)]
 
 
-def test_lost_decision_response_is_reported_as_unknown(stage, monkeypatch):
+def test_lost_decision_response_is_reported_as_unknown(harness, monkeypatch):
     real_call = Endpoints.call
 
     async def lose_response(self, endpoint, method, path, **options):
@@ -120,8 +120,8 @@ def test_lost_decision_response_is_reported_as_unknown(stage, monkeypatch):
             raise Silent(endpoint.name, "the connection was closed", sent=True)
         return response
 
-    assert len(list_hit_states(stage)) == 2
+    assert len(list_hit_states(harness)) == 2
     monkeypatch.setattr(Endpoints, "call", lose_response)
-    code, output = stage.command("clear", "2", stage.other, "--reason", "A namesake.", "--json")
+    code, output = harness.command("clear", "2", harness.other, "--reason", "A namesake.", "--json")
     assert (code, json.loads(output)["error"]["code"]) == (3, "DECISION_UNKNOWN")
-    assert list_hit_states(stage) == [(1, "open", 2)]
+    assert list_hit_states(harness) == [(1, "open", 2)]

@@ -13,15 +13,17 @@ from tallystick.wallet.core.refund_ids import refund_label
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.history.entries import parse_position
 from tallystick.wallet.payment_requests import refunds
-from tests.books.listener import EventStreamClient
+from tests.books.event_stream_client import EventStreamClient
+from tests.books.harness import BooksHarness
 from tests.books.settlement import shared_settlement_scenario
-from tests.books.stage import BooksHarness
-from tests.unit.wallet.test_history import build_network_file
+from tests.unit.wallet.books_network import build_network_file
 
 
 @pytest.fixture(scope="module")
 def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksHarness]:
-    with BooksHarness(tmp_path_factory.mktemp("books"), shared_settlement_scenario().town) as books:
+    with BooksHarness(
+        tmp_path_factory.mktemp("books"), shared_settlement_scenario().fake_ledger
+    ) as books:
         yield books
 
 
@@ -117,7 +119,7 @@ async def test_deal_refund_with_idempotency_key_needs_no_request_and_detects_rep
 
     def make_earlier_refund(label: bytes) -> SimpleNamespace:
         name = encode_refund_reference(*parse_position(leg.place), label)
-        raw = ledger.town.make_transfer(carol, ledger.alice, 1, payload_root=name)
+        raw = ledger.fake_ledger.make_transfer(carol, ledger.alice, 1, payload_root=name)
         return SimpleNamespace(receipt=SimpleNamespace(transaction=raw))
 
     assert refunds._has_label(make_earlier_refund(first[0]), leg, "a", first)

@@ -31,8 +31,8 @@ from tallystick.wallet.core.upgrade_readiness import (
 from tallystick.wallet.errors import NotSent, Unreachable
 from tallystick.wallet.reads.node_reader import NodeStatus
 from tallystick.wallet.reads.protocol_level import build_network_level
-from tallystick.wallet.transport.responses import StatusAnswer
 from tests.unit.wallet.networks import NOW_MS, SmallNetwork, small_network
+from tests.unit.wallet.node_status import make_status
 
 LEVEL_DIGEST = level_digest(LEVELS[2])
 HALF_AN_HOUR_MS = 1_800_000
@@ -189,29 +189,6 @@ def test_pending_upgrade_is_saved_for_resending(
 
 def test_every_level_has_feature_description() -> None:
     assert set(LEVEL_FEATURES) == set(LEVELS) - {1}
-
-
-def make_status(node: int, **overrides: Any) -> NodeStatus:
-    fields: dict[str, Any] = {
-        "network": "small",
-        "genesis_hash": "",
-        "node": node,
-        "role": "member",
-        "engine": "pbft",
-        "epoch": 0,
-        "view": 0,
-        "leader": 0,
-        "height": 1,
-        "link": "",
-        "state_root": "",
-        "block_time_ms": 0,
-        "pool_size": 0,
-        "in_flight": 0,
-        "peers_up": (),
-        "halted": None,
-        "ready": True,
-    }
-    return NodeStatus(f"node-{node}", "", StatusAnswer(**fields | overrides), None, 0)
 
 
 def test_nodes_that_support_level_are_reported_in_mixed_version_network(

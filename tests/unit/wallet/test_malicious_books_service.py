@@ -5,8 +5,6 @@ verified against a receipt nor listed here as trusted.
 """
 
 import inspect
-from collections.abc import AsyncIterator, Iterator
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -18,13 +16,17 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, Unreachable, Untrusted
 from tallystick.wallet.history import entries
 from tallystick.wallet.history.entries import Entry, LineAnswer
-from tallystick.wallet.transport.endpoints import Patience
-from tests.books.ledgers import EverydayScenario, build_everyday_scenario
-from tests.books.liar import TamperingProxy, falsify_at_path, leave_unchanged
-from tests.books.stage import BooksHarness
-from tests.unit.wallet.test_history import build_network_file
+from tests.books.tampering_proxy import TamperingProxy, falsify_at_path, leave_unchanged
+from tests.unit.wallet.books_network import (
+    alice,
+    day,
+    folder,
+    harness,
+    tampering_proxy,
+)
 
-SHORT_TIMEOUTS = Patience(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.3)
+__all__ = ["alice", "day", "folder", "harness", "tampering_proxy"]  # fixtures
+
 UNVERIFIED_FIELDS = {
     "balance_minor": "balance",  # not in a receipt; `Wallet.balance` is proven
     "reference": "reference",  # recorded off-ledger by the payer's bank
@@ -90,39 +92,6 @@ def test_every_response_field_is_classified_as_verified_or_unverified() -> None:
     assert structs == TRUSTED_FIELDS
 
 
-@pytest.fixture(scope="module")
-def day() -> EverydayScenario:
-    return build_everyday_scenario()
-
-
-@pytest.fixture(scope="module")
-def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return tmp_path_factory.mktemp("lies")
-
-
-@pytest.fixture(scope="module")
-def stage(day: EverydayScenario, folder: Path) -> Iterator[BooksHarness]:
-    with BooksHarness(folder, day.town) as books:
-        yield books
-
-
-@pytest.fixture(scope="module")
-def liar(stage: BooksHarness, folder: Path) -> Iterator[TamperingProxy]:
-    url = f"https://127.0.0.1:{stage.edge.port}"
-    with TamperingProxy(url, folder / "books.crt", folder / "books.key") as proxy:
-        yield proxy
-
-
-@pytest.fixture
-async def alice(
-    stage: BooksHarness, liar: TamperingProxy, day: EverydayScenario
-) -> AsyncIterator[Wallet]:
-    liar.tamper = leave_unchanged
-    network, token = build_network_file(stage, liar.port), stage.bank(day.alice)
-    async with Wallet(network, None, day.alice.account, token, patience=SHORT_TIMEOUTS) as wallet:
-        yield wallet
-
-
 async def cursor_before_first_payment(wallet: Wallet) -> str:
     """Return the cursor just before the first payment to Alice."""
     lines = await wallet.history(limit=200, newest_first=False)
@@ -147,27 +116,27 @@ async def read_next_payment(wallet: Wallet, source: str, after: str) -> Entry | 
 
 
 async def test_stream_retries_payment_after_untrusted_error(
-    alice: Wallet, liar: TamperingProxy
+    alice: Wallet, tampering_proxy: TamperingProxy
 ) -> None:
     after = await cursor_before_first_payment(alice)
     genuine = await read_next_payment(alice, "incoming", after)
-    liar.tamper = lambda _, __, document: (
+    tampering_proxy.tamper = lambda _, __, document: (
         falsify_at_path(document, ("id",)) if "balance_minor" in document else document
     )
     async with alice.incoming(after=after) as payments:
         with pytest.raises(Untrusted):
             await anext(payments)
-        liar.tamper = leave_unchanged
+        tampering_proxy.tamper = leave_unchanged
         assert await anext(payments) == genuine
 
 
 @pytest.mark.parametrize("by", ["entry", "place"])
 @pytest.mark.parametrize("field", ["other.account", "moved_minor"])
 async def test_refund_is_not_signed_from_unverified_entry(
-    alice: Wallet, liar: TamperingProxy, field: str, by: str
+    alice: Wallet, tampering_proxy: TamperingProxy, field: str, by: str
 ) -> None:
     after = await cursor_before_first_payment(alice)
-    liar.tamper = lambda _, __, entry: (
+    tampering_proxy.tamper = lambda _, __, entry: (
         entry
         | {"lines": [falsify_at_path(line, tuple(field.split("."))) for line in entry["lines"]]}
         if "lines" in entry
@@ -181,7 +150,7 @@ async def test_refund_is_not_signed_from_unverified_entry(
 @pytest.mark.parametrize("how", ["history", "incoming"])
 @pytest.mark.parametrize("field", history_line_fields())
 async def test_falsified_field_is_detected_unless_listed_as_unverified(
-    alice: Wallet, liar: TamperingProxy, how: str, field: str
+    alice: Wallet, tampering_proxy: TamperingProxy, how: str, field: str
 ) -> None:
     after = await cursor_before_first_payment(alice)
     genuine = await read_next_payment(alice, how, after)
@@ -198,7 +167,7 @@ async def test_falsified_field_is_detected_unless_listed_as_unverified(
                 return falsify_at_path(document, tuple(field.split(".")))
         return document
 
-    liar.tamper = tamper
+    tampering_proxy.tamper = tamper
     entry = await read_next_payment(alice, how, after)
     assert tampered
     if entry is not None and entry != genuine:

@@ -19,7 +19,7 @@ from tallystick.wallet.core.outcomes import Interim, Received, Settled
 from tallystick.wallet.errors import Denied, NotAccepted, OutcomeUnknown, Unreachable
 from tallystick.wallet.submission import batching, merged_requests
 from tallystick.wallet.submission.batching import UNMERGED_CALLS_MAX as ALONE
-from tests.unit.wallet import test_client
+from tests.unit.wallet.fake_cluster import SHORT_TIMEOUTS, FakeCluster, fake_cluster
 from tests.unit.wallet.fake_node import (
     FakeNode,
     NodeBehavior,
@@ -30,9 +30,8 @@ from tests.unit.wallet.fake_node import (
     reply_received,
     settle_all,
 )
-from tests.unit.wallet.test_client import SHORT_TIMEOUTS, FakeCluster, world
 
-__all__ = ["world"]  # pytest fixture
+__all__ = ["fake_cluster"]  # pytest fixture
 
 LONG_TIMEOUTS = replace(SHORT_TIMEOUTS, connect_s=30.0, first_s=20.0, attempt_s=30.0, answer_s=30.0)
 """Timeouts long enough that no response is missed on a busy machine."""
@@ -44,14 +43,18 @@ def whole_amount(raw: bytes) -> int:
     return int(transaction.amount_minor) // 100
 
 
-def start_payments(world: FakeCluster, wallet: Wallet, **options: Any) -> list[asyncio.Task[Any]]:
+def start_payments(
+    fake_cluster: FakeCluster, wallet: Wallet, **options: Any
+) -> list[asyncio.Task[Any]]:
     """Start concurrent payments of 1, 2, … `COUNT` dollars."""
-    pay = partial(wallet.pay, world.creditor, asset="USD", **options)
+    pay = partial(wallet.pay, fake_cluster.creditor, asset="USD", **options)
     return [asyncio.create_task(pay(f"{number}.00")) for number in range(1, COUNT + 1)]
 
 
-async def pay_all(world: FakeCluster, wallet: Wallet, **options: Any) -> list[Any]:
-    return await asyncio.gather(*start_payments(world, wallet, **options), return_exceptions=True)
+async def pay_all(fake_cluster: FakeCluster, wallet: Wallet, **options: Any) -> list[Any]:
+    return await asyncio.gather(
+        *start_payments(fake_cluster, wallet, **options), return_exceptions=True
+    )
 
 
 def branch_on_merged(merged: NodeBehavior, alone: NodeBehavior = settle_all) -> NodeBehavior:
@@ -65,40 +68,43 @@ def settled_amounts(outcomes: list[Any]) -> list[int]:
     return [int(outcome.amount) for outcome in outcomes]
 
 
-async def test_concurrent_payments_share_request_and_id(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all, patience=LONG_TIMEOUTS)
-    outcomes = await pay_all(world, wallet)
+async def test_concurrent_payments_share_request_and_id(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    outcomes = await pay_all(fake_cluster, wallet)
     assert settled_amounts(outcomes) == list(range(1, COUNT + 1))
-    assert (len(world.submitted), len(world.nodes[0].request_ids)) == (COUNT, ALONE + 1)
-    assert {outcome.request_id for outcome in outcomes} == set(world.nodes[0].request_ids)
+    assert (len(fake_cluster.submitted), len(fake_cluster.nodes[0].request_ids)) == (
+        COUNT,
+        ALONE + 1,
+    )
+    assert {outcome.request_id for outcome in outcomes} == set(fake_cluster.nodes[0].request_ids)
     assert wallet.endpoints.all[0].calls == 0
 
 
 async def test_single_payment_is_never_batched(
-    world: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr(batching.Batcher, "submit")
-    wallet = await world.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
-    assert await wallet.pay(world.creditor, "1.00", "USD", id="order-1")
+    wallet = await fake_cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    assert await wallet.pay(fake_cluster.creditor, "1.00", "USD", id="order-1")
 
 
-async def test_caller_request_id_reaches_node(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all, patience=LONG_TIMEOUTS)
+async def test_caller_request_id_reaches_node(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all, patience=LONG_TIMEOUTS)
 
     async def pay(name: str) -> str:
         with request_id(name):
-            return (await wallet.pay(world.creditor, "1.00", "USD")).request_id
+            return (await wallet.pay(fake_cluster.creditor, "1.00", "USD")).request_id
 
     names = [f"order-{number}" for number in range(COUNT)]
     assert await asyncio.gather(*map(pay, names)) == names
-    assert sorted(world.nodes[0].request_ids) == sorted(names)
+    assert sorted(fake_cluster.nodes[0].request_ids) == sorted(names)
 
 
 @pytest.mark.parametrize(
     ("reason", "error"), [(RejectReason.WRONG_KEYS, NotAccepted), (RejectReason.FORBIDDEN, Denied)]
 )
 async def test_refused_payment_does_not_affect_merged_payments(
-    world: FakeCluster, reason: RejectReason, error: type[Exception]
+    fake_cluster: FakeCluster, reason: RejectReason, error: type[Exception]
 ) -> None:
     def refuse_last(node: FakeNode, transactions: list[bytes]) -> Any:
         if [whole_amount(raw) for raw in transactions] == [COUNT]:
@@ -109,13 +115,15 @@ async def test_refused_payment_does_not_affect_merged_payments(
         refused = {"state": "refused", "reason": reason.code}
         return [refused if whole_amount(raw) == COUNT else next(results) for raw in transactions]
 
-    wallet = await world.start(*[refuse_last] * 4, patience=LONG_TIMEOUTS)
-    *others, last = await pay_all(world, wallet)
+    wallet = await fake_cluster.start(*[refuse_last] * 4, patience=LONG_TIMEOUTS)
+    *others, last = await pay_all(fake_cluster, wallet)
     assert settled_amounts(others) == list(range(1, COUNT))
     assert isinstance(last, error)
     assert "about this payment" in str(last)
     assert [
-        amount for amount, count in Counter(map(whole_amount, world.submitted)).items() if count > 1
+        amount
+        for amount, count in Counter(map(whole_amount, fake_cluster.submitted)).items()
+        if count > 1
     ] == [COUNT]
 
 
@@ -150,11 +158,14 @@ def respond_with_too_few_signatures(node: FakeNode, transactions: list[bytes]) -
     ],
 )
 async def test_merged_payments_without_proof_are_resent_individually(
-    world: FakeCluster, merged: NodeBehavior
+    fake_cluster: FakeCluster, merged: NodeBehavior
 ) -> None:
-    wallet = await world.start(branch_on_merged(merged), patience=LONG_TIMEOUTS)
-    assert settled_amounts(await pay_all(world, wallet)) == list(range(1, COUNT + 1))
-    assert (len(world.submitted), len(set(world.submitted))) == (2 * COUNT - ALONE, COUNT)
+    wallet = await fake_cluster.start(branch_on_merged(merged), patience=LONG_TIMEOUTS)
+    assert settled_amounts(await pay_all(fake_cluster, wallet)) == list(range(1, COUNT + 1))
+    assert (len(fake_cluster.submitted), len(set(fake_cluster.submitted))) == (
+        2 * COUNT - ALONE,
+        COUNT,
+    )
 
 
 @pytest.mark.parametrize(
@@ -162,25 +173,25 @@ async def test_merged_payments_without_proof_are_resent_individually(
     [(refuse_with(RejectReason.OVERLOADED), Denied), (reply_received, OutcomeUnknown)],
 )
 async def test_possibly_accepted_payment_is_not_reported_refused(
-    world: FakeCluster, merged: NodeBehavior, error: type[Exception]
+    fake_cluster: FakeCluster, merged: NodeBehavior, error: type[Exception]
 ) -> None:
     behaviour = branch_on_merged(merged, refuse_with(RejectReason.FORBIDDEN))
-    wallet = await world.start(behaviour, patience=LONG_TIMEOUTS)
-    errors = await pay_all(world, wallet)
+    wallet = await fake_cluster.start(behaviour, patience=LONG_TIMEOUTS)
+    errors = await pay_all(fake_cluster, wallet)
     assert {type(raised) for raised in errors[:ALONE]} == {Denied}
     assert {type(raised) for raised in errors[ALONE:]} == {error}
 
 
-async def test_merged_payments_fail_over_together(world: FakeCluster) -> None:
-    wallet = await world.start(never_respond, settle_all)
-    assert settled_amounts(await pay_all(world, wallet)) == list(range(1, COUNT + 1))
-    assert len(set(world.submitted)) == COUNT
+async def test_merged_payments_fail_over_together(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(never_respond, settle_all)
+    assert settled_amounts(await pay_all(fake_cluster, wallet)) == list(range(1, COUNT + 1))
+    assert len(set(fake_cluster.submitted)) == COUNT
 
 
-async def test_unreachable_nodes_raise_unreachable_error(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all)
-    await world.nodes[0].stop()
-    assert {type(error) for error in await pay_all(world, wallet)} == {Unreachable}
+async def test_unreachable_nodes_raise_unreachable_error(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all)
+    await fake_cluster.nodes[0].stop()
+    assert {type(error) for error in await pay_all(fake_cluster, wallet)} == {Unreachable}
 
 
 @pytest.mark.parametrize(
@@ -188,23 +199,23 @@ async def test_unreachable_nodes_raise_unreachable_error(world: FakeCluster) -> 
     [(reply_received, "received", Received), (queue_all, "ordered", Interim)],
 )
 async def test_merged_payments_wait_for_requested_state(
-    world: FakeCluster, manner: NodeBehavior, wait: str, state: type
+    fake_cluster: FakeCluster, manner: NodeBehavior, wait: str, state: type
 ) -> None:
-    wallet = await world.start(manner, patience=LONG_TIMEOUTS)
-    assert {type(outcome) for outcome in await pay_all(world, wallet, wait=wait)} == {state}
-    assert len(world.nodes[0].request_ids) == ALONE + 1
+    wallet = await fake_cluster.start(manner, patience=LONG_TIMEOUTS)
+    assert {type(outcome) for outcome in await pay_all(fake_cluster, wallet, wait=wait)} == {state}
+    assert len(fake_cluster.nodes[0].request_ids) == ALONE + 1
 
 
 async def test_merged_requests_respect_size_limit(
-    world: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(merged_requests, "MERGED_TRANSACTIONS_MAX", 4)
-    wallet = await world.start(settle_all, patience=LONG_TIMEOUTS)
-    await pay_all(world, wallet)
-    assert len(world.nodes[0].request_ids) == ALONE + 2
+    wallet = await fake_cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    await pay_all(fake_cluster, wallet)
+    assert len(fake_cluster.nodes[0].request_ids) == ALONE + 2
     wallet.endpoints.all[0].transactions_max = 2
-    await pay_all(world, wallet)
-    assert len(world.nodes[0].request_ids) == 2 * ALONE + 2 + 4
+    await pay_all(fake_cluster, wallet)
+    assert len(fake_cluster.nodes[0].request_ids) == 2 * ALONE + 2 + 4
 
 
 def make_gated_behaviour() -> tuple[NodeBehavior, asyncio.Event, Callable[[], None]]:
@@ -222,35 +233,37 @@ def make_gated_behaviour() -> tuple[NodeBehavior, asyncio.Event, Callable[[], No
     return respond_when_released, arrived, released.set
 
 
-async def test_cancelling_one_payment_does_not_affect_others(world: FakeCluster) -> None:
+async def test_cancelling_one_payment_does_not_affect_others(fake_cluster: FakeCluster) -> None:
     behaviour, arrived, release = make_gated_behaviour()
-    wallet = await world.start(behaviour, patience=LONG_TIMEOUTS)
-    tasks = start_payments(world, wallet)
+    wallet = await fake_cluster.start(behaviour, patience=LONG_TIMEOUTS)
+    tasks = start_payments(fake_cluster, wallet)
     await asyncio.sleep(0)
     tasks.pop(ALONE).cancel()  # The call that opened the batch, before the batch is sent.
     await arrived.wait()
     tasks.pop(ALONE).cancel()  # A call whose payment is at the node.
     release()
     assert len(settled_amounts(await asyncio.gather(*tasks))) == COUNT - 2
-    assert set(range(1, COUNT + 1)) - set(map(whole_amount, world.submitted)) == {ALONE + 1}
+    assert set(range(1, COUNT + 1)) - set(map(whole_amount, fake_cluster.submitted)) == {ALONE + 1}
 
 
-async def test_payment_with_short_timeout_is_not_merged(world: FakeCluster) -> None:
+async def test_payment_with_short_timeout_is_not_merged(fake_cluster: FakeCluster) -> None:
     behaviour, arrived, release = make_gated_behaviour()
-    wallet = await world.start(behaviour, patience=LONG_TIMEOUTS)
-    tasks = start_payments(world, wallet)
-    short_task = asyncio.create_task(wallet.pay(world.creditor, "99.00", "USD", timeout_s=5))
+    wallet = await fake_cluster.start(behaviour, patience=LONG_TIMEOUTS)
+    tasks = start_payments(fake_cluster, wallet)
+    short_task = asyncio.create_task(wallet.pay(fake_cluster.creditor, "99.00", "USD", timeout_s=5))
     await arrived.wait()
     release()
     await asyncio.gather(*tasks, short_task)
-    assert world.nodes[0].request_ids.count(short_task.result().request_id) == 1
+    assert fake_cluster.nodes[0].request_ids.count(short_task.result().request_id) == 1
     assert short_task.result().request_id not in {task.result().request_id for task in tasks}
 
 
-async def test_closing_wallet_gives_unknown_outcome_for_merged_payments(world: FakeCluster) -> None:
+async def test_closing_wallet_gives_unknown_outcome_for_merged_payments(
+    fake_cluster: FakeCluster,
+) -> None:
     behaviour, arrived, _ = make_gated_behaviour()
-    wallet = await world.start(behaviour, patience=LONG_TIMEOUTS)
-    tasks = start_payments(world, wallet)
+    wallet = await fake_cluster.start(behaviour, patience=LONG_TIMEOUTS)
+    tasks = start_payments(fake_cluster, wallet)
     await arrived.wait()
     await wallet.close()
     errors = await asyncio.gather(*tasks, return_exceptions=True)
@@ -276,40 +289,43 @@ async def test_batch_item_is_withdrawn_on_queue_timeout() -> None:
 
 @pytest.mark.parametrize("nodes", ["current", "one lags", "older release"])
 async def test_merged_id_lookups_find_earlier_payment(
-    world: FakeCluster, monkeypatch: pytest.MonkeyPatch, nodes: str
+    fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, nodes: str
 ) -> None:
     supports_lookups = nodes != "older release"
     monkeypatch.setattr(
-        test_client, "FakeNode", partial(FakeNode, supports_id_lookups=supports_lookups)
+        "tests.unit.wallet.fake_cluster.FakeNode",
+        partial(FakeNode, supports_id_lookups=supports_lookups),
     )
-    wallet = await world.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
-    pay = partial(wallet.pay, world.creditor, "1.00", "USD")
+    wallet = await fake_cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    pay = partial(wallet.pay, fake_cluster.creditor, "1.00", "USD")
     await pay(id=f"order-{COUNT - 1}")
-    world.nodes[0].lags = nodes == "one lags"
+    fake_cluster.nodes[0].lags = nodes == "one lags"
     outcomes = await asyncio.gather(*(pay(id=f"order-{number}") for number in range(COUNT)))
     assert [outcome.settled_before for outcome in outcomes] == [False] * (COUNT - 1) + [True]
-    assert len(world.submitted) == COUNT
+    assert len(fake_cluster.submitted) == COUNT
     if supports_lookups:
-        assert world.nodes[1].id_lookups == [COUNT - ALONE]
-        assert world.nodes[1].receipt_requests <= ALONE + 2
+        assert fake_cluster.nodes[1].id_lookups == [COUNT - ALONE]
+        assert fake_cluster.nodes[1].receipt_requests <= ALONE + 2
 
 
 @pytest.mark.parametrize("trouble", ["pruned", "down"])
 async def test_one_validator_cannot_declare_merged_ids_unused(
-    world: FakeCluster, monkeypatch: pytest.MonkeyPatch, trouble: str
+    fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, trouble: str
 ) -> None:
-    monkeypatch.setattr(test_client, "FakeNode", partial(FakeNode, supports_id_lookups=True))
-    wallet = await world.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
-    for node in world.nodes[1:]:
+    monkeypatch.setattr(
+        "tests.unit.wallet.fake_cluster.FakeNode", partial(FakeNode, supports_id_lookups=True)
+    )
+    wallet = await fake_cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    for node in fake_cluster.nodes[1:]:
         if trouble == "pruned":
             node.pruned, node.pruned_at = True, 1
         else:
             await node.stop()
-    pay = partial(wallet.pay, world.creditor, "1.00", "USD")
+    pay = partial(wallet.pay, fake_cluster.creditor, "1.00", "USD")
     calls = (pay(id=f"order-{number}") for number in range(COUNT))
     assert all(
         isinstance(outcome, Exception)
         for outcome in await asyncio.gather(*calls, return_exceptions=True)
     )
-    assert world.nodes[0].id_lookups
-    assert not world.submitted
+    assert fake_cluster.nodes[0].id_lookups
+    assert not fake_cluster.submitted

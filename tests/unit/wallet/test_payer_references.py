@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 from tallystick.testing import running_network
-from tests.unit.wallet.desk import LONG_TIMEOUT_SCRIPT
+from tests.unit.wallet.cli_harness import LONG_TIMEOUT_SCRIPT
 
 
 def test_history_shows_payer_references(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.payment_columns import KNOWN
 from tallystick.wallet.core.payment_file import parse_payment_file
-from tests.unit.wallet.desk import CliHarness
+from tests.unit.wallet.cli_harness import CliHarness
 from tests.unit.wallet.fake_node import FakeNode, settle_all
 from tests.unit.wallet.networks import small_network
 
@@ -21,9 +21,9 @@ ERROR_ROW = re.compile(r"^\| `([^`]+)` \| (\w+) \| (.+) \|$", re.MULTILINE)
 
 
 @pytest.fixture
-def desk(desk: CliHarness, monkeypatch: pytest.MonkeyPatch) -> CliHarness:
-    monkeypatch.chdir(desk.folder)
-    return desk
+def wallet_cli(wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch) -> CliHarness:
+    monkeypatch.chdir(wallet_cli.folder)
+    return wallet_cli
 
 
 def reject_large_amounts_once(node: FakeNode, transactions: list[bytes]) -> Any:
@@ -42,17 +42,17 @@ def reject_large_amounts_once(node: FakeNode, transactions: list[bytes]) -> Any:
     return settle_all(node, transactions)
 
 
-def test_guide_examples_run_as_written(desk: CliHarness) -> None:
+def test_guide_examples_run_as_written(wallet_cli: CliHarness) -> None:
     commands = 0
-    desk.node.manner = reject_large_amounts_once
+    wallet_cli.node.manner = reject_large_amounts_once
     for kind, name, text in BLOCK.findall(PAGE.read_text("utf-8")):
         if kind == "csv":
-            (desk.folder / name).write_text(text, "utf-8")
+            (wallet_cli.folder / name).write_text(text, "utf-8")
             continue
         for example in text.split("$ tallystick ")[1:]:
             command, _, expected = example.partition("\n")
-            result = desk.run(*shlex.split(command))
-            output = (result.stdout + result.stderr).replace(f"{desk.folder}/", "")
+            result = wallet_cli.run(*shlex.split(command))
+            output = (result.stdout + result.stderr).replace(f"{wallet_cli.folder}/", "")
             assert [line.rstrip() for line in output.splitlines()] == expected.splitlines()
             commands += 1
     assert commands == 7

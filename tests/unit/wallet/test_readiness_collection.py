@@ -10,7 +10,7 @@ import pytest
 from tallystick.wallet.core.upgrade_readiness import ReadyAnswer
 from tallystick.wallet.reads import protocol_level
 from tallystick.wallet.transport.endpoints import HttpAnswer
-from tests.unit.wallet.test_levels import make_status
+from tests.unit.wallet.node_status import make_status
 
 
 class FakeValidators:

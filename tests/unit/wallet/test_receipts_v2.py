@@ -2,8 +2,6 @@
 see them.
 """
 
-from functools import cache
-
 import pytest
 from msgspec.structs import replace
 
@@ -16,34 +14,24 @@ from tallystick.wallet.core.outcomes import Rejected, Settled, headroom_minor
 from tallystick.wallet.core.signed_transaction import Signed, decode_signed
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.verification.response_checks import Checker
-from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, FakeLedger
-from tests.books.waiting import build_held_payment_scenario
-
-
-@cache
-def build_level_2_ledger() -> FakeLedger:
-    """Return a ledger whose last block has one settled payment and one stopped by an AML rule."""
-    town = FakeLedger()
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.make_issue(alice, 30_000_00))
-    town.raise_level()
-    town.seal(town.make_transfer(alice, bob, 10_00), town.make_transfer(alice, bob, CAP_MINOR + 1))
-    return town
+from tests.books.held_payment_scenario import build_held_payment_scenario
+from tests.books.ledgers import CAP_MINOR
+from tests.unit.wallet.books_network import build_level_2_ledger
 
 
 def load_bundle_item(index: int) -> tuple[Bundle2, BundleItem2, Signed]:
     """Return the bundle that the payer's bank gets for one payment, its item, and the signed
     transaction.
     """
-    town = build_level_2_ledger()
-    height = len(town.blocks)
-    bundle = Checker(town.genesis).bundle(
-        "node", LedgerReader(town.ledger).build_bundle(height, [index])
+    fake_ledger = build_level_2_ledger()
+    height = len(fake_ledger.blocks)
+    bundle = Checker(fake_ledger.genesis).bundle(
+        "node", LedgerReader(fake_ledger.ledger).build_bundle(height, [index])
     )
     assert isinstance(bundle, Bundle2)
-    digester = Digester(Domain(town.ledger.chain, genesis_hash(town.genesis)))
+    digester = Digester(Domain(fake_ledger.ledger.chain, genesis_hash(fake_ledger.genesis)))
     (item,) = bundle.items
-    return bundle, item, decode_signed(town.records[-1].bodies[index], digester)
+    return bundle, item, decode_signed(fake_ledger.records[-1].bodies[index], digester)
 
 
 def test_settled_outcome_has_findings_and_remaining_limit() -> None:
@@ -76,17 +64,17 @@ def test_findings_that_do_not_match_commitment_are_not_trusted() -> None:
 def test_final_outcome_in_later_block_verifies_without_body() -> None:
     """This is the response when a previously held payment is resubmitted as part of a batch."""
     scenario = build_held_payment_scenario()
-    town, held_outcome, final_outcome = (
-        scenario.town,
+    fake_ledger, held_outcome, final_outcome = (
+        scenario.fake_ledger,
         scenario.began["released"],
         scenario.ended["released"],
     )
-    digester = Digester(Domain(town.ledger.chain, genesis_hash(town.genesis)))
+    digester = Digester(Domain(fake_ledger.ledger.chain, genesis_hash(fake_ledger.genesis)))
     signed = decode_signed(
-        town.records[held_outcome.height - 1].bodies[held_outcome.index], digester
+        fake_ledger.records[held_outcome.height - 1].bodies[held_outcome.index], digester
     )
-    raw = LedgerReader(town.ledger).build_bundle(final_outcome.height, [final_outcome.index])
-    checker = Checker(town.genesis)
+    raw = LedgerReader(fake_ledger.ledger).build_bundle(final_outcome.height, [final_outcome.index])
+    checker = Checker(fake_ledger.genesis)
     bundle = checker.bundle("node", raw)
     (item,) = bundle.items
     assert isinstance(checker.bundle_item("node", bundle, item, signed), Settled)

@@ -8,38 +8,43 @@ from tallystick import request_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.errors import NotTaken
+from tests.unit.wallet.fake_cluster import FakeCluster, fake_cluster, make_transfer
 from tests.unit.wallet.fake_node import never_respond, refuse_with, settle_all
-from tests.unit.wallet.test_client import FakeCluster, make_transfer, world
 
-__all__ = ["world"]  # pytest fixture
+__all__ = ["fake_cluster"]  # pytest fixture
 
 
-async def test_request_id_is_shared_by_all_nodes_and_outcome(world: FakeCluster) -> None:
-    wallet = await world.start(never_respond, settle_all)
-    outcome = await wallet.pay(world.creditor, "4.00", "USD")
+async def test_request_id_is_shared_by_all_nodes_and_outcome(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(never_respond, settle_all)
+    outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert isinstance(outcome, Settled)
-    assert {sent_id for node in world.nodes for sent_id in node.request_ids} == {outcome.request_id}
-    assert all(node.request_ids for node in world.nodes)
-    assert (await wallet.pay(world.creditor, "5.00", "USD")).request_id != outcome.request_id
+    assert {sent_id for node in fake_cluster.nodes for sent_id in node.request_ids} == {
+        outcome.request_id
+    }
+    assert all(node.request_ids for node in fake_cluster.nodes)
+    assert (await wallet.pay(fake_cluster.creditor, "5.00", "USD")).request_id != outcome.request_id
 
 
-async def test_caller_can_set_request_id(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all)
+async def test_caller_can_set_request_id(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all)
     with request_id("order-4711"):
-        outcome = await wallet.pay(world.creditor, "4.00", "USD")
-    assert (outcome.request_id, set(world.nodes[0].request_ids)) == ("order-4711", {"order-4711"})
+        outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD")
+    assert (outcome.request_id, set(fake_cluster.nodes[0].request_ids)) == (
+        "order-4711",
+        {"order-4711"},
+    )
 
 
-async def test_error_carries_request_id(world: FakeCluster) -> None:
-    wallet = await world.start(refuse_with(RejectReason.OVERLOADED))
+async def test_error_carries_request_id(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(refuse_with(RejectReason.OVERLOADED))
     with pytest.raises(NotTaken) as exc_info, request_id("order-4712"):
-        await wallet.pay(world.creditor, "4.00", "USD", timeout_s=0.1)
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD", timeout_s=0.1)
     assert exc_info.value.request_id == "order-4712"
 
 
-async def test_bulk_payments_share_request_id(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all)
-    signed = [wallet.sign(make_transfer(wallet, world, number)) for number in (1, 2)]
+async def test_bulk_payments_share_request_id(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(settle_all)
+    signed = [wallet.sign(make_transfer(wallet, fake_cluster, number)) for number in (1, 2)]
     outcomes = await wallet.submit_many(signed)
     assert len({outcome.request_id for outcome in outcomes}) == 1
     assert outcomes[0].request_id

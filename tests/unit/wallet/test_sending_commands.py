@@ -10,16 +10,16 @@ from tallystick.cli.wallet_support.option_groups import Group, expand_option_gro
 from tallystick.network.wire.transactions import ChangeMembers
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.tx_builder import parse_id
-from tests.unit.wallet.desk import CliHarness
+from tests.unit.wallet.cli_harness import CliHarness
 
 Name = Annotated[str, typer.Option("--name")]
 Loud = Annotated[bool, typer.Option("--loud")]
 
 
-def test_validator_change_command_uses_given_id(desk: CliHarness) -> None:
+def test_validator_change_command_uses_given_id(wallet_cli: CliHarness) -> None:
     joining = f"7:bank-h:2:{'02' * 32}:{'03' * 32}:{'04' * 48}:{'05' * 96}"
-    desk.run("members", "change", "--joining", joining, "--id", "JOIN-H", "--timeout", "0.2")
-    sent = decode(desk.node.asked[0])
+    wallet_cli.run("members", "change", "--joining", joining, "--id", "JOIN-H", "--timeout", "0.2")
+    sent = decode(wallet_cli.node.asked[0])
     assert isinstance(sent, ChangeMembers)
     assert [member.name for member in sent.joining] == ["bank-h"]
     assert sent.id == parse_id("JOIN-H")

@@ -13,22 +13,22 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.payment_table import read_tables
 from tallystick.wallet.core.retry_ids import retry_id_text
 from tallystick.wallet.core.tx_builder import parse_id
-from tests.unit.wallet.desk import CliHarness
+from tests.unit.wallet.cli_harness import CliHarness
+from tests.unit.wallet.fake_cluster import reject_reused_ids
 from tests.unit.wallet.fake_node import FakeNode, reject_with
-from tests.unit.wallet.test_client import reject_reused_ids
-from tests.unit.wallet.test_pay_file_cli import advance_three_days, pay_file, read_results, save_as
+from tests.unit.wallet.payment_files import advance_three_days, pay_file, read_results, save_as
 
 
-def delete_local_state(desk: CliHarness) -> None:
+def delete_local_state(wallet_cli: CliHarness) -> None:
     """Simulate another computer by deleting the files that were written while paying."""
     for pattern in ("*.journal", "*.results.csv", "payment-journals.txt"):
-        for path in desk.folder.glob(pattern):
+        for path in wallet_cli.folder.glob(pattern):
             path.unlink()
 
 
-def total_paid_minor(desk: CliHarness) -> int:
+def total_paid_minor(wallet_cli: CliHarness) -> int:
     """Return the total amount of all settled payments, in minor units."""
-    receipts = desk.ledger.receipts.values()
+    receipts = wallet_cli.ledger.receipts.values()
     return sum(
         decode(receipt.transaction).amount_minor
         for receipt in receipts
@@ -36,89 +36,97 @@ def total_paid_minor(desk: CliHarness) -> int:
     )  # type: ignore[union-attr]
 
 
-def test_file_resumed_elsewhere_pays_only_new_lines(desk: CliHarness) -> None:
+def test_file_resumed_elsewhere_pays_only_new_lines(wallet_cli: CliHarness) -> None:
     """The fake node would settle every new transaction, even under a used id."""
-    path = desk.file(f"0001,{desk.creditor},4.00,USD", f"0002,{desk.creditor},5.00,USD")
-    pay_file(desk, path)
-    delete_local_state(desk)
-    save_as(path, "5.00,USD\n", f"5.00,USD\n0003,{desk.creditor},6.00,USD\n")
-    preview = pay_file(desk, path, "--dry-run")[1]
+    path = wallet_cli.file(
+        f"0001,{wallet_cli.creditor},4.00,USD", f"0002,{wallet_cli.creditor},5.00,USD"
+    )
+    pay_file(wallet_cli, path)
+    delete_local_state(wallet_cli)
+    save_as(path, "5.00,USD\n", f"5.00,USD\n0003,{wallet_cli.creditor},6.00,USD\n")
+    preview = pay_file(wallet_cli, path, "--dry-run")[1]
     assert [row["state"] for row in preview["lines"]] == ["already paid", "already paid", "new"]
-    code, report = pay_file(desk, path)
+    code, report = pay_file(wallet_cli, path)
     assert (code, [row["settled_before"] for row in report["results"]]) == (0, [True, True, False])
     assert read_results(path)[0]["detail"] == "already paid, in block 1"
-    assert total_paid_minor(desk) == 1_500
+    assert total_paid_minor(wallet_cli) == 1_500
 
 
 def test_concurrently_paid_copy_is_not_paid_again(
-    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+    wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Both runs start together, so the second does not see the first's journal and learns from the
     network what was paid.
     """
-    path = desk.file(f"0001,{desk.creditor},4.00,USD")
-    pay_file(desk, path)
-    journal, hidden = path.with_name(f"{path.name}.journal"), desk.folder / "written later"
+    path = wallet_cli.file(f"0001,{wallet_cli.creditor},4.00,USD")
+    pay_file(wallet_cli, path)
+    journal, hidden = path.with_name(f"{path.name}.journal"), wallet_cli.folder / "written later"
     journal.rename(hidden)
     copy = save_as(path, "", "", "copy.csv")
-    assert pay_file(desk, copy)[1]["results"][0]["settled_before"]
+    assert pay_file(wallet_cli, copy)[1]["results"][0]["settled_before"]
     hidden.rename(journal)
     advance_three_days(monkeypatch)
-    code, report = pay_file(desk, copy)
-    assert (code, report["results"][0]["settled_before"], total_paid_minor(desk)) == (0, True, 400)
+    code, report = pay_file(wallet_cli, copy)
+    assert (code, report["results"][0]["settled_before"], total_paid_minor(wallet_cli)) == (
+        0,
+        True,
+        400,
+    )
 
 
-def test_reformatted_id_is_detected_without_journal(desk: CliHarness) -> None:
-    desk.node.manner = reject_reused_ids
-    path = desk.file(f"0001,{desk.creditor},4.00,USD", f"Sal-7,{desk.creditor},5.00,USD")
-    pay_file(desk, path)
-    delete_local_state(desk)
+def test_reformatted_id_is_detected_without_journal(wallet_cli: CliHarness) -> None:
+    wallet_cli.node.manner = reject_reused_ids
+    path = wallet_cli.file(
+        f"0001,{wallet_cli.creditor},4.00,USD", f"Sal-7,{wallet_cli.creditor},5.00,USD"
+    )
+    pay_file(wallet_cli, path)
+    delete_local_state(wallet_cli)
     save_as(path, "0001", "1")
-    code, report = pay_file(desk, path)
-    assert (code, len(report["faults"]), total_paid_minor(desk)) == (2, 1, 900)
+    code, report = pay_file(wallet_cli, path)
+    assert (code, len(report["faults"]), total_paid_minor(wallet_cli)) == (2, 1, 900)
     assert (
         "the id is '1', and was '0001' when this payment was made on "
         in report["faults"][0]["sentence"]
     )
     assert "restore the original id, or pass --new-payments" in report["faults"][0]["sentence"]
-    assert pay_file(desk, path, "--new-payments")[0] == 0
-    assert total_paid_minor(desk) == 1_300
+    assert pay_file(wallet_cli, path, "--new-payments")[0] == 0
+    assert total_paid_minor(wallet_cli) == 1_300
 
 
 def test_sampling_detects_reformatted_ids_in_long_file(
-    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+    wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(network_lookup, "RESPELLED_MAX", 4)
-    path = desk.file(*(f"{n:04},{desk.creditor},{n}.00,USD" for n in range(1, 10)))
-    pay_file(desk, path)
-    delete_local_state(desk)
-    path = desk.file(*(f"{n},{desk.creditor},{n}.00,USD" for n in range(1, 10)))
-    assert len(pay_file(desk, path, "--dry-run")[1]["faults"]) == 9
+    path = wallet_cli.file(*(f"{n:04},{wallet_cli.creditor},{n}.00,USD" for n in range(1, 10)))
+    pay_file(wallet_cli, path)
+    delete_local_state(wallet_cli)
+    path = wallet_cli.file(*(f"{n},{wallet_cli.creditor},{n}.00,USD" for n in range(1, 10)))
+    assert len(pay_file(wallet_cli, path, "--dry-run")[1]["faults"]) == 9
 
 
 def test_previously_paid_line_requires_explicit_option_to_continue(
-    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+    wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By then the ledger accepts the id again, and the file may be next month's."""
-    path = desk.file(f"1,{desk.creditor},4.00,USD")
-    pay_file(desk, path)
-    delete_local_state(desk)
+    path = wallet_cli.file(f"1,{wallet_cli.creditor},4.00,USD")
+    pay_file(wallet_cli, path)
+    delete_local_state(wallet_cli)
     advance_three_days(monkeypatch)
-    save_as(path, "4.00,USD\n", f"4.00,USD\n2,{desk.creditor},5.00,USD\n")
-    code, report = pay_file(desk, path)
-    assert (code, total_paid_minor(desk)) == (2, 400)
+    save_as(path, "4.00,USD\n", f"4.00,USD\n2,{wallet_cli.creditor},5.00,USD\n")
+    code, report = pay_file(wallet_cli, path)
+    assert (code, total_paid_minor(wallet_cli)) == (2, 400)
     assert "in block 1: remove the line" in report["faults"][0]["sentence"]
-    assert pay_file(desk, path, "--skip-bad")[0] == 0
-    assert total_paid_minor(desk) == 900
-    assert pay_file(desk, path, "--new-payments")[0] == 0
-    assert total_paid_minor(desk) == 1_300
+    assert pay_file(wallet_cli, path, "--skip-bad")[0] == 0
+    assert total_paid_minor(wallet_cli) == 900
+    assert pay_file(wallet_cli, path, "--new-payments")[0] == 0
+    assert total_paid_minor(wallet_cli) == 1_300
 
 
-def test_dry_run_without_node_warns_about_unchecked_ids(desk: CliHarness) -> None:
-    path = desk.file(f"1,{desk.creditor},4.00,USD")
-    desk.stop_node()
-    code, report = pay_file(desk, path, "--dry-run")
-    desk._run_on_loop(desk.node.start(desk.folder))
+def test_dry_run_without_node_warns_about_unchecked_ids(wallet_cli: CliHarness) -> None:
+    path = wallet_cli.file(f"1,{wallet_cli.creditor},4.00,USD")
+    wallet_cli.stop_node()
+    code, report = pay_file(wallet_cli, path, "--dry-run")
+    wallet_cli._run_on_loop(wallet_cli.node.start(wallet_cli.folder))
     assert (code, report["payments"]) == (0, 1)
     assert (
         "could not check whether any of these payments were made from another computer"
@@ -135,65 +143,73 @@ def reject_large_payments(node: FakeNode, transactions: list[bytes]) -> Any:
     return reject_reused_ids(node, transactions)
 
 
-def pay_rejected(desk: CliHarness, path: Path) -> list[tuple[str, str, bool]]:
-    report = pay_file(desk, path, "--pay-rejected")[1]
+def pay_rejected(wallet_cli: CliHarness, path: Path) -> list[tuple[str, str, bool]]:
+    report = pay_file(wallet_cli, path, "--pay-rejected")[1]
     return [
         (row["id"], row["outcome"], row.get("settled_before", False)) for row in report["results"]
     ]
 
 
-def test_pay_rejected_option_retries_only_rejected_lines_once(desk: CliHarness) -> None:
-    desk.node.manner = reject_large_payments
-    lines = [f"0001,{desk.creditor},4.00,USD", f"0002,{desk.creditor},700.00,USD"]
-    path = desk.file(*lines)
-    assert pay_file(desk, path)[0] == 1
+def test_pay_rejected_option_retries_only_rejected_lines_once(wallet_cli: CliHarness) -> None:
+    wallet_cli.node.manner = reject_large_payments
+    lines = [f"0001,{wallet_cli.creditor},4.00,USD", f"0002,{wallet_cli.creditor},700.00,USD"]
+    path = wallet_cli.file(*lines)
+    assert pay_file(wallet_cli, path)[0] == 1
     assert read_results(path)[1]["reason"] == "INSUFFICIENT_FUNDS"
     assert (
-        "--pay-rejected to retry them under new ids" in desk.run("pay", "--file", str(path)).stdout
+        "--pay-rejected to retry them under new ids"
+        in wallet_cli.run("pay", "--file", str(path)).stdout
     )
     first = ("0001", "settled", True)
-    assert pay_rejected(desk, path) == [first, ("0002/again-1", "rejected", False)]
-    desk.node.manner = reject_reused_ids  # the account has been funded
-    assert pay_rejected(desk, path) == [first, ("0002/again-2", "settled", False)]
+    assert pay_rejected(wallet_cli, path) == [first, ("0002/again-1", "rejected", False)]
+    wallet_cli.node.manner = reject_reused_ids  # the account has been funded
+    assert pay_rejected(wallet_cli, path) == [first, ("0002/again-2", "settled", False)]
     for _ in range(2):
-        assert pay_rejected(desk, path) == [first, ("0002/again-2", "settled", True)]
-        assert pay_file(desk, path)[1]["results"][1]["detail"].startswith(
+        assert pay_rejected(wallet_cli, path) == [first, ("0002/again-2", "settled", True)]
+        assert pay_file(wallet_cli, path)[1]["results"][1]["detail"].startswith(
             "already paid as 0002/again-2, in block"
         )
-        delete_local_state(desk)
-    assert total_paid_minor(desk) == 70_400
+        delete_local_state(wallet_cli)
+    assert total_paid_minor(wallet_cli) == 70_400
 
 
-def test_corrected_rejected_line_is_paid_once(desk: CliHarness) -> None:
-    desk.node.manner = reject_with(RejectReason.INSUFFICIENT_FUNDS)
-    path = desk.file(f"0002,{desk.creditor},700.00,USD", f"0003,{desk.creditor},5.00,USD")
-    pay_file(desk, path)
-    desk.node.manner = reject_reused_ids
+def test_corrected_rejected_line_is_paid_once(wallet_cli: CliHarness) -> None:
+    wallet_cli.node.manner = reject_with(RejectReason.INSUFFICIENT_FUNDS)
+    path = wallet_cli.file(
+        f"0002,{wallet_cli.creditor},700.00,USD", f"0003,{wallet_cli.creditor},5.00,USD"
+    )
+    pay_file(wallet_cli, path)
+    wallet_cli.node.manner = reject_reused_ids
     corrected = save_as(path, "700.00", "7.00")
-    assert [row[:2] for row in pay_rejected(desk, corrected)] == [
+    assert [row[:2] for row in pay_rejected(wallet_cli, corrected)] == [
         ("0002/again-1", "settled"),
         ("0003/again-1", "settled"),
     ]
-    delete_local_state(desk)
-    code, report = pay_file(desk, save_as(path, "7.00", "700.00"), "--pay-rejected")
-    assert (code, total_paid_minor(desk)) == (2, 1_200)
+    delete_local_state(wallet_cli)
+    code, report = pay_file(wallet_cli, save_as(path, "7.00", "700.00"), "--pay-rejected")
+    assert (code, total_paid_minor(wallet_cli)) == (2, 1_200)
     assert "0002/again-1 already paid 7.00 USD" in report["faults"][0]["sentence"]
 
 
-def test_results_csv_has_bom_only_for_non_ascii_text(desk: CliHarness) -> None:
-    path = desk.file(f"Miete März,{desk.creditor},7.00,USD")
-    assert pay_file(desk, path)[0] == 0
+def test_results_csv_has_bom_only_for_non_ascii_text(wallet_cli: CliHarness) -> None:
+    path = wallet_cli.file(f"Miete März,{wallet_cli.creditor},7.00,USD")
+    assert pay_file(wallet_cli, path)[0] == 0
     content = path.with_name("payments.csv.results.csv").read_bytes()
     assert content.startswith(b"\xef\xbb\xbfline,id")
     assert "Miete März" in content.decode()
-    assert pay_file(desk, desk.file(f"a,{desk.creditor},7.00,USD", name="plain.csv"))[0] == 0
+    assert (
+        pay_file(
+            wallet_cli, wallet_cli.file(f"a,{wallet_cli.creditor},7.00,USD", name="plain.csv")
+        )[0]
+        == 0
+    )
     assert path.with_name("plain.csv.results.csv").read_bytes().startswith(b"line,id")
 
 
-def test_pay_rejected_option_skips_unsent_lines(desk: CliHarness) -> None:
-    path = desk.file(f"0002,{desk.creditor},7.00,USD")
-    code, report = pay_file(desk, path, "--pay-rejected")
-    assert (code, report["results"], desk.node.asked) == (0, [], [])
+def test_pay_rejected_option_skips_unsent_lines(wallet_cli: CliHarness) -> None:
+    path = wallet_cli.file(f"0002,{wallet_cli.creditor},7.00,USD")
+    code, report = pay_file(wallet_cli, path, "--pay-rejected")
+    assert (code, report["results"], wallet_cli.node.asked) == (0, [], [])
     assert (
         "0002 has not been paid or rejected yet; run the command without"
         in report["skipped"][0]["sentence"]
@@ -212,7 +228,7 @@ def test_retry_id_is_independent_of_id_spelling() -> None:
 
 
 def test_references_are_uploaded_for_payments_made_elsewhere(
-    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+    wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """References are uploaded after a file is paid, so the colleague's computer never sent them to
     the books service.
@@ -223,14 +239,16 @@ def test_references_are_uploaded_for_payments_made_elsewhere(
         assert all(parse_id(text) == id_ for _, id_, text in references)
         uploaded.update(text for _, _, text in references)
 
-    desk.node.manner = reject_large_payments
-    path = desk.file(f"0001,{desk.creditor},4.00,USD", f"0002,{desk.creditor},700.00,USD")
-    pay_file(desk, path)
+    wallet_cli.node.manner = reject_large_payments
+    path = wallet_cli.file(
+        f"0001,{wallet_cli.creditor},4.00,USD", f"0002,{wallet_cli.creditor},700.00,USD"
+    )
+    pay_file(wallet_cli, path)
     save_as(path, "700.00", "7.00")
-    pay_file(desk, path, "--pay-rejected")
-    delete_local_state(desk)
+    pay_file(wallet_cli, path, "--pay-rejected")
+    delete_local_state(wallet_cli)
     monkeypatch.setattr(command, "upload_references", record_references)
-    pay_file(desk, path, "--pay-rejected")
+    pay_file(wallet_cli, path, "--pay-rejected")
     assert uploaded == {"0001", "0002/again-1"}
 
 
@@ -239,61 +257,65 @@ def test_references_are_uploaded_for_payments_made_elsewhere(
     [("1", "0001"), ("1.10", "1.1"), ("2026-12-07", "07.12.2026"), ("Dec-26", "2026-12")],
 )
 def test_id_reformatting_is_detected_in_both_directions(
-    desk: CliHarness, his: str, mine: str
+    wallet_cli: CliHarness, his: str, mine: str
 ) -> None:
-    pay_file(desk, desk.file(f"{his},{desk.creditor},4.00,USD"))
-    delete_local_state(desk)
-    code, report = pay_file(desk, desk.file(f"{mine},{desk.creditor},4.00,USD"))
-    assert (code, total_paid_minor(desk)) == (2, 400)
+    pay_file(wallet_cli, wallet_cli.file(f"{his},{wallet_cli.creditor},4.00,USD"))
+    delete_local_state(wallet_cli)
+    code, report = pay_file(wallet_cli, wallet_cli.file(f"{mine},{wallet_cli.creditor},4.00,USD"))
+    assert (code, total_paid_minor(wallet_cli)) == (2, 400)
     assert f"the id is '{mine}', and was '{his}'" in report["faults"][0]["sentence"]
 
 
-def test_reformatted_id_of_rejected_line_is_detected(desk: CliHarness) -> None:
-    desk.node.manner = reject_large_payments
-    pay_file(desk, desk.file(f"0002,{desk.creditor},700.00,USD"))
-    delete_local_state(desk)
-    desk.node.manner = reject_reused_ids
-    code, report = pay_file(desk, desk.file(f"2,{desk.creditor},700.00,USD"))
-    assert (code, total_paid_minor(desk)) == (2, 0), "the colleague may pay it as 0002/again-1"
+def test_reformatted_id_of_rejected_line_is_detected(wallet_cli: CliHarness) -> None:
+    wallet_cli.node.manner = reject_large_payments
+    pay_file(wallet_cli, wallet_cli.file(f"0002,{wallet_cli.creditor},700.00,USD"))
+    delete_local_state(wallet_cli)
+    wallet_cli.node.manner = reject_reused_ids
+    code, report = pay_file(wallet_cli, wallet_cli.file(f"2,{wallet_cli.creditor},700.00,USD"))
+    assert (code, total_paid_minor(wallet_cli)) == (2, 0), (
+        "the colleague may pay it as 0002/again-1"
+    )
     assert "was '0002' when this payment was rejected" in report["faults"][0]["sentence"]
-    pay_file(desk, desk.file(f"0002,{desk.creditor},7.00,USD"), "--pay-rejected")
-    delete_local_state(desk)
-    code, report = pay_file(desk, desk.file(f"2,{desk.creditor},7.00,USD"))
-    assert (code, total_paid_minor(desk)) == (2, 700)
+    pay_file(wallet_cli, wallet_cli.file(f"0002,{wallet_cli.creditor},7.00,USD"), "--pay-rejected")
+    delete_local_state(wallet_cli)
+    code, report = pay_file(wallet_cli, wallet_cli.file(f"2,{wallet_cli.creditor},7.00,USD"))
+    assert (code, total_paid_minor(wallet_cli)) == (2, 700)
     assert "was '0002' when this payment was made" in report["faults"][0]["sentence"]
 
 
 def test_corrected_line_stays_paid_without_pay_rejected_option(
-    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+    wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    desk.node.manner = reject_large_payments
-    path = desk.file(f"0002,{desk.creditor},700.00,USD")
-    pay_file(desk, path)
-    pay_file(desk, save_as(path, "700.00", "7.00"), "--pay-rejected")
+    wallet_cli.node.manner = reject_large_payments
+    path = wallet_cli.file(f"0002,{wallet_cli.creditor},700.00,USD")
+    pay_file(wallet_cli, path)
+    pay_file(wallet_cli, save_as(path, "700.00", "7.00"), "--pay-rejected")
     for _ in ("on his computer", "on another one"):
-        code, report = pay_file(desk, path)
-        assert (code, report["settled_before"], total_paid_minor(desk)) == (0, 1, 700)
-        delete_local_state(desk)
+        code, report = pay_file(wallet_cli, path)
+        assert (code, report["settled_before"], total_paid_minor(wallet_cli)) == (0, 1, 700)
+        delete_local_state(wallet_cli)
     advance_three_days(monkeypatch)
-    code, report = pay_file(desk, path)
-    assert (code, total_paid_minor(desk)) == (2, 700)
+    code, report = pay_file(wallet_cli, path)
+    assert (code, total_paid_minor(wallet_cli)) == (2, 700)
     assert "0002/again-1 was already paid" in report["faults"][0]["sentence"]
 
 
-def test_results_escape_formulas_after_semicolons(desk: CliHarness) -> None:
-    desk.node.manner = reject_large_payments
-    path = desk.file(f"a;=1+1,{desk.creditor},700.00,USD")
-    pay_file(desk, path)
+def test_results_escape_formulas_after_semicolons(wallet_cli: CliHarness) -> None:
+    wallet_cli.node.manner = reject_large_payments
+    path = wallet_cli.file(f"a;=1+1,{wallet_cli.creditor},700.00,USD")
+    pay_file(wallet_cli, path)
     assert read_results(path)[0]["id"] == "a;'=1+1"
-    report = pay_file(desk, save_as(path, "700.00", "7.00"))[1]
+    report = pay_file(wallet_cli, save_as(path, "700.00", "7.00"))[1]
     assert "was rejected before (INSUFFICIENT_FUNDS)" in report["faults"][0]["sentence"]
 
 
-def test_xlsx_results_keep_ids_as_text_and_amounts_numeric(desk: CliHarness) -> None:
-    desk.node.manner = reject_large_payments
-    path = desk.file(f"0001,{desk.creditor},4.1,USD", f"=<März>_x0041_,{desk.creditor},700.00,USD")
-    workbook = desk.folder / "results.xlsx"
-    pay_file(desk, path, "--results", str(workbook))
+def test_xlsx_results_keep_ids_as_text_and_amounts_numeric(wallet_cli: CliHarness) -> None:
+    wallet_cli.node.manner = reject_large_payments
+    path = wallet_cli.file(
+        f"0001,{wallet_cli.creditor},4.1,USD", f"=<März>_x0041_,{wallet_cli.creditor},700.00,USD"
+    )
+    workbook = wallet_cli.folder / "results.xlsx"
+    pay_file(wallet_cli, path, "--results", str(workbook))
     _, first, second = read_tables(workbook.read_bytes())[0].rows()
     assert (first.cells[1], second.cells[1], second.cells[4]) == (
         "0001",
@@ -301,18 +323,18 @@ def test_xlsx_results_keep_ids_as_text_and_amounts_numeric(desk: CliHarness) -> 
         "rejected",
     )
     assert (first.numbers[2].displayed.text, 1 in first.numbers) == ("4.10", False)
-    report = pay_file(desk, save_as(path, "700.00", "7.00"), "--results", str(workbook))[1]
+    report = pay_file(wallet_cli, save_as(path, "700.00", "7.00"), "--results", str(workbook))[1]
     assert "was rejected before (INSUFFICIENT_FUNDS)" in report["faults"][0]["sentence"]
 
 
 def test_uncorrected_file_does_not_pay_corrected_line_again(
-    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
+    wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    desk.node.manner = reject_large_payments
-    line = f"0002,{desk.creditor},700.00,USD"
-    pay_file(desk, desk.file(line))
-    pay_file(desk, desk.file(line.replace("700.00", "7.00")), "--pay-rejected")
-    delete_local_state(desk)
+    wallet_cli.node.manner = reject_large_payments
+    line = f"0002,{wallet_cli.creditor},700.00,USD"
+    pay_file(wallet_cli, wallet_cli.file(line))
+    pay_file(wallet_cli, wallet_cli.file(line.replace("700.00", "7.00")), "--pay-rejected")
+    delete_local_state(wallet_cli)
     advance_three_days(monkeypatch)
-    report = pay_file(desk, desk.file(line), "--dry-run")[1]
+    report = pay_file(wallet_cli, wallet_cli.file(line), "--dry-run")[1]
     assert (report["payments"], report["rejected_before"]) == (0, 1)

@@ -8,12 +8,12 @@ from typer.testing import CliRunner
 from tallystick.__main__ import app
 from tallystick.network.proofs.statement_file import statement_to_bytes
 from tallystick.network.wire.genesis import genesis_to_json
-from tests.unit.network.proofs.test_statement_verifier import get_fixture, statement
+from tests.unit.network.proofs.sample_statement import get_fixture, statement
 
 
 def run_verify(folder, *args):
 
-    (folder / "genesis.json").write_bytes(genesis_to_json(get_fixture().town.genesis))
+    (folder / "genesis.json").write_bytes(genesis_to_json(get_fixture().fake_ledger.genesis))
     genesis = ["--genesis", str(folder / "genesis.json")]
     return CliRunner().invoke(app, ["receipt", "verify", str(folder / "s.json"), *genesis, *args])
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.wallet.errors import BadFile, NotSent, Untrusted
 from tallystick.wallet.history.receipt_checks import check_period
-from tests.unit.network.proofs.test_statement_verifier import get_fixture, statement
+from tests.unit.network.proofs.sample_statement import get_fixture, statement
 
 HAWAII = "Pacific/Honolulu"
 

@@ -14,33 +14,35 @@ from tallystick.cli.wallet_support.proof_files import read_proof
 from tallystick.common.terminal_output import SafeStream
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import genesis_to_json
-from tests.unit.wallet.desk import CliHarness
+from tests.unit.wallet.cli_harness import CliHarness
 
 
 @pytest.mark.parametrize("amount", ["1,000.00", "1.000,00", "1 000.00", "4,50", "1'000"])
-def test_amount_with_separators_is_usage_error_with_example(desk: CliHarness, amount: str) -> None:
-    result = desk.run("issue", desk.creditor, amount, "USD")
+def test_amount_with_separators_is_usage_error_with_example(
+    wallet_cli: CliHarness, amount: str
+) -> None:
+    result = wallet_cli.run("issue", wallet_cli.creditor, amount, "USD")
     assert result.exit_code == 2
     assert "such as 1000.00" in " ".join(result.stderr.replace("│", " ").split())
-    assert desk.node.asked == []
+    assert wallet_cli.node.asked == []
 
 
 @pytest.mark.parametrize(
     "words", [("status",), ("account", "show", "11" * 20), ("account", "balance"), ("issue",)]
 )
 def test_unknown_participant_error_lists_valid_names(
-    desk: CliHarness, words: tuple[str, ...]
+    wallet_cli: CliHarness, words: tuple[str, ...]
 ) -> None:
-    words = (*words, desk.creditor, "1", "USD") if words == ("issue",) else words
-    result = desk.run(*words, "--as", "bank-x")
+    words = (*words, wallet_cli.creditor, "1", "USD") if words == ("issue",) else words
+    result = wallet_cli.run(*words, "--as", "bank-x")
     assert result.exit_code == 2, result.output
     assert "'bank-x'" in result.stderr
     assert "one of: bank-a." in result.stderr
 
 
-def test_participant_with_token_but_no_key_can_read(desk: CliHarness) -> None:
-    (desk.folder / "tokens" / "regulator.jwt").write_text("t1\n")
-    assert desk.run("status", "--as", "regulator").exit_code == 0
+def test_participant_with_token_but_no_key_can_read(wallet_cli: CliHarness) -> None:
+    (wallet_cli.folder / "tokens" / "regulator.jwt").write_text("t1\n")
+    assert wallet_cli.run("status", "--as", "regulator").exit_code == 0
 
 
 @pytest.mark.parametrize(
@@ -65,59 +67,59 @@ def test_participant_with_token_but_no_key_can_read(desk: CliHarness) -> None:
     ],
 )
 def test_folder_in_place_of_file_gives_clear_error(
-    desk: CliHarness, words: tuple[str, ...]
+    wallet_cli: CliHarness, words: tuple[str, ...]
 ) -> None:
-    (desk.folder / "folder").mkdir()
+    (wallet_cli.folder / "folder").mkdir()
     paths = {
-        "FOLDER": str(desk.folder / "folder"),
-        "PASSWORD": str(desk.folder / "wallets" / "bank-a.password"),
+        "FOLDER": str(wallet_cli.folder / "folder"),
+        "PASSWORD": str(wallet_cli.folder / "wallets" / "bank-a.password"),
     }
-    result = desk.run(*(paths.get(arg, arg) for arg in words), "--json")
+    result = wallet_cli.run(*(paths.get(arg, arg) for arg in words), "--json")
     assert isinstance(result.exception, SystemExit), result.exception
     assert result.exit_code in (1, 2)
     assert json.loads(result.stdout)["error"]["sentence"]
 
 
-def test_signing_keeps_approval_file_permissions(desk: CliHarness) -> None:
-    from tests.unit.wallet.test_cli_failures import write_signed_approval
+def test_signing_keeps_approval_file_permissions(wallet_cli: CliHarness) -> None:
+    from tests.unit.wallet.cli_harness import write_signed_approval
 
-    path = write_signed_approval(desk)
+    path = write_signed_approval(wallet_cli)
     path.chmod(0o664)
-    result = desk.run("approval", "sign", str(path), "--json")
+    result = wallet_cli.run("approval", "sign", str(path), "--json")
     assert result.exit_code == 0, result.output
     assert path.stat().st_mode & 0o777 == 0o664
 
 
-def test_approval_request_uses_participant_root_account(desk: CliHarness) -> None:
-    out = desk.folder / "ask.json"
-    result = desk.run("issue", desk.creditor, "4.00", "USD", "--approvals", str(out))
+def test_approval_request_uses_participant_root_account(wallet_cli: CliHarness) -> None:
+    out = wallet_cli.folder / "ask.json"
+    result = wallet_cli.run("issue", wallet_cli.creditor, "4.00", "USD", "--approvals", str(out))
     assert result.exit_code == 0, result.output
-    report = json.loads(desk.run("approval", "show", str(out), "--json").stdout)
-    assert report["transaction"]["account"] == desk.network.accounts[1].hex()
+    report = json.loads(wallet_cli.run("approval", "show", str(out), "--json").stdout)
+    assert report["transaction"]["account"] == wallet_cli.network.accounts[1].hex()
 
 
-def test_proof_can_be_written_to_pipe(desk: CliHarness) -> None:
-    desk.run("issue", desk.creditor, "4.00", "USD", "--id", "INV-1")
+def test_proof_can_be_written_to_pipe(wallet_cli: CliHarness) -> None:
+    wallet_cli.run("issue", wallet_cli.creditor, "4.00", "USD", "--id", "INV-1")
     reader, writer = os.pipe()
-    account = desk.network.accounts[1].hex()
-    result = desk.run("receipt", "show", account, "INV-1", "--out", f"/dev/fd/{writer}")
+    account = wallet_cli.network.accounts[1].hex()
+    result = wallet_cli.run("receipt", "show", account, "INV-1", "--out", f"/dev/fd/{writer}")
     os.close(writer)
     assert result.exit_code == 0, result.output
     with os.fdopen(reader, "rb") as pipe:
         assert json.load(pipe)["format"] == "tallystick/receipt"
 
 
-def test_receipt_verify_checks_expected_details(desk: CliHarness) -> None:
-    desk.run("pay", desk.creditor, "4.00", "USD", "--id", "INV-1")
-    payer, out = desk.network.accounts[1].hex(), str(desk.folder / "r.json")
-    desk.run("receipt", "show", payer, "INV-1", "--out", out)
-    verify_args = ("receipt", "verify", out, "--genesis", str(desk.folder / "genesis.json"))
-    report = json.loads(desk.run(*verify_args, "--json").stdout)
-    assert (report["payer"], report["payee"]) == (payer, desk.creditor)
+def test_receipt_verify_checks_expected_details(wallet_cli: CliHarness) -> None:
+    wallet_cli.run("pay", wallet_cli.creditor, "4.00", "USD", "--id", "INV-1")
+    payer, out = wallet_cli.network.accounts[1].hex(), str(wallet_cli.folder / "r.json")
+    wallet_cli.run("receipt", "show", payer, "INV-1", "--out", out)
+    verify_args = ("receipt", "verify", out, "--genesis", str(wallet_cli.folder / "genesis.json"))
+    report = json.loads(wallet_cli.run(*verify_args, "--json").stdout)
+    assert (report["payer"], report["payee"]) == (payer, wallet_cli.creditor)
     assert (report["amount"], report["asset"]) == ("4.00", "USD")
     expected_args = (
         "--payee",
-        desk.creditor,
+        wallet_cli.creditor,
         "--payer",
         payer,
         "--amount",
@@ -125,8 +127,8 @@ def test_receipt_verify_checks_expected_details(desk: CliHarness) -> None:
         "--asset",
         "USD",
     )
-    assert desk.run(*verify_args, *expected_args, "--reference", "INV-1").exit_code == 0
-    mismatch = desk.run(*verify_args, "--reference", "INV-2")
+    assert wallet_cli.run(*verify_args, *expected_args, "--reference", "INV-1").exit_code == 0
+    mismatch = wallet_cli.run(*verify_args, "--reference", "INV-2")
     assert (mismatch.exit_code, "does not match the expected payment" in mismatch.stdout) == (
         1,
         True,
@@ -187,14 +189,16 @@ def test_unencodable_characters_are_escaped() -> None:
         lambda text: json.dumps(json.loads(text)),
     ],
 )
-def test_reformatted_receipt_still_verifies(desk: CliHarness, saved: Callable[[str], str]) -> None:
-    desk.run("pay", desk.creditor, "4.00", "USD")
-    (receipt,) = desk.ledger.receipts.values()
-    path, genesis = desk.folder / "r.json", str(desk.folder / "genesis.json")
+def test_reformatted_receipt_still_verifies(
+    wallet_cli: CliHarness, saved: Callable[[str], str]
+) -> None:
+    wallet_cli.run("pay", wallet_cli.creditor, "4.00", "USD")
+    (receipt,) = wallet_cli.ledger.receipts.values()
+    path, genesis = wallet_cli.folder / "r.json", str(wallet_cli.folder / "genesis.json")
     text = saved(receipt_to_bytes(receipt).decode())
     for encoding in ("utf-8", "utf-16"):
         path.write_bytes(text.removeprefix("\ufeff" * (encoding == "utf-16")).encode(encoding))
-        result = desk.run("receipt", "verify", str(path), "--genesis", genesis)
+        result = wallet_cli.run("receipt", "verify", str(path), "--genesis", genesis)
         assert result.exit_code == 0, result.output
 
 
@@ -205,40 +209,42 @@ def test_deeply_nested_proof_is_read_unchanged(tmp_path: Path) -> None:
     assert read_proof(path) == content
 
 
-def test_empty_token_file_gives_clear_error(desk: CliHarness) -> None:
-    (desk.folder / "empty").write_text("\n")
-    result = desk.run("status", "--token-file", str(desk.folder / "empty"))
+def test_empty_token_file_gives_clear_error(wallet_cli: CliHarness) -> None:
+    (wallet_cli.folder / "empty").write_text("\n")
+    result = wallet_cli.run("status", "--token-file", str(wallet_cli.folder / "empty"))
     assert (result.exit_code, "contains no token" in result.stderr) == (2, True)
 
 
-def test_receipt_of_other_network_suggests_genesis_option(desk: CliHarness) -> None:
-    desk.run("pay", desk.creditor, "4.00", "USD")
-    (receipt,) = desk.ledger.receipts.values()
-    path, other_genesis = desk.folder / "r.json", desk.folder / "other.json"
+def test_receipt_of_other_network_suggests_genesis_option(wallet_cli: CliHarness) -> None:
+    wallet_cli.run("pay", wallet_cli.creditor, "4.00", "USD")
+    (receipt,) = wallet_cli.ledger.receipts.values()
+    path, other_genesis = wallet_cli.folder / "r.json", wallet_cli.folder / "other.json"
     path.write_bytes(receipt_to_bytes(receipt))
-    other_genesis.write_bytes(genesis_to_json(replace(desk.network.genesis, name="another")))
-    result = desk.run("receipt", "verify", str(path), "--genesis", str(other_genesis))
+    other_genesis.write_bytes(genesis_to_json(replace(wallet_cli.network.genesis, name="another")))
+    result = wallet_cli.run("receipt", "verify", str(path), "--genesis", str(other_genesis))
     assert (result.exit_code, "--genesis" in result.stderr) == (1, True)
 
 
 @pytest.mark.parametrize("group", ["record", "checkpoint", "evidence", "receipt"])
-def test_wrong_file_type_fails_without_node_hint(desk: CliHarness, group: str) -> None:
-    genesis = str(desk.folder / "genesis.json")
-    result = desk.run(group, "verify", str(desk.folder / "network.json"), "--genesis", genesis)
+def test_wrong_file_type_fails_without_node_hint(wallet_cli: CliHarness, group: str) -> None:
+    genesis = str(wallet_cli.folder / "genesis.json")
+    result = wallet_cli.run(
+        group, "verify", str(wallet_cli.folder / "network.json"), "--genesis", genesis
+    )
     assert result.exit_code == 1
     assert "continues with other nodes" not in result.stderr
 
 
-def test_new_key_can_be_written_to_symlink_or_pipe(desk: CliHarness) -> None:
-    password = str(desk.folder / "wallets" / "bank-a.password")
-    link = desk.folder / "key.json"
+def test_new_key_can_be_written_to_symlink_or_pipe(wallet_cli: CliHarness) -> None:
+    password = str(wallet_cli.folder / "wallets" / "bank-a.password")
+    link = wallet_cli.folder / "key.json"
     link.symlink_to("vault.json")
     reader, writer = os.pipe()
     for path in (str(link), f"/dev/fd/{writer}"):
-        result = desk.run("keys", "new", path, "--password-file", password, "--fast")
+        result = wallet_cli.run("keys", "new", path, "--password-file", password, "--fast")
         assert result.exit_code == 0, result.output
     os.close(writer)
     with os.fdopen(reader, "rb") as pipe:
         assert json.load(pipe)["version"] == 3
     assert link.is_symlink()
-    assert (desk.folder / "vault.json").stat().st_mode & 0o777 == 0o600
+    assert (wallet_cli.folder / "vault.json").stat().st_mode & 0o777 == 0o600

@@ -21,10 +21,10 @@ from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.transport.endpoints import PATIENCE
 from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 from tallystick.wallet.verification.response_checks import Checker
-from tests.books.liar import TamperingProxy
-from tests.unit.wallet.test_malicious_books_service import alice, day, folder, liar, stage
+from tests.books.tampering_proxy import TamperingProxy
+from tests.unit.wallet.books_network import alice, day, folder, harness, tampering_proxy
 
-__all__ = ["alice", "day", "folder", "liar", "stage"]  # fixtures
+__all__ = ["alice", "day", "folder", "harness", "tampering_proxy"]  # fixtures
 
 FUTURE_SHAPES = {
     "status": {"status": "netted", "receipt": {"version": 9}},
@@ -56,11 +56,11 @@ def override_entry(proxy: TamperingProxy, position: str, fields: dict[str, Any])
 @pytest.mark.parametrize("receipts", [True, False])
 @pytest.mark.parametrize("shape", FUTURE_SHAPES)
 async def test_readers_skip_entry_from_later_release(
-    alice: Wallet, liar: TamperingProxy, shape: str, receipts: bool
+    alice: Wallet, tampering_proxy: TamperingProxy, shape: str, receipts: bool
 ) -> None:
     first, second = await first_two_credits(alice)
     count = len(await alice.history(limit=200))
-    override_entry(liar, first.place, FUTURE_SHAPES[shape])
+    override_entry(tampering_proxy, first.place, FUTURE_SHAPES[shape])
 
     async with alice.incoming(after="0", receipts=receipts) as payments:
         assert await anext(payments) == second
@@ -76,10 +76,10 @@ async def test_readers_skip_entry_from_later_release(
 @pytest.mark.parametrize("receipts", [True, False])
 @pytest.mark.parametrize("fields", [{"fee": {"minor": "3"}}, {"advice": {"text": "none"}}])
 async def test_unknown_fields_do_not_hide_payment(
-    alice: Wallet, liar: TamperingProxy, fields: dict[str, Any], receipts: bool
+    alice: Wallet, tampering_proxy: TamperingProxy, fields: dict[str, Any], receipts: bool
 ) -> None:
     first, _ = await first_two_credits(alice)
-    override_entry(liar, first.place, fields)
+    override_entry(tampering_proxy, first.place, fields)
     async with alice.incoming(after="0", receipts=receipts) as payments:
         assert await anext(payments) == first
 
@@ -113,10 +113,13 @@ async def test_settled_entry_of_unknown_type_is_not_counted_as_received(
     ],
 )
 async def test_unverifiable_entry_is_reported_without_amounts(
-    alice: Wallet, liar: TamperingProxy, fields: dict[str, Any], caplog: pytest.LogCaptureFixture
+    alice: Wallet,
+    tampering_proxy: TamperingProxy,
+    fields: dict[str, Any],
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     first, second = await first_two_credits(alice)
-    override_entry(liar, first.place, fields)
+    override_entry(tampering_proxy, first.place, fields)
     async with alice.incoming(after="0") as payments:
         assert await anext(payments) == second
     assert f"entry {first.place} cannot be verified" in caplog.text
@@ -132,10 +135,10 @@ async def test_unverifiable_entry_is_reported_without_amounts(
 
 
 async def test_unknown_entry_with_wrong_position_does_not_hide_payment(
-    alice: Wallet, liar: TamperingProxy
+    alice: Wallet, tampering_proxy: TamperingProxy
 ) -> None:
     first, second = await first_two_credits(alice)
-    override_entry(liar, first.place, {"place": "999999-0", **FUTURE_SHAPES["status"]})
+    override_entry(tampering_proxy, first.place, {"place": "999999-0", **FUTURE_SHAPES["status"]})
     async with alice.incoming(after="0", include_unknown=True) as payments:
         assert (await anext(payments)).place == "999999-0"
         assert await anext(payments) == second

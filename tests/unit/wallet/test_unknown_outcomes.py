@@ -10,17 +10,18 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import OutcomeUnknown
+from tests.unit.wallet.fake_cluster import LONG_TIMEOUTS, FakeCluster, fake_cluster
 from tests.unit.wallet.fake_node import reply_received, settle_all
-from tests.unit.wallet.test_client import FakeCluster, world
-from tests.unit.wallet.test_used_ids import LONG_TIMEOUTS
 
-__all__ = ["world"]  # pytest fixture
+__all__ = ["fake_cluster"]  # pytest fixture
 
 
 def make_payment_request(
-    world: FakeCluster, payer: Wallet, amount: str | None, **options
+    fake_cluster: FakeCluster, payer: Wallet, amount: str | None, **options
 ) -> PaymentRequest:
-    shop = Wallet(payer.network, world.network.signers[2], now_ms=lambda: world.now_ms)
+    shop = Wallet(
+        payer.network, fake_cluster.network.signers[2], now_ms=lambda: fake_cluster.now_ms
+    )
     return shop.request(amount, "USD", "order-1001", **options)
 
 
@@ -37,23 +38,23 @@ def stop_after_first_response(wallet: Wallet, behaviour):
 
 
 async def test_unanswered_payment_that_may_be_held_raises_outcome_unknown(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
-    wallet = await world.start(reply_received, patience=LONG_TIMEOUTS)
-    world.nodes[0].manner = stop_after_first_response(wallet, reply_received)
+    wallet = await fake_cluster.start(reply_received, patience=LONG_TIMEOUTS)
+    fake_cluster.nodes[0].manner = stop_after_first_response(wallet, reply_received)
     with pytest.raises(OutcomeUnknown):
-        await wallet.pay(world.creditor, "4.00", "USD", may_wait=True)
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD", may_wait=True)
 
 
 async def test_donation_with_unknown_outcome_reports_id_for_retry(
-    world: FakeCluster,
+    fake_cluster: FakeCluster,
 ) -> None:
-    wallet = await world.start(reply_received, patience=LONG_TIMEOUTS)
-    request = make_payment_request(world, wallet, None, several=True)
-    world.nodes[0].manner = stop_after_first_response(wallet, reply_received)
+    wallet = await fake_cluster.start(reply_received, patience=LONG_TIMEOUTS)
+    request = make_payment_request(fake_cluster, wallet, None, several=True)
+    fake_cluster.nodes[0].manner = stop_after_first_response(wallet, reply_received)
     with pytest.raises(OutcomeUnknown) as exc_info:
         await wallet.pay_request(request, "2.00")
     (id_,) = re.findall(r"id='(\w{64})'", exc_info.value.hint)
-    wallet.endpoints.closed, world.nodes[0].manner = False, settle_all
+    wallet.endpoints.closed, fake_cluster.nodes[0].manner = False, settle_all
     assert await wallet.pay_request(request, "2.00", id=id_)
-    assert len({decode(raw).id for raw in world.submitted}) == 1
+    assert len({decode(raw).id for raw in fake_cluster.submitted}) == 1

@@ -2,7 +2,6 @@
 signs.
 """
 
-import dataclasses
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -17,12 +16,9 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Archived, NotSent, Unreachable
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
 from tallystick.wallet.transport.network_file import NetworkFile
+from tests.unit.wallet.fake_cluster import LONG_TIMEOUTS, FakeCluster
 from tests.unit.wallet.fake_node import FakeNode, reject_with, settle_all
 from tests.unit.wallet.networks import NOW_MS, small_network
-from tests.unit.wallet.test_client import SHORT_TIMEOUTS, FakeCluster
-
-LONG_TIMEOUTS = dataclasses.replace(SHORT_TIMEOUTS, answer_s=30.0)
-"""Timeouts long enough that no response is missed on a busy machine."""
 
 LATER_MS = 3 * 24 * 3_600_000
 """Longer than the ledger reserves an id."""
@@ -35,26 +31,26 @@ async def cluster(tmp_path: Path) -> AsyncIterator[FakeCluster]:
     await fake_cluster.stop()
 
 
-async def make_wallet_with_books(world: FakeCluster) -> tuple[Wallet, FakeNode]:
+async def make_wallet_with_books(fake_cluster: FakeCluster) -> tuple[Wallet, FakeNode]:
     """Return a wallet whose nodes have pruned old blocks, and a books service that has all
     blocks.
     """
-    node_wallet = await world.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
-    books = FakeNode("books", world.ledger, settle_all, None)
-    entry = await books.start(world.folder)
-    world.nodes.append(books)
+    node_wallet = await fake_cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    books = FakeNode("books", fake_cluster.ledger, settle_all, None)
+    entry = await books.start(fake_cluster.folder)
+    fake_cluster.nodes.append(books)
     file = NetworkFile(
-        "small", world.network.genesis, node_wallet.network.endpoints, books=(entry,)
+        "small", fake_cluster.network.genesis, node_wallet.network.endpoints, books=(entry,)
     )
     wallet = Wallet(
         file,
-        world.network.signers[1],
+        fake_cluster.network.signers[1],
         token="t0ken",
         patience=LONG_TIMEOUTS,
-        now_ms=lambda: world.now_ms,
+        now_ms=lambda: fake_cluster.now_ms,
     )
     wallet.checker._member_pins = node_wallet.checker._member_pins
-    world.wallets.append(wallet)
+    fake_cluster.wallets.append(wallet)
     return wallet, books
 
 

@@ -13,11 +13,10 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Unreachable, Untrusted
 from tallystick.wallet.web3.address_owners import AddressVerifier
 from tallystick.wallet.web3.verified_reads import VerifiedReads
+from tests.unit.wallet.fake_cluster import LONG_TIMEOUTS, FakeCluster, fake_cluster
 from tests.unit.wallet.fake_node import queue_all, settle_all
-from tests.unit.wallet.test_client import FakeCluster, world
-from tests.unit.wallet.test_used_ids import LONG_TIMEOUTS
 
-__all__ = ["world"]  # pytest fixture
+__all__ = ["fake_cluster"]  # pytest fixture
 
 
 class FakeBooks:
@@ -43,26 +42,28 @@ class FakeBooks:
         return self.says[method]
 
 
-async def fetch_receipt(world: FakeCluster, wallet: Wallet, has_proof: bool) -> Any:
-    (receipt,) = world.ledger.receipts.values()
-    books: Any = FakeBooks(receipt, world.creditor, has_proof)
+async def fetch_receipt(fake_cluster: FakeCluster, wallet: Wallet, has_proof: bool) -> Any:
+    (receipt,) = fake_cluster.ledger.receipts.values()
+    books: Any = FakeBooks(receipt, fake_cluster.creditor, has_proof)
     reads = VerifiedReads(
-        wallet, books, AddressVerifier(wallet, books), AssetRegistry(world.network.genesis)
+        wallet, books, AddressVerifier(wallet, books), AssetRegistry(fake_cluster.network.genesis)
     )
     return await reads.get_receipt([books.hash])
 
 
-async def test_only_proven_receipt_is_returned_while_nodes_are_down(world: FakeCluster) -> None:
-    wallet = await world.start(settle_all, patience=LONG_TIMEOUTS)
-    await wallet.pay(world.creditor, "4.00", "USD")
-    await world.nodes[0].stop()
-    assert (await fetch_receipt(world, wallet, has_proof=True))["status"] == "0x1"
+async def test_only_proven_receipt_is_returned_while_nodes_are_down(
+    fake_cluster: FakeCluster,
+) -> None:
+    wallet = await fake_cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    await wallet.pay(fake_cluster.creditor, "4.00", "USD")
+    await fake_cluster.nodes[0].stop()
+    assert (await fetch_receipt(fake_cluster, wallet, has_proof=True))["status"] == "0x1"
     with pytest.raises(Unreachable):
-        await fetch_receipt(world, wallet, has_proof=False)
+        await fetch_receipt(fake_cluster, wallet, has_proof=False)
 
 
-async def test_held_payment_is_not_reported_as_failed(world: FakeCluster) -> None:
-    wallet = await world.start(queue_all, patience=LONG_TIMEOUTS)
-    await wallet.pay(world.creditor, "4.00", "USD", wait="accepted")
+async def test_held_payment_is_not_reported_as_failed(fake_cluster: FakeCluster) -> None:
+    wallet = await fake_cluster.start(queue_all, patience=LONG_TIMEOUTS)
+    await wallet.pay(fake_cluster.creditor, "4.00", "USD", wait="accepted")
     with pytest.raises(Untrusted, match="held payment as final"):
-        await fetch_receipt(world, wallet, has_proof=True)
+        await fetch_receipt(fake_cluster, wallet, has_proof=True)

@@ -17,7 +17,7 @@ from tallystick.network.wire.transactions.controls import Period, RestrictionFla
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tests.ledger_actions import limit_row
 from tests.vectors.levels import controls
-from tests.vectors.levels.play import HistoryBuilder, public_keys
+from tests.vectors.levels.history_builder import HistoryBuilder, public_keys
 from tests.vectors.levels.scenario import DAY_MS, Scenario
 
 REVIEW, NO_DEBITS, NO_CREDITS, CLOSED, BLOCK = RestrictionFlag

@@ -32,8 +32,7 @@ from tallystick.network.wire.transactions.controls import PauseAction, Restricti
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD, NOBODY
-from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, COMMITTED, DENY, MAY_HOLD
-from tests.vectors.levels.play import (
+from tests.vectors.levels.history_builder import (
     ALDER,
     GOVERNOR,
     HOUR_MS,
@@ -42,6 +41,7 @@ from tests.vectors.levels.play import (
     make_member,
     public_keys,
 )
+from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, COMMITTED, DENY, MAY_HOLD
 from tests.vectors.levels.queues import LARGE, UNFUNDED, QueueScenario
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR
 

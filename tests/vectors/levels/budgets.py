@@ -7,8 +7,8 @@ from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.network.wire.transactions.controls import Period
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD
+from tests.vectors.levels.history_builder import HOUR_MS, HistoryBuilder
 from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, DENY, MAY_HOLD, VOID
-from tests.vectors.levels.play import HOUR_MS, HistoryBuilder
 from tests.vectors.levels.scenario import Scenario
 
 

@@ -9,7 +9,7 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import NO_ACCOUNT, Ruling, Subject
 from tallystick.network.wire.transactions.controls import Period, RestrictionFlag
 from tests.ledger_actions import limit_row
-from tests.vectors.levels.play import HOUR_MS, HistoryBuilder
+from tests.vectors.levels.history_builder import HOUR_MS, HistoryBuilder
 from tests.vectors.levels.scenario import DAY_MS, Scenario
 
 REVIEW, NO_DEBITS, NO_CREDITS, CLOSED, BLOCK = RestrictionFlag

@@ -22,8 +22,8 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tests.ledger_actions import T, limit_row
 from tests.vectors.levels.controls import HELD, NOBODY
+from tests.vectors.levels.history_builder import HOUR_MS, HistoryBuilder, public_keys
 from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, COMMITTED, VOID
-from tests.vectors.levels.play import HOUR_MS, HistoryBuilder, public_keys
 from tests.vectors.levels.queues import LARGE, UNFUNDED, QueueScenario
 from tests.vectors.levels.scenario import DAY_MS
 

@@ -9,7 +9,7 @@ from tallystick.network.wire.transactions.controls import Period
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import BLOCK, HELD, NO_CREDITS, NO_DEBITS, NOBODY, REVIEW
-from tests.vectors.levels.play import HOUR_MS, HistoryBuilder
+from tests.vectors.levels.history_builder import HOUR_MS, HistoryBuilder
 from tests.vectors.levels.scenario import DAY_MS, Scenario
 
 RELEASE, DENY, CANCEL, CAPTURE, VOID = ResolveAction

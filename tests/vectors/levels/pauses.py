@@ -11,6 +11,7 @@ from tallystick.network.wire.transactions.controls import (
 )
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD
+from tests.vectors.levels.history_builder import HistoryBuilder
 from tests.vectors.levels.instructions import (
     AUTHORIZED,
     CANCEL,
@@ -19,7 +20,6 @@ from tests.vectors.levels.instructions import (
     MAY_HOLD,
     RELEASE,
 )
-from tests.vectors.levels.play import HistoryBuilder
 from tests.vectors.levels.queues import LARGE, UNFUNDED, QueueScenario
 from tests.vectors.levels.scenario import DAY_MS, Scenario
 from tests.vectors.levels.seeds import record_keys

@@ -20,7 +20,7 @@ from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.network.wire.transactions.queues import BusinessDay, QueueAction, date_to_number
 from tests.ledger_actions import limit_row
-from tests.vectors.levels.play import HOUR_MS, HistoryBuilder
+from tests.vectors.levels.history_builder import HOUR_MS, HistoryBuilder
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Scenario
 
 MAY_QUEUE = InstructionOption.MAY_QUEUE.value

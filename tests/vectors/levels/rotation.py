@@ -8,7 +8,13 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.membership import MemberEntry, SpareEntry
 from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers, LiftEpochLimit
-from tests.vectors.levels.play import ALDER, BIRCH, HistoryBuilder, checkpoint_key, vote_key
+from tests.vectors.levels.history_builder import (
+    ALDER,
+    BIRCH,
+    HistoryBuilder,
+    checkpoint_key,
+    vote_key,
+)
 from tests.vectors.levels.scenario import DAY_MS, Scenario
 
 ALDERS_VALIDATOR, ALDERS_SPARE, REMOVED = NodeId(101), NodeId(1), NodeId(0)

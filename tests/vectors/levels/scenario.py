@@ -48,7 +48,7 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.network.wire.vote_signing import ready_message
 from tests.ledger_actions import NO_CHANGE, T, TransactionBuilders
-from tests.vectors.levels.play import (
+from tests.vectors.levels.history_builder import (
     ALDER,
     BIRCH,
     GOVERNOR,

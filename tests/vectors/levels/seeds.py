@@ -7,6 +7,7 @@ from tallystick.network.wire.transactions import Instruction, Ruling
 from tallystick.network.wire.transactions.controls import Period
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD, NO_CREDITS, NOBODY
+from tests.vectors.levels.history_builder import HistoryBuilder
 from tests.vectors.levels.instructions import (
     AUTHORIZED,
     CAPTURE,
@@ -15,7 +16,6 @@ from tests.vectors.levels.instructions import (
     MAY_HOLD,
     RELEASE,
 )
-from tests.vectors.levels.play import HistoryBuilder
 from tests.vectors.levels.queues import LARGE, UNFUNDED, QueueScenario
 from tests.vectors.levels.scenario import DAY_MS, Scenario
 

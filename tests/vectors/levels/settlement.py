@@ -8,8 +8,8 @@ from tallystick.network.wire.transactions.instructions import InstructionOption,
 from tallystick.network.wire.transactions.queues import BusinessDay
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD
+from tests.vectors.levels.history_builder import HistoryBuilder
 from tests.vectors.levels.instructions import AUTHORIZED, COMMITTED, MAY_HOLD
-from tests.vectors.levels.play import HistoryBuilder
 from tests.vectors.levels.queues import LARGE, TIMED, UNFUNDED, QueueScenario
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Step
 

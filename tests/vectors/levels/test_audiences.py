@@ -11,7 +11,7 @@ from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire.genesis import GENESIS
 from tallystick.network.wire.transactions import Instruction
 from tallystick.network.wire.transactions.codec import decode
-from tests.vectors.levels.replaying import ReplayLedger, load_history
+from tests.vectors.levels.replay import ReplayLedger, load_history
 
 
 @pytest.mark.parametrize("level", LEVELS)

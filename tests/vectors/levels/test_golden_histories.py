@@ -21,8 +21,8 @@ from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions.codec import decode, encode, kind_number
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tests.ledger_actions import limit_row
-from tests.vectors.levels.playing import build_history
-from tests.vectors.levels.replaying import ReplayLedger, load_history, replay_digests
+from tests.vectors.levels.generate import build_history
+from tests.vectors.levels.replay import ReplayLedger, load_history, replay_digests
 
 LEVEL_DIGESTS = {
     1: "5ddab92e84dc9e890e07f9b15f2546fe8815e79d200f54a27611e1efd6ed8533",
@@ -92,7 +92,7 @@ def test_golden_history_replays_to_same_digests(level: int) -> None:
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_level_table_contains_final_digest_of_golden_history(level: int) -> None:
-    """After changing an unreleased level, regenerate its history (see `playing.py`) and update its
+    """After changing an unreleased level, regenerate its history (`generate.py`) and update its
     entry in the level table.
     """
     assert load_history(level).blocks[-1][2] == LEVELS[level].golden

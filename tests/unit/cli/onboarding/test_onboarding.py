@@ -5,14 +5,17 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner, Result
 
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
-from tallystick.cli.node.commands import node_app
 from tallystick.cli.onboarding.node_descriptors import Card
 from tallystick.node.config import load_config
-
-NOW_MS = 1_700_000_000_000
+from tests.unit.cli.onboarding.invitations import (
+    NOW_MS,
+    create_invitation,
+    node_config_path,
+    prepare_node,
+    run_node_cli,
+)
 
 
 @pytest.fixture
@@ -20,26 +23,6 @@ def network(tmp_path: Path) -> Path:
     """Return a network with two validators and a third bank that has no validator yet."""
     create_network(NetworkPlan(tmp_path / "net", members=2, banks=3), NOW_MS)
     return tmp_path / "net"
-
-
-def run_node_cli(*args: object) -> Result:
-    return CliRunner().invoke(node_app, list(map(str, args)))
-
-
-def node_config_path(network: Path, name: str = "bank-a") -> Path:
-    return network / "nodes" / name / "node.toml"
-
-
-def create_invitation(network: Path) -> Path:
-    file = network.parent / "invitation.json"
-    result = run_node_cli("invite", "--config", node_config_path(network), "--out", file)
-    assert result.exit_code == 0, result.output
-    return file
-
-
-def prepare_node(network: Path, *extra_args: object, name: str = "bank-c", id_: int = 7) -> Result:
-    args = ("--id", id_, "--name", name, "--folder", network.parent / name, "--json")
-    return run_node_cli("prepare", create_invitation(network), *args, *extra_args)
 
 
 def test_new_validator_and_existing_peers_add_each_other(network: Path) -> None:

@@ -27,7 +27,7 @@ from tallystick.network.wire.vote_signing import (
     build_proposal_message,
     build_view_change_message,
 )
-from tests.unit.consensus.pbft.table import (
+from tests.unit.consensus.pbft.cluster import (
     CHAIN,
     GENESIS,
     Keys,

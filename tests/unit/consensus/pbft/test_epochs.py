@@ -22,7 +22,7 @@ from tallystick.consensus.pbft.messages import (
 from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.vote_signing import Phase, build_proposal_message
-from tests.unit.consensus.pbft.table import (
+from tests.unit.consensus.pbft.cluster import (
     CHAIN,
     Keys,
     PbftCluster,

@@ -11,7 +11,7 @@ from tallystick.consensus.pbft.messages import ViewChange
 from tallystick.consensus.pbft.view_change import sign_view_change
 from tallystick.network.wire.ids import Link, View
 from tallystick.network.wire.vote_signing import Phase
-from tests.unit.consensus.pbft.table import Keys, PbftCluster, build_signed_vote, message_event
+from tests.unit.consensus.pbft.cluster import Keys, PbftCluster, build_signed_vote, message_event
 
 HOSTILE = 3
 

@@ -11,7 +11,7 @@ from tallystick.consensus.pbft.normal_case import EMPTY_AFTER_FAILED_VIEWS
 from tallystick.consensus.pbft.state import HEIGHTS_AHEAD_MAX, VIEWS_AHEAD_MAX
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.vote_signing import Phase, build_proposal_message
-from tests.unit.consensus.pbft.table import (
+from tests.unit.consensus.pbft.cluster import (
     CHAIN,
     GENESIS,
     TIMING,

@@ -12,7 +12,7 @@ from tallystick.consensus.pbft.view_change import sign_view_change
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Epoch, Height, NodeId, View
 from tallystick.network.wire.vote_signing import Phase
-from tests.unit.consensus.pbft.table import PbftCluster, is_commit, message_event
+from tests.unit.consensus.pbft.cluster import PbftCluster, is_commit, message_event
 
 
 def request_read_index(

@@ -31,7 +31,7 @@ from tallystick.network.wire.errors import InvariantError, Refused
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.vote_signing import Phase as VotePhase
 from tallystick.network.wire.vote_signing import build_proposal_message
-from tests.unit.consensus.pbft.table import (
+from tests.unit.consensus.pbft.cluster import (
     CHAIN,
     GENESIS,
     TIMING,

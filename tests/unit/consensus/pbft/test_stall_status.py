@@ -8,7 +8,7 @@ from tallystick.consensus.pbft.messages import NewView, Proposal, ViewChange
 from tallystick.consensus.stall_status import Phase, WaitStatus
 from tallystick.network.wire.ids import Link, NodeId
 from tallystick.network.wire.vote_signing import Phase as Kind
-from tests.unit.consensus.pbft.table import (
+from tests.unit.consensus.pbft.cluster import (
     GENESIS,
     PbftCluster,
     build_signed_vote,

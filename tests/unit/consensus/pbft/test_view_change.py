@@ -22,7 +22,7 @@ from tallystick.consensus.pbft.view_change import sign_view_change
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.vote_signing import Phase, build_new_view_message, vote_message
-from tests.unit.consensus.pbft.table import (
+from tests.unit.consensus.pbft.cluster import (
     CHAIN,
     GENESIS,
     TIMING,

@@ -1,7 +1,7 @@
 """Tests for the PBFT view timeout."""
 
 from tallystick.consensus.pbft.view_timer import LATE_TICK_MS, ViewTimer
-from tests.unit.consensus.pbft.table import TIMING
+from tests.unit.consensus.pbft.cluster import TIMING
 
 TIMEOUT = TIMING.view_timeout_ms
 IDLE = TIMING.idle_block_ms

@@ -12,7 +12,7 @@ from itertools import pairwise
 from tallystick.consensus.engine_api import Trace
 from tallystick.consensus.raft.messages import MESSAGE, Countersignature, RequestVoteReply
 from tallystick.network.wire.ids import Link, NodeId
-from tests.unit.consensus.raft.owner import InFlightMessage, Member, require
+from tests.unit.consensus.raft.fake_replica import InFlightMessage, Member, require
 
 
 @dataclass(slots=True)

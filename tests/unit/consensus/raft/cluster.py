@@ -2,7 +2,7 @@
 and invariant checks after every step.
 
 A test drives it step by step (`deliver`, `sync`, `tick`, `crash`) or runs it without faults
-(`settle`). Each engine has a small fake ledger from the `owner` module.
+(`settle`). Each engine has a small fake ledger from the `fake_replica` module.
 """
 
 from collections.abc import Collection, Iterator
@@ -52,7 +52,7 @@ from tallystick.consensus.raft.state import Tuning
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId
 from tests.unit.consensus.raft.checks import Checks
-from tests.unit.consensus.raft.owner import (
+from tests.unit.consensus.raft.fake_replica import (
     CLOSING,
     GENESIS,
     KEYS,

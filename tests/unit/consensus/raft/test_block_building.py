@@ -4,8 +4,8 @@ import pytest
 
 from tallystick.consensus.engine_api import Effect, Event, MakeBlock
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.owner import Member, Step
-from tests.unit.consensus.raft.plays import cluster_led_by
+from tests.unit.consensus.raft.fake_replica import Member, Step
+from tests.unit.consensus.raft.scenario_steps import cluster_led_by
 
 
 def test_leader_unable_to_build_blocks_steps_down(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,8 +17,8 @@ from tallystick.consensus.raft.messages import (
 from tallystick.consensus.raft.state import HEIGHTS_AHEAD_MAX, RaftState, Tuning
 from tallystick.network.wire.ids import Height, View
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.owner import InvariantViolation
-from tests.unit.consensus.raft.plays import (
+from tests.unit.consensus.raft.fake_replica import InvariantViolation
+from tests.unit.consensus.raft.scenario_steps import (
     cluster_led_by,
     deliver_messages,
     drop_matching,

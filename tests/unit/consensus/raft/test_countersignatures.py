@@ -18,8 +18,8 @@ from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.wire.ids import Height, NodeId, View
 from tallystick.network.wire.vote_signing import Phase, vote_message
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.owner import FakeCrypto, InvariantViolation, make_block
-from tests.unit.consensus.raft.plays import (
+from tests.unit.consensus.raft.fake_replica import FakeCrypto, InvariantViolation, make_block
+from tests.unit.consensus.raft.scenario_steps import (
     cluster_led_by,
     deliver_messages,
     drop_matching,

@@ -16,8 +16,8 @@ from tallystick.consensus.raft.quorums import Tally
 from tallystick.consensus.raft.state import RaftState
 from tallystick.network.wire.ids import Height, NodeId, View
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.owner import InvariantViolation
-from tests.unit.consensus.raft.plays import (
+from tests.unit.consensus.raft.fake_replica import InvariantViolation
+from tests.unit.consensus.raft.scenario_steps import (
     cluster_led_by,
     deliver_messages,
     find_messages,

@@ -32,7 +32,7 @@ from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.ids import Epoch, Height, NodeId, View
 from tests.selection import rotate_after
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.owner import (
+from tests.unit.consensus.raft.fake_replica import (
     CLOSING,
     GENESIS,
     KEYS,
@@ -40,7 +40,7 @@ from tests.unit.consensus.raft.owner import (
     describe_block,
     make_block,
 )
-from tests.unit.consensus.raft.plays import (
+from tests.unit.consensus.raft.scenario_steps import (
     cluster_led_by,
     deliver_messages,
     find_messages,

@@ -9,7 +9,7 @@ from tallystick.consensus.raft.election_timer import LATE_TICK_MS, ElectionTimer
 from tallystick.consensus.raft.log import Entry, RaftLog
 from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.ids import Height, Link, View
-from tests.unit.consensus.raft.owner import GENESIS, make_block
+from tests.unit.consensus.raft.fake_replica import GENESIS, make_block
 
 
 def make_log(*terms: int) -> RaftLog:

@@ -14,7 +14,7 @@ from tallystick.consensus.raft import elections, follower, read_index_and_transf
 from tallystick.consensus.raft.state import RaftState
 from tallystick.network.wire.ids import Height, NodeId
 from tests.selection import rotate_after
-from tests.unit.consensus.raft.owner import InvariantViolation
+from tests.unit.consensus.raft.fake_replica import InvariantViolation
 from tests.unit.consensus.raft.walk import walk
 
 SEEDS = 300

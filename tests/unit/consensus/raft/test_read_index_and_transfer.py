@@ -14,7 +14,7 @@ from tallystick.consensus.raft.messages import (
 from tallystick.consensus.raft.state import READS_MAX
 from tallystick.network.wire.ids import Height, View
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.plays import (
+from tests.unit.consensus.raft.scenario_steps import (
     cluster_led_by,
     deliver_messages,
     drop_matching,

@@ -8,8 +8,8 @@ from tallystick.consensus.engine_api import ValidationResult
 from tallystick.consensus.raft.messages import AppendEntries, RequestVoteReply
 from tallystick.consensus.raft.state import RECORD
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.owner import InFlightMessage
-from tests.unit.consensus.raft.plays import cluster_led_by, find_messages
+from tests.unit.consensus.raft.fake_replica import InFlightMessage
+from tests.unit.consensus.raft.scenario_steps import cluster_led_by, find_messages
 
 
 def drop_final_blocks(cluster: Cluster, node: int, count: int) -> None:

@@ -10,7 +10,7 @@ from tallystick.consensus.raft.state import FINAL_BLOCKS_RETAINED, RECORD
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.plays import (
+from tests.unit.consensus.raft.scenario_steps import (
     cluster_led_by,
     deliver_messages,
     drop_matching,

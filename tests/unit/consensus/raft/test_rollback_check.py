@@ -24,8 +24,8 @@ from tallystick.consensus.stall_status import Phase
 from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.ids import Epoch, Height, NodeId, View
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.owner import Disk
-from tests.unit.consensus.raft.plays import (
+from tests.unit.consensus.raft.fake_replica import Disk
+from tests.unit.consensus.raft.scenario_steps import (
     cluster_led_by,
     deliver_messages,
     drop_matching,

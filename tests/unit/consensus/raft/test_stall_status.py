@@ -13,7 +13,7 @@ from tallystick.consensus.raft.messages import (
 from tallystick.consensus.stall_status import Phase, WaitStatus
 from tallystick.network.wire.ids import Height, View
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.plays import cluster_led_by, find_messages, inject_message
+from tests.unit.consensus.raft.scenario_steps import cluster_led_by, find_messages, inject_message
 
 
 def get_waiting_status(cluster: Cluster, node: int) -> WaitStatus:

@@ -13,7 +13,7 @@ from random import Random
 from tallystick.consensus.engine_api import HandOver, Timing, ValidationResult
 from tallystick.consensus.raft.state import Tuning
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.owner import require
+from tests.unit.consensus.raft.fake_replica import require
 
 STEPS = 1_200
 

@@ -16,15 +16,15 @@ from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.status_writer import Status
 from tallystick.network.iso20022.values import Account
 from tests.unit.network.iso20022.samples import IBAN, parse_single_message, sample_document
-from tests.unit.network.iso20022.test_status_writer import (
+from tests.unit.network.iso20022.status_samples import (
     NOW,
     ROUTING_NUMBER_WRITER,
     WRITER,
     find_texts,
-    judged,
+    validate_xml,
 )
 
-__all__ = ["judged"]
+__all__ = ["validate_xml"]
 
 VERSIONS = [("pain.001.001.03", "pain.002.001.03"), ("pain.001.001.09", "pain.002.001.10")]
 LONG = "The payee's bank has not taken the message yet, because its gateway & proxy are down. " * 2
@@ -79,18 +79,18 @@ def test_invalid_file_is_rejected_as_group(name: str, report: str) -> None:
 
 
 @pytest.mark.parametrize("text", [LONG.strip(), LONG * 2])
-def test_long_reason_is_split_at_word_boundaries(judged, text: str) -> None:
+def test_long_reason_is_split_at_word_boundaries(validate_xml, text: str) -> None:
     content = status_writer.build_payment_status_report(
         WRITER, parse_single_message(sample_document()), None, "PDNG", None, text, NOW, "A-1"
     )
-    lines = find_texts(judged(content)["pacs.002.001.10"], "AddtlInf")
+    lines = find_texts(validate_xml(content)["pacs.002.001.10"], "AddtlInf")
     words = [word for line in lines for word in line.removesuffix("...").split()]
     assert len(lines) == 2
     assert words == text.split()[: len(words)]
 
 
 @pytest.mark.parametrize("name", ["pacs.008.001.08", "pain.001.001.03"])
-def test_entry_keeps_structured_remittance_and_plain_booking_date(judged, name) -> None:
+def test_entry_keeps_structured_remittance_and_plain_booking_date(validate_xml, name) -> None:
     text = sample_document(name).replace("<RmtInf><Ustrd>Invoice 2026-117</Ustrd></RmtInf>", "")
     message = parse_single_message(
         text.replace("</CdtTrfTxInf>", f"<RmtInf>{CREDIT_NOTE}</RmtInf></CdtTrfTxInf>")
@@ -103,7 +103,7 @@ def test_entry_keeps_structured_remittance_and_plain_booking_date(judged, name) 
         camt_writer.NOTIFICATION, "M-1", "R-1", NOW, account, money, [entry]
     )
     content = camt_writer.build_report_file(WRITER.agent, report)
-    assert find_texts(judged(content)[camt_writer.NOTIFICATION], "TxDtTm") == [
+    assert find_texts(validate_xml(content)[camt_writer.NOTIFICATION], "TxDtTm") == [
         "2026-12-24T09:00:00+00:00"
     ]
     assert f"<RmtInf>{CREDIT_NOTE}</RmtInf>".encode() in content

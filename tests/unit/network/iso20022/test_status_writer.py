@@ -3,15 +3,12 @@ untrusted text.
 """
 
 from dataclasses import replace
-from datetime import UTC, datetime
-from pathlib import Path
 
 import pytest
-from lxml import etree
 
 from tallystick.network.iso20022 import status_writer, values
 from tallystick.network.iso20022.header_writer import RespondingBank
-from tallystick.network.iso20022.messages import NAMESPACE, Message, read
+from tallystick.network.iso20022.messages import Message, read
 from tests.unit.network.iso20022.samples import (
     BODIES,
     HEADER,
@@ -22,42 +19,19 @@ from tests.unit.network.iso20022.samples import (
     sample_document,
     sample_with_header,
 )
+from tests.unit.network.iso20022.status_samples import (
+    NOW,
+    ROUTING_NUMBER_WRITER,
+    WRITER,
+    find_texts,
+    validate_xml,
+)
 
-NOW = datetime(2026, 12, 24, 10, 30, tzinfo=UTC)
-WRITER = RespondingBank("BANKFRPP", None, None, "Banque & Fils")
-ROUTING_NUMBER_WRITER = RespondingBank(None, "USABA", "021000021", None)
+__all__ = ["validate_xml"]  # fixtures
+
 HOSTILE_TEXT = "<b>]]>&amp; \x00\x0b\ud800 Ünïcödé 💶 " + "x" * 500
 
 PAYMENT_MESSAGES = ["pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09", "pain.001.001.09"]
-
-
-@pytest.fixture(scope="module")
-def judged(shared_vectors: Path):
-    """Return a function that validates a file against the published schemas and returns its
-    parts.
-    """
-    folder = shared_vectors / "iso20022" / "xsd"
-    if not folder.is_dir():
-        pytest.skip(f"no published schemas at {folder}")
-    schemas: dict[str, etree.XMLSchema] = {}
-
-    def validate(content: bytes) -> dict[str, etree._Element]:
-        root = etree.fromstring(content)
-        parts = {}
-        for part in [root] if root.tag.endswith("}Document") else list(root):
-            name = etree.QName(part).namespace.removeprefix(NAMESPACE)
-            if name not in schemas:
-                schemas[name] = etree.XMLSchema(etree.parse(folder / f"{name}.xsd"))
-            standalone = etree.fromstring(etree.tostring(part))
-            assert schemas[name].validate(standalone), schemas[name].error_log
-            parts[name] = standalone
-        return parts
-
-    return validate
-
-
-def find_texts(part: etree._Element, tag: str) -> list[str]:
-    return [element.text for element in part.iter("{*}" + tag)]
 
 
 def make_message(name: str, header_version: str) -> Message:
@@ -71,7 +45,7 @@ def make_message(name: str, header_version: str) -> Message:
 @pytest.mark.parametrize("by", [WRITER, ROUTING_NUMBER_WRITER])
 @pytest.mark.parametrize("name", [*PAYMENT_MESSAGES, "pacs.028.001.03"])
 def test_payment_status_is_schema_valid_and_round_trips(
-    judged, name: str, by: RespondingBank, spelled: str
+    validate_xml, name: str, by: RespondingBank, spelled: str
 ) -> None:
     message = make_message(name, spelled)
     for status, reason, text in [
@@ -82,7 +56,7 @@ def test_payment_status_is_schema_valid_and_round_trips(
         content = status_writer.build_payment_status_report(
             by, message, 1, status, reason, text, NOW, "A-1"
         )
-        parts = judged(content)
+        parts = validate_xml(content)
         assert parts.keys() == {"pacs.002.001.10"} | ({spelled} - {"bare"})
         report = parse_single_message(content)
         assert report.faults == ()
@@ -101,7 +75,7 @@ def test_payment_status_is_schema_valid_and_round_trips(
             assert report.header.receiver == message.header.sender
 
 
-def test_status_includes_original_message_and_settlement_time(judged) -> None:
+def test_status_includes_original_message_and_settlement_time(validate_xml) -> None:
     content = status_writer.build_payment_status_report(
         WRITER,
         parse_single_message(sample_document()),
@@ -114,18 +88,18 @@ def test_status_includes_original_message_and_settlement_time(judged) -> None:
         settled=NOW,
         entry="71-3",
     )
-    status = judged(content)["pacs.002.001.10"]
+    status = validate_xml(content)["pacs.002.001.10"]
     assert find_texts(status, "OrgnlMsgId") == ["M-1"]
     assert find_texts(status, "OrgnlMsgNmId") == ["pacs.008.001.08"]
     assert find_texts(status, "DtTm") == ["2026-12-24T10:30:00+00:00"]
     assert find_texts(status, "ClrSysRef") == ["71-3"]
 
 
-def test_orders_with_same_ids_are_distinguished_by_position(judged) -> None:
+def test_orders_with_same_ids_are_distinguished_by_position(validate_xml) -> None:
     message = parse_single_message(sample_document("pain.001.001.09"))
     additional_info = [
         find_texts(
-            judged(
+            validate_xml(
                 status_writer.build_payment_status_report(
                     WRITER, message, order, "ACSC", None, None, NOW, "A-1"
                 )
@@ -150,7 +124,7 @@ def test_orders_with_same_ids_are_distinguished_by_position(judged) -> None:
     [("CNCL", None, "ACCR"), ("PDCR", None, "PDCR"), ("RJCR", "NOOR", "RJCR")],
 )
 def test_recall_resolution_refers_to_its_case(
-    judged, spelled: str, status: str, reason: str | None, payment: str
+    validate_xml, spelled: str, status: str, reason: str | None, payment: str
 ) -> None:
     text = (
         sample_document("camt.056.001.08")
@@ -163,7 +137,7 @@ def test_recall_resolution_refers_to_its_case(
     content = status_writer.build_recall_resolution(
         WRITER, message, 1, status, reason, HOSTILE_TEXT, NOW, "A-1"
     )
-    resolution = judged(content)["camt.029.001.09"]
+    resolution = validate_xml(content)["camt.029.001.09"]
     assert find_texts(resolution, "Conf") == [status]
     assert find_texts(resolution, "TxCxlSts") == [payment]
     assert find_texts(resolution, "OrgnlUETR") == [UETR]
@@ -182,11 +156,11 @@ def test_message_level_case_id_applies_to_all_recalled_payments() -> None:
     assert [payment.case.case_id for payment in recall.payments if payment.case] == ["C-8"]
 
 
-def test_rejection_includes_error_location_and_description(judged) -> None:
+def test_rejection_includes_error_location_and_description(validate_xml) -> None:
     bare_rejection = status_writer.build_rejection_file(
         WRITER, "payments.xml", "NARR", HOSTILE_TEXT, None, NOW, "A-1"
     )
-    rejection = judged(bare_rejection)["admi.002.001.01"]
+    rejection = validate_xml(bare_rejection)["admi.002.001.01"]
     assert find_texts(rejection, "Ref") == ["payments.xml"]
     assert len(find_texts(rejection, "RsnDesc")[0]) == 350
     assert find_texts(rejection, "AddtlData")[0].startswith(
@@ -210,13 +184,13 @@ def test_rejection_includes_error_location_and_description(judged) -> None:
         "A-2",
         invalid_message.header,
     )
-    parts = judged(content)
+    parts = validate_xml(content)
     assert find_texts(parts["admi.002.001.01"], "ErrLctn") == [fault.element]
     assert find_texts(parts["head.001.001.02"], "BICFI") == ["BANKFRPP", "BANKDEFF"]
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_forwarded_file_preserves_original_document(judged, name: str) -> None:
+def test_forwarded_file_preserves_original_document(validate_xml, name: str) -> None:
     for message in (
         parse_single_message(sample_document(name)),
         parse_single_message(sample_with_header(name)),
@@ -225,7 +199,7 @@ def test_forwarded_file_preserves_original_document(judged, name: str) -> None:
             WRITER, message.canonical, message.header, NOW, "P-1"
         )
         if name not in (*WITHOUT_SCHEMA, "camt.018.001.05"):
-            judged(content)
+            validate_xml(content)
         [reparsed] = read([content])
         assert reparsed.faults == ()
         assert reparsed.content_hash == message.content_hash
@@ -249,7 +223,7 @@ def test_status_for_stp_payment_uses_general_service() -> None:
     assert report.header.service == "swift.cbprplus.03"
 
 
-def test_order_extracted_from_batch_keeps_its_number(judged) -> None:
+def test_order_extracted_from_batch_keeps_its_number(validate_xml) -> None:
     text = sample_document("pain.001.001.09").replace(ORDER, "", 1)
     single_order = parse_single_message(
         text.replace(">2</Nb", ">1</Nb").replace("<CtrlSum>41</CtrlSum>", "")
@@ -257,7 +231,7 @@ def test_order_extracted_from_batch_keeps_its_number(judged) -> None:
     content = status_writer.build_payment_status_report(
         WRITER, single_order, 7, "ACSC", None, None, NOW, "A-1"
     )
-    [additional_info] = find_texts(judged(content)["pacs.002.001.10"], "AddtlInf")
+    [additional_info] = find_texts(validate_xml(content)["pacs.002.001.10"], "AddtlInf")
     assert additional_info == "Payment 7 of the message, in batch B-1"
 
 

@@ -5,7 +5,7 @@ fallback.
 import pytest
 
 from tallystick.network.proofs import state_map
-from tests.unit.network.wire.twins import load_pure_python
+from tests.unit.network.wire.python_fallbacks import load_pure_python
 
 BOTH = [
     pytest.param(state_map, id="compiled" if state_map.COMPILED else "not-compiled"),

@@ -37,8 +37,8 @@ from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.membership import EpochMembers
 from tallystick.network.wire.vote_signing import Phase
+from tests.unit.network.proofs.epoch_steps import FIRST, SECOND, make_epoch_step, make_member
 from tests.unit.network.proofs.evidence import CHAIN, GENESIS
-from tests.unit.network.proofs.test_epochs import FIRST, SECOND, make_epoch_step, make_member
 from tests.unit.network.wire.examples import vote_key
 
 FIRST_LINK, SECOND_LINK, PARENT = (Link(bytes([byte]) * 32) for byte in (1, 2, 3))

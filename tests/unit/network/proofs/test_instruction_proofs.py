@@ -1,7 +1,5 @@
 """Receipts, statements and non-inclusion proofs of the transactions from protocol level 4 on."""
 
-from collections.abc import Iterator
-from functools import cache
 from itertools import combinations
 from typing import Any
 
@@ -16,23 +14,16 @@ from tallystick.network.proofs.json_format import (
     transaction_to_document,
 )
 from tallystick.network.proofs.non_inclusion import verify_absence
-from tallystick.network.proofs.receipts import Receipt, Status
-from tallystick.network.proofs.state_records import ProvenRecord
+from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.statement_file import (
     build_statement,
-    compute_account_postings,
     compute_asset_totals,
 )
 from tallystick.network.proofs.statement_verifier import check_statement
-from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX, Verifier, verify_receipt
-from tallystick.network.wire.digest import ZERO
+from tallystick.network.proofs.verifier import Verifier, verify_receipt
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.transactions import KINDS, Appoint, Attest, Redeem, Seize, Subject
-from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
-from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tests.books.ledgers import ALDER, BIRCH, CENTRAL, AccountHolder
-from tests.books.settlement import ORDER, SettlementScenario
+from tallystick.network.wire.transactions import KINDS
+from tests.unit.network.proofs.offsetting_ledger import get_offsetting_ledger
 from vectors.examples import ExampleNetwork, example_transactions
 from vectors.instructions import ExampleTransactions, build_valid_receipts
 from vectors.non_inclusion import example_entries, make_closed_window_state
@@ -110,91 +101,6 @@ def test_non_inclusion_proof_is_bound_to_its_transaction() -> None:
     assert verify_absence(swapped, NETWORK.genesis).checks[-1].name == "identity"
 
 
-class OffsettingLedger:
-    """A ledger on which credits of 50.00 offset debits of every new kind."""
-
-    def __init__(self) -> None:
-        self.scenario = scenario = SettlementScenario()
-        ledger, alice, shop = scenario.town, scenario.alice, scenario.shop
-        for level in range(2, 7):
-            ledger.raise_level(level)
-        self.reader = LedgerReader(ledger.ledger)
-        central, alder, birch = map(ledger.get_root_holder, (CENTRAL, ALDER, BIRCH))
-        self.holders = {"alice": alice, "shop": shop, "central": central, "alder": alder}
-        self.opening = {name: self.record(holder) for name, holder in self.holders.items()}
-        self.first = len(ledger.blocks)
-        ledger.seal(
-            *(ledger.make_issue(alice, 50_00) for _ in range(4)), ledger.make_issue(central, 50_00)
-        )
-        ledger.seal(ledger.make_issue(shop, 50_00, "EUR"), ledger.make_issue(alice, 5_00, "EUR"))
-        ledger.seal(
-            scenario.make_instruction(
-                alice, (alice, shop, "USD", 50_00), (alice, shop, "EUR", 5_00)
-            )
-        )
-        authorization = scenario.make_authorization(80_00)
-        ledger.seal(
-            authorization, scenario.make_resolve(shop, authorization, ResolveAction.CAPTURE, 50_00)
-        )
-        deadline = {"settle_by_ms": ledger.now_ms + 60_000}
-        legs = (alice, shop, "USD", 50_00), (shop, alice, "EUR", 50_00)
-        ledger.seal(
-            *(
-                scenario.make_instruction(party, *legs, request=ORDER, **deadline)
-                for party in (alice, shop)
-            )
-        )
-        ledger.seal(scenario.make_transaction(Redeem, central, asset="USD", amount_minor=50_00))
-        queue_options = deadline | {"options": int(InstructionOption.MAY_QUEUE)}
-        pairs = (alder, birch), (birch, alder)
-        ledger.seal(
-            *(
-                scenario.make_instruction(payer, (payer, payee, "USD", 50_00), **queue_options)
-                for payer, payee in pairs
-            )
-        )
-        self._seize_funds()
-
-    def _seize_funds(self) -> None:
-        scenario, alder = self.scenario, self.holders["alder"]
-        amount = {"asset": "USD", "amount_minor": 50_00}
-        scenario.town.seal(
-            scenario.make_restriction(
-                alder, scenario.alice, RestrictionFlag.BLOCK_AMOUNT, **amount
-            ),
-            scenario.make_restriction(alder, scenario.blocked, RestrictionFlag.NO_DEBITS),
-            scenario.make_transaction(
-                Appoint, alder, deciders=(scenario.attester.account,), two_above=(), replaces=ZERO
-            ),
-        )
-        parties = {"holder": scenario.alice.account, "creditor": scenario.blocked.account}
-        grounds = {"by_authority": False, "reference": ZERO, "cosigner": scenario.attester.account}
-        seize = scenario.make_transaction(Seize, alder, **parties, **amount, **grounds)
-        endorsement = {"subject": int(Subject.ENDORSEMENT), "value": 1, "basis": ZERO}
-        scenario.seal(
-            "endorsed",
-            scenario.make_transaction(
-                Attest, scenario.attester, id=scenario.digest(seize), **endorsement
-            ),
-        )
-        scenario.seal("seized", seize)
-
-    def record(self, holder: AccountHolder) -> ProvenRecord:
-        return self.reader.prove_record(ACCOUNT_KEY_PREFIX + holder.account)
-
-    def iter_receipts(self, holder: AccountHolder) -> Iterator[Receipt]:
-        for block in self.scenario.town.blocks[self.first :]:
-            for index in range(len(block.outcomes)):
-                receipt = self.reader.receipt(block.header.height, index)
-                if compute_account_postings(holder.account, receipt.transaction, receipt.outcome):
-                    yield receipt
-
-
-@cache
-def get_offsetting_ledger() -> OffsettingLedger:
-    return OffsettingLedger()
-
-
 @pytest.mark.parametrize(
     ("name", "count", "usd"),
     [
@@ -209,7 +115,7 @@ def test_statement_verifies_and_detects_omitted_entries(
 ) -> None:
     holder, verifier = (
         get_offsetting_ledger().holders[name],
-        Verifier(get_offsetting_ledger().scenario.town.genesis),
+        Verifier(get_offsetting_ledger().scenario.fake_ledger.genesis),
     )
     records, receipts = (
         [get_offsetting_ledger().opening[name], get_offsetting_ledger().record(holder)],

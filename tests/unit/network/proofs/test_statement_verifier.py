@@ -1,125 +1,29 @@
 """Tests that verifying an account statement detects both false and omitted entries."""
 
-from collections.abc import Callable, Sequence
-from functools import cache
 from random import Random
 
 import pytest
 from msgspec.structs import replace
 
 from tallystick.network.proofs.receipts import Receipt, Status
-from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.statement_file import (
     STATEMENT_BYTES_MAX,
     AssetTotals,
     ProvenStatement,
-    build_statement,
     compute_asset_totals,
     statement_from_bytes,
     statement_to_bytes,
 )
 from tallystick.network.proofs.statement_verifier import RECORD_INTERVAL_MS_MAX, verify_statement
-from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import account_id
-from tallystick.network.wire.ids import NodeId
-from tallystick.network.wire.membership import MemberEntry
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import ChangeMembers, sender_and_payee
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger
-from tests.sim.crypto import VoteKeys
-
-HOUR_MS = 3_600_000
-
-
-class StatementFixture:
-    """A fixture with two customers' payments over two and a half days, and a proof of Alice's
-    account at each noon.
-    """
-
-    def __init__(self) -> None:
-        self.town = ledger = FakeLedger()
-        self.reader = LedgerReader(ledger.ledger)
-        self.account = account_id(ledger.ledger.chain, ALDER, 1)
-        ledger.seal()
-        self.records = [self.record()]
-        self.alice, self.bob = ledger.open(ALDER), ledger.open(BIRCH)
-        ledger.seal(
-            ledger.make_issue(self.alice, 10_000_00), ledger.make_issue(self.bob, 10_000_00, "EUR")
-        )
-        rng = Random(5)
-        for day in range(5):
-            if day in {1, 3}:
-                ledger.seal(self._build_add_validator(4 + day))
-            for _ in range(4):
-                ledger.now_ms += rng.randrange(3 * HOUR_MS - 1_000)
-                ledger.seal(*(self._random_payment(rng) for _ in range(3)))
-            self.records.append(self.record())
-
-    def _random_payment(self, rng: Random) -> bytes:
-        """Return a random payment. There are few distinct amounts, so many payments offset each
-        other. Some are rejected.
-        """
-        payer, payee = rng.sample((self.alice, self.bob), 2)
-        return self.town.make_transfer(
-            payer, payee, rng.choice((1_00, 2_00, 6_000_00)), rng.choice(("USD", "EUR"))
-        )
-
-    def _build_add_validator(self, number: int) -> bytes:
-        """Return a transaction that adds a validator, so that later certificates require proofs of
-        epoch changes.
-        """
-        key = VoteKeys(number + 1, real=True).public[number]
-        entry = MemberEntry(NodeId(number), f"node-{number}", ALDER, key, bytes([number]) * 32)
-        changes = {"leaving": (), "joining": (entry,), "spares": ()}
-        common = self.town._next_common_fields(self.town.get_root_holder(CENTRAL))
-        return self.town.purse.sign(ChangeMembers(**common, **changes), CENTRAL)
-
-    def record(self) -> ProvenRecord:
-        return self.reader.prove_record(ACCOUNT_KEY_PREFIX + self.account)
-
-    def find_receipts(self, predicate: Callable[[Receipt], bool]) -> list[Receipt]:
-        return [
-            receipt
-            for block in self.town.blocks
-            for index in range(len(block.bodies))
-            if predicate(receipt := self.reader.receipt(block.header.height, index))
-        ]
-
-
-@cache
-def get_fixture() -> StatementFixture:
-    return StatementFixture()
-
-
-@cache
-def get_settled_receipts(holder: str = "alice") -> tuple[Receipt, ...]:
-    """Return the receipts of the transactions that settled in the account since it was opened."""
-    account = getattr(get_fixture(), holder).account
-
-    def is_settled_for_account(receipt: Receipt) -> bool:
-        is_party = account in sender_and_payee(decode(receipt.transaction))
-        return is_party and receipt.outcome.status == Status.SETTLED
-
-    return tuple(get_fixture().find_receipts(is_settled_for_account))
-
-
-def statement(
-    receipts: Sequence[Receipt] | None = None, records: Sequence[ProvenRecord] | None = None
-) -> ProvenStatement:
-    records = get_fixture().records if records is None else records
-    return build_statement(
-        get_fixture().alice.account,
-        records,
-        get_settled_receipts() if receipts is None else receipts,
-    )
+from tests.unit.network.proofs.sample_statement import get_fixture, get_settled_receipts, statement
 
 
 def get_failed_check(statement: ProvenStatement) -> tuple[str, str]:
     """Return the name and message of the check that fails."""
-    verdict = verify_statement(statement, get_fixture().town.genesis)
+    verdict = verify_statement(statement, get_fixture().fake_ledger.genesis)
     assert not verdict.ok
     assert (verdict.exit_code, verdict.height) == (1, None)
     failed = verdict.failed
@@ -128,7 +32,7 @@ def get_failed_check(statement: ProvenStatement) -> tuple[str, str]:
 
 
 def test_complete_statement_verifies_against_genesis() -> None:
-    verdict = verify_statement(statement(), get_fixture().town.genesis)
+    verdict = verify_statement(statement(), get_fixture().fake_ledger.genesis)
     assert verdict.ok, verdict
     assert [check.name for check in verdict.checks] == [
         "form",
@@ -140,7 +44,7 @@ def test_complete_statement_verifies_against_genesis() -> None:
         "waits",
         "complete",
     ]
-    assert (verdict.exit_code, verdict.height) == (0, len(get_fixture().town.blocks))
+    assert (verdict.exit_code, verdict.height) == (0, len(get_fixture().fake_ledger.blocks))
     assert "did not settle are not listed" in verdict.checks[-1].sentence
     assert len(statement().epochs) == 2
 
@@ -157,7 +61,7 @@ def test_statement_must_carry_exactly_needed_epoch_changes() -> None:
 
 
 def test_totals_match_account_balances() -> None:
-    ledger, alice = get_fixture().town, get_fixture().alice
+    ledger, alice = get_fixture().fake_ledger, get_fixture().alice
     totals = {
         asset_totals.asset: asset_totals for asset_totals in compute_asset_totals(statement())
     }
@@ -280,7 +184,7 @@ def test_payment_after_last_record_is_rejected() -> None:
 
 
 def test_statement_fails_on_other_network() -> None:
-    other_genesis = replace(get_fixture().town.genesis, name="another town")
+    other_genesis = replace(get_fixture().fake_ledger.genesis, name="another town")
     verdict = verify_statement(statement(), other_genesis)
     assert verdict.failed is not None
     assert (verdict.ok, verdict.failed.name) == (False, "records")
@@ -317,14 +221,16 @@ def test_changing_file_digits_fails_verification() -> None:
         if receipt.outcome.height <= get_fixture().records[1].block.header.height
     ]
     data = statement_to_bytes(statement(first_day, get_fixture().records[:2]))
-    assert verify_statement(statement_from_bytes(data), get_fixture().town.genesis).ok
+    assert verify_statement(statement_from_bytes(data), get_fixture().fake_ledger.genesis).ok
     for offset in rng.sample(
         [offset for offset, byte in enumerate(data) if byte in b"0123456789"], 60
     ):
         digit = rng.choice([candidate for candidate in b"0123456789" if candidate != data[offset]])
         tampered = data[:offset] + bytes([digit]) + data[offset + 1 :]
         try:
-            verdict = verify_statement(statement_from_bytes(tampered), get_fixture().town.genesis)
+            verdict = verify_statement(
+                statement_from_bytes(tampered), get_fixture().fake_ledger.genesis
+            )
         except Refused:
             continue
         assert not verdict.ok

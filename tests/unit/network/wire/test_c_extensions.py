@@ -10,7 +10,7 @@ import pytest
 from tallystick.network.proofs import state_map
 from tallystick.network.wire import hashing
 from tallystick.node.storage import paged_table, row_crypto
-from tests.unit.network.wire.twins import load_pure_python
+from tests.unit.network.wire.python_fallbacks import load_pure_python
 
 EXTENSIONS = {
     "_hashing": hashing,

@@ -23,8 +23,8 @@ from tests.unit.network.wire.examples import (
     spend_key,
     transfer,
 )
+from tests.unit.network.wire.python_fallbacks import load_pure_python
 from tests.unit.network.wire.strategies import PAYMENTS, TRANSACTIONS, TRANSFERS
-from tests.unit.network.wire.twins import load_pure_python
 
 DIGESTER = Digester(Domain(CHAIN, ZERO))
 

@@ -17,14 +17,10 @@ from tallystick.network.wire.transactions import (
     ChangePolicy,
     NewRole,
     Payment,
-    Subject,
-    Transfer,
 )
 from tallystick.network.wire.transactions.codec import body_id, decode, encode
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tallystick.node.api import assessment_queue, assessment_rules
-from tallystick.node.api.assessment_rules import LedgerAssessmentRules
-from tallystick.node.api.dependencies import Network
 from tallystick.node.api.fraud_client import BATCH_MAX
 from tallystick.node.api.scored_submitter import ScoredSubmitter
 from tallystick.node.core.effects import Answer
@@ -32,38 +28,19 @@ from tallystick.node.core.events import Wait
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.ledger_actions import NO_CHANGE
-from tests.unit.contracts.test_scores import ScoringHarness
-from tests.unit.node.api.test_fraud_client import SCORE, FakeNode, find_waits
-from tests.unit.node.api.test_fraud_client import make_scoring_rules as scoring_rules_of
-from tests.unit.node.core.controlled import SHOP, ControlsNetwork
-from tests.unit.node.core.waiting import BANK, KEY
-from tests.unit.node.maintenance.stage import read_stored_rows
-
-SCREENING = LimitRow(7, 0, False, 0, 3, if_missing=3, wait_ms=2_000)
-SCORING = LimitRow(6, 0, False, 7_000, 2, wait_ms=30)
-
-
-def make_rules(harness: ControlsNetwork) -> LedgerAssessmentRules:
-    return LedgerAssessmentRules(lambda: harness.reader, Network(harness.genesis).digest)
-
-
-def make_transfer(harness: ControlsNetwork, asset: str = "USD") -> bytes:
-    fields = {"account": harness.customer, "creditor": harness.root(SHOP), "amount_minor": 1}
-    return harness.build_signed(BANK, Transfer, KEY, asset=asset, **fields)
-
-
-def make_assessment(harness: ControlsNetwork, payment: bytes, bank: int = BANK) -> bytes:
-    """Return an assessment by a bank's root account. Only a fake node accepts its signature."""
-    transaction = decode(payment)
-    return encode(
-        replace(
-            SCORE,
-            account=harness.root(bank),
-            id=Network(harness.genesis).digest(transaction),
-            subject=int(Subject.ASSESSMENT),
-            valid_until_ms=transaction.valid_until_ms,
-        )
-    )
+from tests.unit.contracts.scoring_harness import ScoringHarness
+from tests.unit.node.api.sample_assessments import (
+    SCORING,
+    SCREENING,
+    make_assessment,
+    make_rules,
+    make_transfer,
+)
+from tests.unit.node.api.scoring_node import FakeNode, find_waits
+from tests.unit.node.api.scoring_node import make_scoring_rules as scoring_rules_of
+from tests.unit.node.core.controls_network import SHOP, ControlsNetwork
+from tests.unit.node.core.review_network import BANK, KEY
+from tests.unit.node.maintenance.sample_ledgers import read_stored_rows
 
 
 def test_every_payment_type_waits_for_longest_rule_timeout(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -21,16 +21,16 @@ from tallystick.node.api.scored_submitter import ScoredSubmitter
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.server.auth.tokens import Principal, Scope
-from tests.unit.node.api.test_assessments import (
+from tests.unit.node.api.sample_assessments import (
     SCORING,
     SCREENING,
     make_assessment,
     make_rules,
     make_transfer,
 )
-from tests.unit.node.api.test_fraud_client import FakeNode
-from tests.unit.node.core.controlled import SHOP, ControlsNetwork
-from tests.unit.node.core.waiting import BANK
+from tests.unit.node.api.scoring_node import FakeNode
+from tests.unit.node.core.controls_network import SHOP, ControlsNetwork
+from tests.unit.node.core.review_network import BANK
 
 NODE_ID = 2
 

@@ -4,7 +4,6 @@ submitted once and with limited delay.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from hashlib import sha256
 from types import SimpleNamespace
 
 import msgspec
@@ -12,7 +11,6 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 from msgspec.structs import replace
-from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
 
 from tallystick.network.proofs.governance_records import (
@@ -22,29 +20,25 @@ from tallystick.network.proofs.governance_records import (
     ScoreRule,
     role_key,
 )
-from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import PATH, Question
-from tallystick.network.wire.transactions import Attest, Payment, Subject, Witness
+from tallystick.network.wire.transactions import Attest, Payment, Subject
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.node.api import fraud_client
 from tallystick.node.api.assessment_rules import AssessmentNeed, LedgerAssessmentRules
 from tallystick.node.api.scored_submitter import REMAINING_TIMEOUT_MIN_S, ScoredSubmitter
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
-from tests.unit.contracts.ledger import make_checked
-from tests.unit.contracts.test_scores import ScoringHarness
+from tests.unit.contracts.scoring_harness import ScoringHarness
+from tests.unit.node.api.scoring_node import (
+    ENVELOPE,
+    SCORE,
+    SIGNED,
+    FakeNode,
+    find_waits,
+    make_scoring_rules,
+)
 
-ENVELOPE = {
-    "chain": 7,
-    "lane": 0,
-    "account": b"a" * 20,
-    "id": b"i" * 32,
-    "valid_until_ms": 1,
-    "payload_root": bytes(32),
-}
-SIGNED = {"witnesses": (Witness(1, b"\x02" * 33, b"s" * 64),)}
-SCORE = Attest(**ENVELOPE, subject=int(Subject.SCORE), value=120, basis=bytes(32), **SIGNED)
 STATEMENT = encode(SCORE)
 
 
@@ -61,35 +55,6 @@ def make_fake_rules(within_ms: int, is_wanted=lambda body: body == make_payment(
     need = AssessmentNeed(SCORE.id, within_ms, services=frozenset([SCORE.account]))
     rules.find_needs = lambda bodies, _: dict.fromkeys(filter(is_wanted, bodies), need)
     return rules
-
-
-def find_waits(rules: LedgerAssessmentRules, bodies: Sequence[bytes], bank: int | None):
-    return {raw: need.wait_ms for raw, need in rules.find_needs(bodies, bank).items()}
-
-
-class FakeNode:
-    """A fake node that records its submissions."""
-
-    has_capacity = True
-
-    def __init__(self) -> None:
-        self.submissions: list[tuple[Sequence[bytes], int | None]] = []
-        self.refuses_attestations = False
-        self.answer = Answer("final", b"")
-        self.timeout_s = 0.0
-        self.registry = CollectorRegistry()
-
-    def score_count(self, result: str) -> float | None:
-        return self.registry.get_sample_value("tallystick_scores_total", {"result": result})
-
-    async def submit(
-        self, bodies: Sequence[bytes], wait: Wait, participant: int | None, timeout_s: float
-    ) -> tuple[Answer, ...]:
-        self.submissions.append((bodies, participant))
-        if self.refuses_attestations and participant is None:
-            raise Refused(RejectReason.OVERLOADED)
-        self.timeout_s = timeout_s
-        return tuple(replace(self.answer, body_id=sha256(body).digest()) for body in bodies)
 
 
 Handler = Callable[[web.Request], Awaitable[web.Response]]
@@ -169,29 +134,9 @@ async def test_service_is_not_called_without_score_rule() -> None:
     ]
 
 
-def make_scoring_rules(scoring: ScoringHarness) -> LedgerAssessmentRules:
-    ledger = scoring.ledger
-
-    def locate(account: bytes, id_: bytes) -> SimpleNamespace | None:
-        row = ledger.ids.get(account + id_)
-        return row and SimpleNamespace(digest=row[1])
-
-    def reader() -> SimpleNamespace:
-        return SimpleNamespace(
-            height=ledger.height,
-            time_ms=ledger.time_ms,
-            account=ledger.account,
-            record=ledger.record,
-            may_need_assessments=False,
-            locate=locate,
-        )
-
-    return LedgerAssessmentRules(reader, lambda transaction: make_checked(transaction).digest)
-
-
 def test_score_timeout_is_taken_from_payers_rule() -> None:
     scoring = ScoringHarness(ScoreRule(7_000, within_ms=20))
-    ledger, alice, bob = scoring.ledger, scoring.town.alice, scoring.town.bob
+    ledger, alice, bob = scoring.ledger, scoring.fake_ledger.alice, scoring.fake_ledger.bob
     scored = encode(scoring.payment())
     other_asset = ledger.asks(alice, bob, 5, "alice", asset="EUR")
     other_tier = ledger.asks(ledger.root(2), bob, 5, "a")

@@ -18,9 +18,9 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
 from tallystick.node.api.queue_metrics import QueueMetrics
-from tests.unit.node.api.test_control_reads import ApiCaller
-from tests.unit.node.core.controlled import SHOP
-from tests.unit.node.core.waiting import BANK
+from tests.unit.node.api.api_caller import ApiCaller
+from tests.unit.node.core.controls_network import SHOP
+from tests.unit.node.core.review_network import BANK
 
 AMOUNT = 700
 

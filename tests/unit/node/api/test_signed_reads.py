@@ -19,9 +19,9 @@ from tallystick.node.core.sync import recent_writes
 from tallystick.node.core.sync.recent_writes import RECENT_MS, RecentWrites
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.middleware import PRINCIPAL
-from tests.unit.node.api.test_control_reads import FakeRequest
-from tests.unit.node.core.controlled import SHOP, ControlsNetwork
-from tests.unit.node.core.waiting import BANK, KEY
+from tests.unit.node.api.api_caller import FakeRequest
+from tests.unit.node.core.controls_network import SHOP, ControlsNetwork
+from tests.unit.node.core.review_network import BANK, KEY
 
 STRANGER = 0
 SIGNATURE = Cosignature(0, 0, bytes(32), bytes(64), bytes(64))

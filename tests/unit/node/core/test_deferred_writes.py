@@ -5,7 +5,7 @@ import pytest
 from tallystick.node.core.effects import DiskBatch, Effects
 from tallystick.node.core.events import Event, Wait
 from tallystick.node.core.replica import Replica
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 ENTRY, OTHER = 1, 2
 
@@ -22,11 +22,11 @@ def record_payment_batches(wait: Wait) -> dict[int, list[DiskBatch]]:
                 batches[self.node_id].append(effects.persist)
             return effects
 
-    lab = ReplicaNetwork(make_replica=RecordingReplica)
-    lab.submit_one(ENTRY, lab.issue())
+    replicas = ReplicaNetwork(make_replica=RecordingReplica)
+    replicas.submit_one(ENTRY, replicas.issue())
     for node_batches in batches.values():
         node_batches.clear()
-    lab.submit_one(ENTRY, lab.pay(), wait)
+    replicas.submit_one(ENTRY, replicas.pay(), wait)
     return batches
 
 

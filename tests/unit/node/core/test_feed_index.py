@@ -18,7 +18,7 @@ from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tests.books.feeds import FeedNetwork, build_page, iter_pages
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL
 from tests.books.shards import shared_mixed_scenario
-from tests.unit.services.books.test_incoming_findings import ledger_with_reports
+from tests.unit.services.books.reported_payments import ledger_with_reports
 
 
 def test_recent_blocks_give_same_feed_as_stored_blocks(monkeypatch):
@@ -35,7 +35,7 @@ def test_recent_blocks_give_same_feed_as_stored_blocks(monkeypatch):
         return layer
 
     monkeypatch.setattr(Ledger, "apply", apply_and_serve)
-    ledger = shared_mixed_scenario.__wrapped__().town.ledger
+    ledger = shared_mixed_scenario.__wrapped__().fake_ledger.ledger
     for bank in (ALDER, BIRCH, CEDAR, CENTRAL):
         stored_blocks = [block for page in iter_pages(ledger, bank) for block in page.blocks]
         assert [page.blocks[0] for page in recent_pages if page.bank == bank] == stored_blocks
@@ -54,7 +54,7 @@ def test_grouping_of_findings_does_not_reveal_another_banks_finding():
 
 
 def test_cosigner_refuses_range_that_matches_no_feed_page(monkeypatch):
-    network = FeedNetwork(ledger_with_reports().town.ledger, ALDER)
+    network = FeedNetwork(ledger_with_reports().fake_ledger.ledger, ALDER)
     validator, height = network.validators[0], network.ledger.height
     assert validator.cosign(1, height).summary.last == height
     monkeypatch.setattr(feed_builder, "COSIGNED_OUTCOMES_MAX", 2)
@@ -76,8 +76,8 @@ async def test_feed_requests_are_served_round_robin_per_bank():
 @pytest.mark.parametrize("lost", [{"incoming": b""}, {"findings": ()}])
 def test_repaired_validator_refuses_instead_of_omitting_findings(monkeypatch, lost):
     monkeypatch.setattr(feed_index, "LOG_BATCHES_PER_STEP", 1)
-    town = ledger_with_reports.__wrapped__().town
-    ledger, height = town.ledger, town.ledger.height - 3
+    fake_ledger = ledger_with_reports.__wrapped__().fake_ledger
+    ledger, height = fake_ledger.ledger, fake_ledger.ledger.height - 3
     damaged_row = msgspec.msgpack.encode(replace(ledger.block(height), **lost))
     ledger.rows.unsaved[schema.height_key(schema.BLOCK, height)] = damaged_row
     reader = LedgerReader(ledger)

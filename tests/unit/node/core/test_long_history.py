@@ -30,13 +30,13 @@ from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.trust_file import save_trust
-from tests.sim.rotating import ROTATED_KEYS_FROM, follow_rotations
-from tests.unit.node.core.test_epoch_change import EpochNetwork, settle_transaction
+from tests.sim.key_rotation import ROTATED_KEYS_FROM, follow_rotations
+from tests.unit.node.core.epoch_network import EpochNetwork, settle_transaction
 from tests.unit.node.maintenance.join.joiners import FakeSnapshotSources, run_join
-from tests.unit.node.maintenance.join.test_joining_pruned import prune_node
-from tests.unit.node.maintenance.stage import read_stored_rows, verify_rows
-from tests.verifier.conftest import other  # noqa: F401
-from tests.verifier.other import JsVerifier, encode_base64
+from tests.unit.node.maintenance.pruning import prune_node
+from tests.unit.node.maintenance.sample_ledgers import read_stored_rows, verify_rows
+from tests.verifier.conftest import js_verifier  # noqa: F401
+from tests.verifier.js_verifier import JsVerifier, encode_base64
 
 DAY_MS = 86_400_000
 
@@ -142,12 +142,12 @@ def history(request: pytest.FixtureRequest) -> History:
     return History(network, receipts, steps, members_record or b"")
 
 
-def verify_in_both(other: JsVerifier, folder: Path, receipt: Receipt) -> str:  # noqa: F811
+def verify_in_both(js_verifier: JsVerifier, folder: Path, receipt: Receipt) -> str:  # noqa: F811
     """Return the failed check's message, or "", after comparing Python's checks to JavaScript's."""
     verdict = verify_receipt(receipt, load_genesis(folder / "genesis.json"))
     files = {name: (folder / f"{name}.json").read_bytes() for name in ("genesis", "trust")}
     network = {name: encode_base64(content) for name, content in files.items()}
-    _, result = other.ask([network, {"receipt": encode_base64(receipt_to_bytes(receipt))}])
+    _, result = js_verifier.ask([network, {"receipt": encode_base64(receipt_to_bytes(receipt))}])
     assert [tuple(check.values()) for check in result["checks"]] == [
         (check.name, check.ok, check.sentence) for check in verdict.checks
     ]
@@ -176,20 +176,20 @@ def test_receipts_up_to_epoch_64_need_only_the_genesis(history: History) -> None
 def test_receipts_of_every_age_verify_with_current_trust_file(
     history: History,
     tmp_path: Path,
-    other: JsVerifier,  # noqa: F811
+    js_verifier: JsVerifier,  # noqa: F811
 ) -> None:
     history.load_genesis(tmp_path, len(history.steps) - 4)
     for epoch in (0, 64, 65, len(history.steps)):
-        assert verify_in_both(other, tmp_path, history.receipts[epoch]) == ""
+        assert verify_in_both(js_verifier, tmp_path, history.receipts[epoch]) == ""
 
 
 def test_stale_trust_file_error_names_missing_changes_and_update_command(
     history: History,
     tmp_path: Path,
-    other: JsVerifier,  # noqa: F811
+    js_verifier: JsVerifier,  # noqa: F811
 ) -> None:
     genesis = history.load_genesis(tmp_path, 61)
-    assert verify_in_both(other, tmp_path, history.newest) == (
+    assert verify_in_both(js_verifier, tmp_path, history.newest) == (
         f"the validator set changes 62 to {len(history.steps) - 4} are missing from trust.json; "
         "run `tallystick network trust` to fetch them"
     )
@@ -202,7 +202,7 @@ def test_stale_trust_file_error_names_missing_changes_and_update_command(
 def test_forged_or_contradictory_epoch_changes_are_refused_with_reason(
     history: History,
     tmp_path: Path,
-    other: JsVerifier,  # noqa: F811
+    js_verifier: JsVerifier,  # noqa: F811
 ) -> None:
     genesis, steps = history.load_genesis(tmp_path, len(history.steps)), history.steps
     last_epoch, last = len(steps), steps[-1]
@@ -218,7 +218,9 @@ def test_forged_or_contradictory_epoch_changes_are_refused_with_reason(
         "exactly the last 4": steps[-3:],
     }
     for cause, forged_steps in forgeries.items():
-        assert cause in verify_in_both(other, tmp_path, with_steps(history.newest, forged_steps))
+        assert cause in verify_in_both(
+            js_verifier, tmp_path, with_steps(history.newest, forged_steps)
+        )
     with pytest.raises(Refused, match="change 30 contradicts"):
         get_shared_trust(genesis).extend([history.network.forge_step(steps[29])])
 
@@ -226,14 +228,14 @@ def test_forged_or_contradictory_epoch_changes_are_refused_with_reason(
 def test_altered_or_foreign_trust_file_is_refused_with_cause(
     history: History,
     tmp_path: Path,
-    other: JsVerifier,  # noqa: F811
+    js_verifier: JsVerifier,  # noqa: F811
 ) -> None:
     history.load_genesis(tmp_path, len(history.steps))
     path = tmp_path / "trust.json"
     document = msgspec.json.decode(path.read_bytes())
     document["epochs"][9]["members"]["members"][0]["vote_key"] = "11" * 32
     path.write_text(msgspec.json.format(msgspec.json.encode(document)).decode(), "utf-8-sig")
-    message = verify_in_both(other, tmp_path, history.newest)
+    message = verify_in_both(js_verifier, tmp_path, history.newest)
     assert message.startswith("validator set change 10 in trust.json is invalid: the block that")
     for content, cause in (
         (msgspec.json.encode(document | {"genesis": "00" * 32}), "another network"),

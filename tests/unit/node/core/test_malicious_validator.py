@@ -21,7 +21,7 @@ from tallystick.node.core.proposals import validation
 from tallystick.node.core.sync import catch_up
 from tallystick.node.core.sync.block_server import serve_block_range
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import STEADY, ReplicaNetwork
+from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
 
 LEADER = 0
 

@@ -3,19 +3,19 @@ startup.
 """
 
 from tallystick.node.core.effects import Effects
-from tests.unit.node.core.lab import STEADY, FakeNode
-from tests.unit.node.core.test_epoch_change import SPARE, EpochNetwork, settle_transaction
+from tests.unit.node.core.epoch_network import SPARE, EpochNetwork, settle_transaction
+from tests.unit.node.core.replica_network import STEADY, FakeNode
 
 
 def test_stall_timer_of_spare_node_resets_with_each_block() -> None:
-    lab = EpochNetwork()
-    lab.advance_time(5_000)
-    settle_transaction(lab, 0, lab.issue())
-    lab.advance_time(500)
-    assert lab.get_replica(SPARE).ledger.height == lab.get_replica(0).ledger.height
-    waiting = lab.get_replica(SPARE).status().waiting
-    assert waiting.height == lab.get_replica(0).ledger.height + 1
-    assert waiting.since_ms > lab.now_ms - 1_000 + STEADY.idle_block_ms
+    replicas = EpochNetwork()
+    replicas.advance_time(5_000)
+    settle_transaction(replicas, 0, replicas.issue())
+    replicas.advance_time(500)
+    assert replicas.get_replica(SPARE).ledger.height == replicas.get_replica(0).ledger.height
+    waiting = replicas.get_replica(SPARE).status().waiting
+    assert waiting.height == replicas.get_replica(0).ledger.height + 1
+    assert waiting.since_ms > replicas.now_ms - 1_000 + STEADY.idle_block_ms
 
 
 class SpareCutOffNetwork(EpochNetwork):
@@ -32,10 +32,10 @@ class SpareCutOffNetwork(EpochNetwork):
 
 
 def test_non_voter_requests_more_blocks_after_write() -> None:
-    lab = SpareCutOffNetwork()
-    lab.advance_time(2_000)
-    settle_transaction(lab, 0, lab.issue())
-    lab.cut_height = lab.get_replica(0).ledger.height
-    while not lab.cut:
-        lab.advance_time(1)
-    assert lab.get_replica(SPARE).catch_up.needs_request
+    replicas = SpareCutOffNetwork()
+    replicas.advance_time(2_000)
+    settle_transaction(replicas, 0, replicas.issue())
+    replicas.cut_height = replicas.get_replica(0).ledger.height
+    while not replicas.cut:
+        replicas.advance_time(1)
+    assert replicas.get_replica(SPARE).catch_up.needs_request

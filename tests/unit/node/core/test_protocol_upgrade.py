@@ -8,13 +8,13 @@ from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Change
 from tallystick.node.core.messages import BODY_MESSAGE, BodiesResponse, Forward
-from tests.unit.node.core.raising import BUSY, DowngradedCluster, UpgradeCluster
+from tests.unit.node.core.upgrade_cluster import BUSY, DowngradedCluster, UpgradeCluster
 
 
-def find_recipients(lab: UpgradeCluster, raw: bytes) -> set[int | None]:
+def find_recipients(replicas: UpgradeCluster, raw: bytes) -> set[int | None]:
     """Return the recipients of `raw` before its block was final. None denotes a broadcast."""
     recipients: set[int | None] = set()
-    for _, to, frame in lab.sent:
+    for _, to, frame in replicas.sent:
         if frame[0] == Channel.BODIES:
             message = BODY_MESSAGE.decode(frame[1:])
             if isinstance(message, Forward | BodiesResponse) and raw in message.bodies:
@@ -24,19 +24,19 @@ def find_recipients(lab: UpgradeCluster, raw: bytes) -> set[int | None]:
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 def test_upgrade_applies_when_all_validators_are_ready(engine: str) -> None:
-    lab = UpgradeCluster(engine=engine)
-    assert lab.measure_finality_ms(lab.submit(2, lab.build_upgrade())) is not None
-    lab.advance_time(2_000)
-    assert [lab.level(node) for node in range(4)] == [2] * 4
-    assert lab.measure_finality_ms(lab.submit(1, lab.pay())) is not None
+    replicas = UpgradeCluster(engine=engine)
+    assert replicas.measure_finality_ms(replicas.submit(2, replicas.build_upgrade())) is not None
+    replicas.advance_time(2_000)
+    assert [replicas.level(node) for node in range(4)] == [2] * 4
+    assert replicas.measure_finality_ms(replicas.submit(1, replicas.pay())) is not None
     assert (
-        lab.measure_finality_ms(lab.submit(3, lab.build_upgrade())) is None
+        replicas.measure_finality_ms(replicas.submit(3, replicas.build_upgrade())) is None
     )  # the upgrade cannot be applied twice
 
 
 def test_upgrade_refusal_names_unready_validator() -> None:
-    lab = UpgradeCluster()
-    response = lab.submit_one(1, lab.build_upgrade(0, 1, 3))
+    replicas = UpgradeCluster()
+    response = replicas.submit_one(1, replicas.build_upgrade(0, 1, 3))
     assert response.reason is RejectReason.TOO_FEW_READY
     assert "no readiness statement from 2" in response.detail
 
@@ -47,49 +47,52 @@ def test_old_release_never_receives_upgrade_and_halts(engine: str, leader: int) 
     """One of seven validators, possibly the leader, runs the old release. The others continue
     without it, and it resumes once upgraded.
     """
-    lab = UpgradeCluster(7, old=(leader,), engine=engine)
+    replicas = UpgradeCluster(7, old=(leader,), engine=engine)
     ready = [node for node in range(7) if node != leader]
-    raw = lab.build_upgrade(*ready)
-    assert lab.measure_finality_ms(lab.submit(ready[0], raw)) is not None
-    assert leader not in find_recipients(lab, raw)
-    assert None not in find_recipients(lab, raw)
-    lab.advance_time(5_000)
-    assert "newer release" in (lab.get_node(leader).halted or "")
-    assert not any(lab.get_node(node).halted for node in ready)
-    assert lab.count_malformed_messages(leader) == 0
-    assert lab.measure_finality_ms(lab.submit(ready[1], lab.pay())) is not None
-    lab.crash(leader)
-    lab.outdated_nodes.clear()
-    lab.start(leader)
-    lab.advance_time(5_000)
-    assert lab.level(leader) == 2
-    assert len(set(lab.heights())) == 1
+    raw = replicas.build_upgrade(*ready)
+    assert replicas.measure_finality_ms(replicas.submit(ready[0], raw)) is not None
+    assert leader not in find_recipients(replicas, raw)
+    assert None not in find_recipients(replicas, raw)
+    replicas.advance_time(5_000)
+    assert "newer release" in (replicas.get_node(leader).halted or "")
+    assert not any(replicas.get_node(node).halted for node in ready)
+    assert replicas.count_malformed_messages(leader) == 0
+    assert replicas.measure_finality_ms(replicas.submit(ready[1], replicas.pay())) is not None
+    replicas.crash(leader)
+    replicas.outdated_nodes.clear()
+    replicas.start(leader)
+    replicas.advance_time(5_000)
+    assert replicas.level(leader) == 2
+    assert len(set(replicas.heights())) == 1
 
 
 def test_old_release_refuses_upgraded_database() -> None:
-    lab = UpgradeCluster()
-    assert lab.measure_finality_ms(lab.submit(0, lab.build_upgrade())) is not None
-    lab.advance_time(1_000)
-    lab.crash(2)
-    lab.outdated_nodes = {2}
+    replicas = UpgradeCluster()
+    assert replicas.measure_finality_ms(replicas.submit(0, replicas.build_upgrade())) is not None
+    replicas.advance_time(1_000)
+    replicas.crash(2)
+    replicas.outdated_nodes = {2}
     with pytest.raises(OperationalError):
-        lab.start(2)
+        replicas.start(2)
 
 
 def test_governance_change_can_use_maximum_validity_period() -> None:
     """The deadline is based on the client's clock, which is ahead of the latest block's
     timestamp.
     """
-    lab = UpgradeCluster(parameters=replace(BUSY, max_validity_ms=60_000, idle_block_ms=5_000))
+    replicas = UpgradeCluster(parameters=replace(BUSY, max_validity_ms=60_000, idle_block_ms=5_000))
     assert (
-        lab.measure_finality_ms(lab.submit(0, lab.build_upgrade(valid_for_ms=50_000))) is not None
+        replicas.measure_finality_ms(
+            replicas.submit(0, replicas.build_upgrade(valid_for_ms=50_000))
+        )
+        is not None
     )
-    lab.advance_time(2_500)
-    lab.crash(0)
-    lab.start(0)  # after a restart, the node does not know the age of its latest block
-    change = Change(**lab._common_fields(0), limits=(), tiers=(), assets=(), roles=())
-    assert change.valid_until_ms == lab.now_ms + 60_000
-    assert lab.measure_finality_ms(lab.submit(0, lab.sign(change, 0))) is not None
+    replicas.advance_time(2_500)
+    replicas.crash(0)
+    replicas.start(0)  # after a restart, the node does not know the age of its latest block
+    change = Change(**replicas._common_fields(0), limits=(), tiers=(), assets=(), roles=())
+    assert change.valid_until_ms == replicas.now_ms + 60_000
+    assert replicas.measure_finality_ms(replicas.submit(0, replicas.sign(change, 0))) is not None
 
 
 @pytest.mark.parametrize(
@@ -108,26 +111,29 @@ def test_downgraded_validators_do_not_block_payments(
     """Validators are downgraded after they report readiness. The upgrade succeeds if a quorum
     remains. Otherwise payments continue without it.
     """
-    lab = UpgradeCluster(members, engine=engine)
-    raw = lab.build_upgrade()
+    replicas = UpgradeCluster(members, engine=engine)
+    raw = replicas.build_upgrade()
     for node in back:
-        lab.crash(node)
-        lab.outdated_nodes.add(node)
-        lab.start(node)
-    lab.advance_time(10_000)
+        replicas.crash(node)
+        replicas.outdated_nodes.add(node)
+        replicas.start(node)
+    replicas.advance_time(10_000)
     upgraded_node = next(node for node in range(members) if node not in back)
-    view = lab.get_replica(upgraded_node).status().view
-    lab.submit(upgraded_node, raw)
+    view = replicas.get_replica(upgraded_node).status().view
+    replicas.submit(upgraded_node, raw)
     tokens = []
     for _ in range(90):
-        tokens.append(lab.submit(upgraded_node, lab.issue(1, 1)))
-        lab.advance_time(1_000)
-    assert lab.level(upgraded_node) == level
+        tokens.append(replicas.submit(upgraded_node, replicas.issue(1, 1)))
+        replicas.advance_time(1_000)
+    assert replicas.level(upgraded_node) == level
     assert (
-        lab.get_replica(upgraded_node).status().view - view <= 2 * members
+        replicas.get_replica(upgraded_node).status().view - view <= 2 * members
     )  # half of these views have downgraded leaders
-    assert all(lab.replies[token][0].state == "final" for token in tokens[:-1])
-    assert lab.measure_finality_ms(lab.submit(upgraded_node, lab.pay()), for_ms=2_000) is not None
+    assert all(replicas.replies[token][0].state == "final" for token in tokens[:-1])
+    assert (
+        replicas.measure_finality_ms(replicas.submit(upgraded_node, replicas.pay()), for_ms=2_000)
+        is not None
+    )
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
@@ -135,23 +141,23 @@ def test_payments_settle_after_full_downgrade_mid_upgrade(engine: str) -> None:
     """The upgrade block is prepared on every node and may be committed on some, so it cannot be
     dropped and its bytes must still be stored.
     """
-    lab = DowngradedCluster(engine=engine)
-    lab.downgrade_during_upgrade(lab.build_upgrade())
-    assert lab.level(0) == 1
-    lab.upgrade()
-    assert lab.measure_finality_ms(lab.submit(0, lab.issue())) is not None
-    assert [lab.level(node) for node in range(4)] == [2] * 4
+    replicas = DowngradedCluster(engine=engine)
+    replicas.downgrade_during_upgrade(replicas.build_upgrade())
+    assert replicas.level(0) == 1
+    replicas.upgrade()
+    assert replicas.measure_finality_ms(replicas.submit(0, replicas.issue())) is not None
+    assert [replicas.level(node) for node in range(4)] == [2] * 4
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 def test_upgrade_deleted_by_old_release_can_be_resubmitted(engine: str) -> None:
-    lab = DowngradedCluster(engine=engine)
-    lab.drops_unknown_data = True
-    raw = lab.build_upgrade(valid_for_ms=5_000)
-    lab.downgrade_during_upgrade(raw)
-    lab.upgrade()
-    payment_token = lab.submit(0, lab.issue())
-    assert lab.measure_finality_ms(payment_token, for_ms=30_000) is None
-    assert lab.measure_finality_ms(lab.submit(2, raw)) is not None
-    assert lab.measure_finality_ms(payment_token) is not None
-    assert [lab.level(node) for node in range(4)] == [2] * 4
+    replicas = DowngradedCluster(engine=engine)
+    replicas.drops_unknown_data = True
+    raw = replicas.build_upgrade(valid_for_ms=5_000)
+    replicas.downgrade_during_upgrade(raw)
+    replicas.upgrade()
+    payment_token = replicas.submit(0, replicas.issue())
+    assert replicas.measure_finality_ms(payment_token, for_ms=30_000) is None
+    assert replicas.measure_finality_ms(replicas.submit(2, raw)) is not None
+    assert replicas.measure_finality_ms(payment_token) is not None
+    assert [replicas.level(node) for node in range(4)] == [2] * 4

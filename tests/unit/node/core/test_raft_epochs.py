@@ -16,8 +16,8 @@ from tallystick.node.core.non_voter import NonVoterEngine
 from tests.sim.crypto import VoteKeys
 from tests.sim.plan import Plan
 from tests.sim.workload import build_genesis
-from tests.unit.node.core import test_epoch_change as pbft
-from tests.unit.node.core.test_epoch_change import (
+from tests.unit.node.core import epoch_network
+from tests.unit.node.core.epoch_network import (
     NEW_NODE,
     SPARE,
     EpochNetwork,
@@ -27,45 +27,47 @@ from tests.unit.node.core.test_epoch_change import (
 
 
 @pytest.fixture
-def lab() -> EpochNetwork:
+def replicas() -> EpochNetwork:
     def make_raft_genesis(plan: Plan, keys: VoteKeys) -> Genesis:
         return replace(build_genesis(plan, keys), engine="raft")
 
-    with patch.object(pbft, "build_genesis", make_raft_genesis):
-        lab = EpochNetwork()
-    lab.advance_time(3_000)
-    return lab
+    with patch.object(epoch_network, "build_genesis", make_raft_genesis):
+        replicas = EpochNetwork()
+    replicas.advance_time(3_000)
+    return replicas
 
 
-def sent_messages(lab: EpochNetwork, node: int) -> list[Message]:
+def sent_messages(replicas: EpochNetwork, node: int) -> list[Message]:
     return [
         MESSAGE.decode(frame[1:])
-        for sender, _, frame in lab.sent
+        for sender, _, frame in replicas.sent
         if sender == node and frame[0] == Channel.CONSENSUS
     ]
 
 
-def sent_countersignatures(lab: EpochNetwork, node: int) -> list[Countersignature]:
+def sent_countersignatures(replicas: EpochNetwork, node: int) -> list[Countersignature]:
     return [
-        message for message in sent_messages(lab, node) if isinstance(message, Countersignature)
+        message
+        for message in sent_messages(replicas, node)
+        if isinstance(message, Countersignature)
     ]
 
 
-def leader(lab: EpochNetwork) -> int:
+def leader(replicas: EpochNetwork) -> int:
     (leader_id,) = {
         box.core._engine.status().leader
-        for box in lab.nodes.values()
+        for box in replicas.nodes.values()
         if box.replica and box.core.is_voter
     }
     return leader_id
 
 
-def test_spare_replaces_validator_and_payments_continue(lab: EpochNetwork) -> None:
-    settle_transaction(lab, 0, lab.issue())
-    closing_height = settle_transaction(lab, 2, lab.build_spare_activation())
-    lab.advance_time(3_000)
-    assert lab.epochs_by_node() == dict.fromkeys((0, 1, 2, 3, SPARE, NEW_NODE), 1)
-    assert [lab.get_replica(node).is_voter for node in (0, 1, 2, 3, SPARE, NEW_NODE)] == [
+def test_spare_replaces_validator_and_payments_continue(replicas: EpochNetwork) -> None:
+    settle_transaction(replicas, 0, replicas.issue())
+    closing_height = settle_transaction(replicas, 2, replicas.build_spare_activation())
+    replicas.advance_time(3_000)
+    assert replicas.epochs_by_node() == dict.fromkeys((0, 1, 2, 3, SPARE, NEW_NODE), 1)
+    assert [replicas.get_replica(node).is_voter for node in (0, 1, 2, 3, SPARE, NEW_NODE)] == [
         True,
         False,
         True,
@@ -73,197 +75,203 @@ def test_spare_replaces_validator_and_payments_continue(lab: EpochNetwork) -> No
         True,
         False,
     ]
-    assert isinstance(lab.get_replica(SPARE)._engine, Raft)
-    assert isinstance(lab.get_replica(1)._engine, NonVoterEngine)
-    lab.sent.clear()
-    payment_heights = [settle_transaction(lab, node, lab.pay()) for node in (0, 2, 3, SPARE)]
+    assert isinstance(replicas.get_replica(SPARE)._engine, Raft)
+    assert isinstance(replicas.get_replica(1)._engine, NonVoterEngine)
+    replicas.sent.clear()
+    payment_heights = [
+        settle_transaction(replicas, node, replicas.pay()) for node in (0, 2, 3, SPARE)
+    ]
     assert min(payment_heights) > closing_height
-    assert {vote.epoch for vote in sent_countersignatures(lab, SPARE)} == {1}
-    assert not sent_messages(lab, 1)
-    assert not sent_messages(lab, NEW_NODE)
-    lab.advance_time(500)
-    assert lab.is_in_sync()
-    assert lab.balance(NEW_NODE, 1) == 40
+    assert {vote.epoch for vote in sent_countersignatures(replicas, SPARE)} == {1}
+    assert not sent_messages(replicas, 1)
+    assert not sent_messages(replicas, NEW_NODE)
+    replicas.advance_time(500)
+    assert replicas.is_in_sync()
+    assert replicas.balance(NEW_NODE, 1) == 40
 
 
-def test_validators_sign_only_for_their_own_epoch(lab: EpochNetwork) -> None:
+def test_validators_sign_only_for_their_own_epoch(replicas: EpochNetwork) -> None:
     """P18, P27: the old validator set never signs above the closing block, and the new set never
     signs at or below it.
     """
-    settle_transaction(lab, 0, lab.issue())
-    tokens = [lab.submit(node, lab.pay()) for node in (0, 1, 2, 3)]
-    token = lab.submit(
+    settle_transaction(replicas, 0, replicas.issue())
+    tokens = [replicas.submit(node, replicas.pay()) for node in (0, 1, 2, 3)]
+    token = replicas.submit(
         0,
-        *[lab.pay() for _ in range(10)],
-        lab.build_spare_activation(),
-        *[lab.pay() for _ in range(10)],
+        *[replicas.pay() for _ in range(10)],
+        replicas.build_spare_activation(),
+        *[replicas.pay() for _ in range(10)],
     )
-    lab.advance_time(4_000)
+    replicas.advance_time(4_000)
     assert all(
         response.state == "final"
         for submitted_token in (*tokens, token)
-        for response in lab.replies[submitted_token]
+        for response in replicas.replies[submitted_token]
     )
-    summaries = summarize_blocks(lab.get_replica(2).ledger)
+    summaries = summarize_blocks(replicas.get_replica(2).ledger)
     (closing_height,) = [height for height, _, closes in summaries if closes]
     assert [epoch for _, epoch, _ in summaries] == [0] * closing_height + [1] * (
         len(summaries) - closing_height
     )
     for node in (0, 1, 2, 3, SPARE, NEW_NODE):
-        for message in sent_messages(lab, node):
+        for message in sent_messages(replicas, node):
             if isinstance(message, Countersignature):
                 assert (message.epoch == 1) == (message.height > closing_height)
                 assert node != NEW_NODE
             if isinstance(message, AppendEntries) and message.entries:
                 last_height = message.prev_height + len(message.entries)
                 assert (message.epoch == 1) == (last_height > closing_height)
-    assert {vote.epoch for vote in sent_countersignatures(lab, 1)} == {0}
-    assert lab.is_in_sync()
+    assert {vote.epoch for vote in sent_countersignatures(replicas, 1)} == {0}
+    assert replicas.is_in_sync()
 
 
-def test_next_epoch_elects_new_leader_after_removal(lab: EpochNetwork) -> None:
-    settle_transaction(lab, 0, lab.issue())
-    old_leader = leader(lab)
+def test_next_epoch_elects_new_leader_after_removal(replicas: EpochNetwork) -> None:
+    settle_transaction(replicas, 0, replicas.issue())
+    old_leader = leader(replicas)
     transaction = (
-        lab.build_spare_activation() if old_leader == 1 else lab.change((old_leader,), (NEW_NODE,))
+        replicas.build_spare_activation()
+        if old_leader == 1
+        else replicas.change((old_leader,), (NEW_NODE,))
     )
-    settle_transaction(lab, (old_leader + 1) % 4, transaction)
-    lab.advance_time(3_000)
-    assert leader(lab) != old_leader
-    assert not lab.get_replica(old_leader).is_voter
-    settle_transaction(lab, leader(lab), lab.pay())
-    lab.advance_time(1_000)
-    assert lab.is_in_sync()
+    settle_transaction(replicas, (old_leader + 1) % 4, transaction)
+    replicas.advance_time(3_000)
+    assert leader(replicas) != old_leader
+    assert not replicas.get_replica(old_leader).is_voter
+    settle_transaction(replicas, leader(replicas), replicas.pay())
+    replicas.advance_time(1_000)
+    assert replicas.is_in_sync()
 
 
-def test_closing_block_survives_leader_crash(lab: EpochNetwork) -> None:
+def test_closing_block_survives_leader_crash(replicas: EpochNetwork) -> None:
     """The leader crashes when a majority has the block but no node has a certificate. The next
     leader appends the same block again.
     """
-    settle_transaction(lab, 0, lab.issue())
-    old_leader = leader(lab)
+    settle_transaction(replicas, 0, replicas.issue())
+    old_leader = leader(replicas)
     others = [node for node in range(4) if node != old_leader]
-    lab.cut = {(sender, receiver) for sender in others for receiver in others}
+    replicas.cut = {(sender, receiver) for sender in others for receiver in others}
     for node in others:
-        lab.get_node(node).held = []
-    token = lab.submit(
+        replicas.get_node(node).held = []
+    token = replicas.submit(
         others[0],
-        lab.build_spare_activation() if old_leader != 1 else lab.change((1,), (NEW_NODE,)),
+        replicas.build_spare_activation()
+        if old_leader != 1
+        else replicas.change((1,), (NEW_NODE,)),
     )
-    lab.submit(old_leader, lab.pay(old_leader % 3))
-    lab.advance_time(300)
-    lab.crash(old_leader)
-    lab.cut = set()
+    replicas.submit(old_leader, replicas.pay(old_leader % 3))
+    replicas.advance_time(300)
+    replicas.crash(old_leader)
+    replicas.cut = set()
     for node in others:
-        lab.resume_disk(node)
-    lab.advance_time(8_000)
-    assert [response.state for response in lab.replies[token]] == ["final"]
-    assert {lab.epochs_by_node()[node] for node in others} == {1}
+        replicas.resume_disk(node)
+    replicas.advance_time(8_000)
+    assert [response.state for response in replicas.replies[token]] == ["final"]
+    assert {replicas.epochs_by_node()[node] for node in others} == {1}
     if old_leader == 1:
         return  # it was removed while down, so peers refuse it and it cannot catch up
-    lab.start(old_leader)
-    lab.advance_time(5_000)
-    assert set(lab.epochs_by_node().values()) == {1}
-    assert lab.is_in_sync()
+    replicas.start(old_leader)
+    replicas.advance_time(5_000)
+    assert set(replicas.epochs_by_node().values()) == {1}
+    assert replicas.is_in_sync()
 
 
-def test_network_shrinks_to_one_validator_and_grows_again(lab: EpochNetwork) -> None:
+def test_network_shrinks_to_one_validator_and_grows_again(replicas: EpochNetwork) -> None:
     """Raft supports 1 to 64 validators, so networks of two and three are valid too."""
-    settle_transaction(lab, 0, lab.issue())
+    settle_transaction(replicas, 0, replicas.issue())
     for leaving, joining, expected_ids in (
         ((3,), (), (0, 1, 2)),
         ((1,), (), (0, 2)),
         ((0,), (), (2,)),
         ((), (NEW_NODE,), (2, NEW_NODE)),
     ):
-        settle_transaction(lab, 2, lab.change(leaving, joining))
-        lab.advance_time(3_000)
-        members = lab.get_replica(2).ledger.members
+        settle_transaction(replicas, 2, replicas.change(leaving, joining))
+        replicas.advance_time(3_000)
+        members = replicas.get_replica(2).ledger.members
         assert members.ids == expected_ids
         assert members.quorum == len(expected_ids) // 2 + 1
-        settle_transaction(lab, 2, lab.pay())
-    lab.advance_time(1_000)
-    assert set(lab.epochs_by_node().values()) == {4}
-    assert lab.is_in_sync()
+        settle_transaction(replicas, 2, replicas.pay())
+    replicas.advance_time(1_000)
+    assert set(replicas.epochs_by_node().values()) == {4}
+    assert replicas.is_in_sync()
 
 
-def test_validator_that_missed_epoch_change_catches_up(lab: EpochNetwork) -> None:
-    settle_transaction(lab, 0, lab.issue())
-    isolated_node = next(node for node in (3, 2, 0) if node != leader(lab))
-    lab.cut = {
+def test_validator_that_missed_epoch_change_catches_up(replicas: EpochNetwork) -> None:
+    settle_transaction(replicas, 0, replicas.issue())
+    isolated_node = next(node for node in (3, 2, 0) if node != leader(replicas))
+    replicas.cut = {
         pair
         for node in (0, 1, 2, 3, SPARE, NEW_NODE)
         for pair in ((isolated_node, node), (node, isolated_node))
     }
-    settle_transaction(lab, leader(lab), lab.build_spare_activation())
-    lab.advance_time(3_000)
-    settle_transaction(lab, leader(lab), lab.pay()) if lab.get_replica(
+    settle_transaction(replicas, leader(replicas), replicas.build_spare_activation())
+    replicas.advance_time(3_000)
+    settle_transaction(replicas, leader(replicas), replicas.pay()) if replicas.get_replica(
         isolated_node
     ).ledger.members.epoch else None
-    assert lab.epochs_by_node()[isolated_node] == 0
-    lab.cut = set()
-    lab.advance_time(5_000)
-    assert lab.epochs_by_node()[isolated_node] == 1
-    lab.sent.clear()
-    settle_transaction(lab, isolated_node, lab.pay())
-    assert {vote.epoch for vote in sent_countersignatures(lab, isolated_node)} == {1}
+    assert replicas.epochs_by_node()[isolated_node] == 0
+    replicas.cut = set()
+    replicas.advance_time(5_000)
+    assert replicas.epochs_by_node()[isolated_node] == 1
+    replicas.sent.clear()
+    settle_transaction(replicas, isolated_node, replicas.pay())
+    assert {vote.epoch for vote in sent_countersignatures(replicas, isolated_node)} == {1}
 
 
-def test_restart_in_later_epoch_restores_members(lab: EpochNetwork) -> None:
-    settle_transaction(lab, 0, lab.issue())
-    settle_transaction(lab, 0, lab.build_spare_activation())
-    lab.advance_time(3_000)
+def test_restart_in_later_epoch_restores_members(replicas: EpochNetwork) -> None:
+    settle_transaction(replicas, 0, replicas.issue())
+    settle_transaction(replicas, 0, replicas.build_spare_activation())
+    replicas.advance_time(3_000)
     for node in (0, 2, 3, SPARE):
-        lab.crash(node)
+        replicas.crash(node)
     for node in (0, 2, 3, SPARE):
-        lab.start(node)
-    lab.run_until_idle()
-    lab.advance_time(3_000)
-    assert lab.get_replica(SPARE).ledger.members.ids == (0, 2, 3, SPARE)
-    settle_transaction(lab, SPARE, lab.pay())
-    lab.advance_time(3_000)
-    assert lab.is_in_sync()
+        replicas.start(node)
+    replicas.run_until_idle()
+    replicas.advance_time(3_000)
+    assert replicas.get_replica(SPARE).ledger.members.ids == (0, 2, 3, SPARE)
+    settle_transaction(replicas, SPARE, replicas.pay())
+    replicas.advance_time(3_000)
+    assert replicas.is_in_sync()
 
 
 def test_receipts_of_every_epoch_verify_as_crash_fault_tolerant(
-    lab: EpochNetwork, monkeypatch: pytest.MonkeyPatch
+    replicas: EpochNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    settle_transaction(lab, 0, lab.issue())
-    settle_transaction(lab, 2, lab.build_spare_activation())
-    lab.advance_time(3_000)
-    settle_transaction(lab, 2, lab.change((3,), (NEW_NODE,)))
-    lab.advance_time(3_000)
-    last_height = settle_transaction(lab, NEW_NODE, lab.pay())
-    monkeypatch.setattr(trust, "verify_vote", lab.keys.verify)
+    settle_transaction(replicas, 0, replicas.issue())
+    settle_transaction(replicas, 2, replicas.build_spare_activation())
+    replicas.advance_time(3_000)
+    settle_transaction(replicas, 2, replicas.change((3,), (NEW_NODE,)))
+    replicas.advance_time(3_000)
+    last_height = settle_transaction(replicas, NEW_NODE, replicas.pay())
+    monkeypatch.setattr(trust, "verify_vote", replicas.keys.verify)
     epochs = set()
     for height in range(1, last_height + 1):
-        record = lab.get_replica(NEW_NODE).ledger.block(height)
+        record = replicas.get_replica(NEW_NODE).ledger.block(height)
         assert record is not None
         epochs.add(record.header.epoch)
         for index in range(len(record.bodies)):
-            receipt = lab.get_replica(NEW_NODE).reader.receipt(height, index)
-            verdict = verifier.verify_receipt(receipt, lab.genesis)
+            receipt = replicas.get_replica(NEW_NODE).reader.receipt(height, index)
+            verdict = verifier.verify_receipt(receipt, replicas.genesis)
             assert verdict.ok, verdict
             assert verdict.assurance == "CFT"
             block = receipt.block
             short_certificate = replace(block.certificate, votes=block.certificate.votes[:-1])
             forged = replace(receipt, block=replace(block, certificate=short_certificate))
-            assert not verifier.verify_receipt(forged, lab.genesis).ok
+            assert not verifier.verify_receipt(forged, replicas.genesis).ok
     assert epochs == {0, 1, 2}
 
 
 def test_validator_removed_while_down_learns_of_removal(
-    lab: EpochNetwork,
+    replicas: EpochNetwork,
 ) -> None:
-    settle_transaction(lab, 0, lab.issue())
-    lab.crash(1)
-    lab.advance_time(3_000)
-    settle_transaction(lab, 0, lab.build_spare_activation())
-    lab.advance_time(3_000)
-    settle_transaction(lab, 0, lab.pay())
-    lab.start(1)
-    lab.run_until_idle()
-    lab.advance_time(5_000)
-    assert lab.epochs_by_node()[1] == 1
-    assert isinstance(lab.get_replica(1)._engine, NonVoterEngine)
-    assert lab.is_in_sync()
+    settle_transaction(replicas, 0, replicas.issue())
+    replicas.crash(1)
+    replicas.advance_time(3_000)
+    settle_transaction(replicas, 0, replicas.build_spare_activation())
+    replicas.advance_time(3_000)
+    settle_transaction(replicas, 0, replicas.pay())
+    replicas.start(1)
+    replicas.run_until_idle()
+    replicas.advance_time(5_000)
+    assert replicas.epochs_by_node()[1] == 1
+    assert isinstance(replicas.get_replica(1)._engine, NonVoterEngine)
+    assert replicas.is_in_sync()

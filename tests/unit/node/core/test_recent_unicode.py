@@ -7,22 +7,24 @@ from tallystick.network.wire.membership import MemberEntry
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ChangeMembers
 from tallystick.network.wire.transactions.validators import find_recent_unicode_error
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 SHAKING_FACE = "\U0001fae8"
 """A Unicode 15.0 character, which is printable in Python 3.12 but not in 3.11."""
 
 
-def build_change_with_name(lab: ReplicaNetwork, name: str) -> ChangeMembers:
+def build_change_with_name(replicas: ReplicaNetwork, name: str) -> ChangeMembers:
     entry = MemberEntry(NodeId(9), name, ParticipantId(1), bytes([7]) * 32, bytes([8]) * 32)
     return ChangeMembers(
-        **(lab._common_fields(1) | {"leaving": (), "joining": (entry,), "spares": ()})
+        **(replicas._common_fields(1) | {"leaving": (), "joining": (entry,), "spares": ()})
     )
 
 
 def test_name_with_recent_unicode_is_refused():
-    lab = ReplicaNetwork()
-    response = lab.submit_one(0, lab.sign(build_change_with_name(lab, "Bank " + SHAKING_FACE), 1))
+    replicas = ReplicaNetwork()
+    response = replicas.submit_one(
+        0, replicas.sign(build_change_with_name(replicas, "Bank " + SHAKING_FACE), 1)
+    )
     assert (response.state, response.reason) == ("refused", RejectReason.BAD_FIELD)
     assert "newer than Unicode 14.0" in response.detail
 
@@ -34,5 +36,10 @@ def test_name_with_recent_unicode_is_valid_in_block():
 
 
 def test_name_with_established_unicode_is_accepted():
-    lab = ReplicaNetwork()
-    assert lab.submit_one(0, lab.sign(build_change_with_name(lab, "Bänk 银行"), 1)).state == "final"
+    replicas = ReplicaNetwork()
+    assert (
+        replicas.submit_one(
+            0, replicas.sign(build_change_with_name(replicas, "Bänk 银行"), 1)
+        ).state
+        == "final"
+    )

@@ -24,7 +24,7 @@ from tallystick.node.core.events import Wait
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.messages import Forward, Held
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 ENGINES = pytest.mark.parametrize("engine", ["pbft", "raft"])
 
@@ -36,105 +36,112 @@ def make_lone_validator() -> ReplicaNetwork:
     return ReplicaNetwork(running=(1,))
 
 
-def scan_rows(lab: ReplicaNetwork, node: int, prefix: bytes) -> list[tuple[bytes, bytes]]:
-    return list(lab.get_node(node).store.scan(prefix))
+def scan_rows(replicas: ReplicaNetwork, node: int, prefix: bytes) -> list[tuple[bytes, bytes]]:
+    return list(replicas.get_node(node).store.scan(prefix))
 
 
 # -- batches --
 
 
 def test_received_status_is_reported_only_after_durable_write() -> None:
-    lab = make_lone_validator()
-    lab.get_node(1).held = []
-    token = lab.submit(1, lab.pay(), wait=Wait.RECEIVED)
-    assert token not in lab.replies
-    lab.resume_disk(1)
-    assert lab.replies[token][0].state == "received"
+    replicas = make_lone_validator()
+    replicas.get_node(1).held = []
+    token = replicas.submit(1, replicas.pay(), wait=Wait.RECEIVED)
+    assert token not in replicas.replies
+    replicas.resume_disk(1)
+    assert replicas.replies[token][0].state == "received"
 
 
 def test_received_transactions_survive_crash() -> None:
-    lab = make_lone_validator()
-    raws = [lab.pay() for _ in range(3)]
+    replicas = make_lone_validator()
+    raws = [replicas.pay() for _ in range(3)]
     for raw in raws:
-        lab.submit(1, raw, wait=Wait.RECEIVED)
-    lab.crash(1)
-    lab.start(1)
-    lab.run_until_idle()
-    assert all(body_id(raw) in lab.get_replica(1).pool for raw in raws)
+        replicas.submit(1, raw, wait=Wait.RECEIVED)
+    replicas.crash(1)
+    replicas.start(1)
+    replicas.run_until_idle()
+    assert all(body_id(raw) in replicas.get_replica(1).pool for raw in raws)
     for node in (0, 2, 3):
-        lab.start(node)
-    lab.run_until_idle()
-    lab.advance_time(3_000)
-    assert len(lab.get_replica(1).pool) == 0
-    assert all(lab.submit_one(2, raw).state == "final" for raw in raws)
-    assert scan_rows(lab, 1, schema.BATCH) == []
+        replicas.start(node)
+    replicas.run_until_idle()
+    replicas.advance_time(3_000)
+    assert len(replicas.get_replica(1).pool) == 0
+    assert all(replicas.submit_one(2, raw).state == "final" for raw in raws)
+    assert scan_rows(replicas, 1, schema.BATCH) == []
 
 
 def test_unwritten_transaction_is_lost_and_unacknowledged() -> None:
-    lab = make_lone_validator()
-    lab.get_node(1).held = []
-    raw = lab.pay()
-    token = lab.submit(1, raw, wait=Wait.RECEIVED)
-    lab.crash(1)
-    lab.get_node(1).held = None
-    lab.start(1)
-    lab.run_until_idle()
-    assert token not in lab.replies
-    assert body_id(raw) not in lab.get_replica(1).pool
+    replicas = make_lone_validator()
+    replicas.get_node(1).held = []
+    raw = replicas.pay()
+    token = replicas.submit(1, raw, wait=Wait.RECEIVED)
+    replicas.crash(1)
+    replicas.get_node(1).held = None
+    replicas.start(1)
+    replicas.run_until_idle()
+    assert token not in replicas.replies
+    assert body_id(raw) not in replicas.get_replica(1).pool
 
 
 def test_batch_is_acknowledged_only_after_it_is_durable() -> None:
-    lab = make_lone_validator()
-    lab.get_node(1).held = []
-    raw = lab.pay()
-    lab.deliver_bodies(2, 1, Forward((raw,)))
-    assert [message for message in lab.sent_body_messages(1) if isinstance(message, Held)] == []
-    lab.resume_disk(1)
-    assert len([message for message in lab.sent_body_messages(1) if isinstance(message, Held)]) == 1
-    lab.crash(1)
-    lab.start(1)
-    lab.run_until_idle()
-    assert body_id(raw) in lab.get_replica(1).pool
+    replicas = make_lone_validator()
+    replicas.get_node(1).held = []
+    raw = replicas.pay()
+    replicas.deliver_bodies(2, 1, Forward((raw,)))
+    assert [
+        message for message in replicas.sent_body_messages(1) if isinstance(message, Held)
+    ] == []
+    replicas.resume_disk(1)
+    assert (
+        len([message for message in replicas.sent_body_messages(1) if isinstance(message, Held)])
+        == 1
+    )
+    replicas.crash(1)
+    replicas.start(1)
+    replicas.run_until_idle()
+    assert body_id(raw) in replicas.get_replica(1).pool
 
 
 def test_client_transaction_is_persisted_before_reply() -> None:
     """A client retries on another node, so a peer forwards a transaction that is still in this
     node's unwritten batch.
     """
-    lab = make_lone_validator()
-    lab.get_node(1).delayed_checks = []
-    first, second = lab.pay(), lab.pay()
-    lab.submit(1, first, wait=Wait.RECEIVED)
-    lab.submit(1, second, wait=Wait.RECEIVED)
-    box = lab.get_node(1)
+    replicas = make_lone_validator()
+    replicas.get_node(1).delayed_checks = []
+    first, second = replicas.pay(), replicas.pay()
+    replicas.submit(1, first, wait=Wait.RECEIVED)
+    replicas.submit(1, second, wait=Wait.RECEIVED)
+    box = replicas.get_node(1)
     assert box.delayed_checks is not None
     check = box.delayed_checks.pop(0)
-    lab._check_bodies(box, check)
-    lab.run_until_idle()
-    lab.deliver_bodies(2, 1, Forward((first,)))
-    assert [message for message in lab.sent_body_messages(1) if isinstance(message, Held)] != []
-    lab.crash(1)
-    lab.get_node(1).delayed_checks = None
-    lab.start(1)
-    lab.run_until_idle()
-    assert body_id(first) in lab.get_replica(1).pool
+    replicas._check_bodies(box, check)
+    replicas.run_until_idle()
+    replicas.deliver_bodies(2, 1, Forward((first,)))
+    assert [
+        message for message in replicas.sent_body_messages(1) if isinstance(message, Held)
+    ] != []
+    replicas.crash(1)
+    replicas.get_node(1).delayed_checks = None
+    replicas.start(1)
+    replicas.run_until_idle()
+    assert body_id(first) in replicas.get_replica(1).pool
 
 
 def test_batch_forwarded_during_reload_stays_in_storage() -> None:
-    lab = make_lone_validator()
-    raw = lab.pay()
-    lab.deliver_bodies(2, 1, Forward((raw,)))
-    lab.crash(1)
-    lab.get_node(1).delayed_checks = []
-    lab.start(1)
-    lab.run_until_idle()
-    lab.deliver_bodies(2, 1, Forward((raw,)))
-    lab.resume_checks(1, newest_first=True)
-    assert len(scan_rows(lab, 1, schema.BATCH)) == 1
-    lab.crash(1)
-    lab.start(1)
-    lab.run_until_idle()
-    assert body_id(raw) in lab.get_replica(1).pool
+    replicas = make_lone_validator()
+    raw = replicas.pay()
+    replicas.deliver_bodies(2, 1, Forward((raw,)))
+    replicas.crash(1)
+    replicas.get_node(1).delayed_checks = []
+    replicas.start(1)
+    replicas.run_until_idle()
+    replicas.deliver_bodies(2, 1, Forward((raw,)))
+    replicas.resume_checks(1, newest_first=True)
+    assert len(scan_rows(replicas, 1, schema.BATCH)) == 1
+    replicas.crash(1)
+    replicas.start(1)
+    replicas.run_until_idle()
+    assert body_id(raw) in replicas.get_replica(1).pool
 
 
 def test_batch_resubmitted_during_reload_stays_in_storage() -> None:
@@ -143,73 +150,73 @@ def test_batch_resubmitted_during_reload_stays_in_storage() -> None:
     The new copy is verified first and is still in an unwritten batch when the old row is found to
     be redundant. Deleting the old row at that point would lose the transaction in a power failure.
     """
-    lab = make_lone_validator()
-    raw, other_payment = lab.pay(), lab.pay()
-    lab.submit(1, raw, wait=Wait.RECEIVED)
-    lab.crash(1)
-    box = lab.get_node(1)
+    replicas = make_lone_validator()
+    raw, other_payment = replicas.pay(), replicas.pay()
+    replicas.submit(1, raw, wait=Wait.RECEIVED)
+    replicas.crash(1)
+    box = replicas.get_node(1)
     box.delayed_checks = []
-    lab.start(1)
-    lab.submit(1, raw)
-    lab.submit(1, other_payment)
+    replicas.start(1)
+    replicas.submit(1, raw)
+    replicas.submit(1, other_payment)
     (from_disk, resubmission, _), box.delayed_checks = box.delayed_checks or [], None
-    lab._check_bodies(box, resubmission)
-    lab._check_bodies(box, from_disk)
-    lab.run_until_idle()
-    lab.crash(1)
-    lab.start(1)
-    lab.run_until_idle()
-    assert body_id(raw) in lab.get_replica(1).pool
+    replicas._check_bodies(box, resubmission)
+    replicas._check_bodies(box, from_disk)
+    replicas.run_until_idle()
+    replicas.crash(1)
+    replicas.start(1)
+    replicas.run_until_idle()
+    assert body_id(raw) in replicas.get_replica(1).pool
 
 
 def test_transaction_expired_during_downtime_leaves_pool() -> None:
-    lab = make_lone_validator()
-    raw = lab.pay(valid_until_ms=lab.now_ms + 1_000)
-    lab.submit(1, raw, wait=Wait.RECEIVED)
-    lab.crash(1)
-    lab.now_ms += 5_000
+    replicas = make_lone_validator()
+    raw = replicas.pay(valid_until_ms=replicas.now_ms + 1_000)
+    replicas.submit(1, raw, wait=Wait.RECEIVED)
+    replicas.crash(1)
+    replicas.now_ms += 5_000
     for node in range(4):
-        lab.start(node)
-    lab.run_until_idle()
-    token = lab.submit(0, lab.pay())
-    lab.advance_time(2_000)
-    assert lab.replies[token][0].state == "final"
-    assert body_id(raw) not in lab.get_replica(1).pool
-    assert scan_rows(lab, 1, schema.BATCH) == []
-    view = lab.get_replica(1).status().view
-    lab.advance_time(5_000)
-    assert lab.get_replica(1).status().view == view, "nothing is owed any more"
+        replicas.start(node)
+    replicas.run_until_idle()
+    token = replicas.submit(0, replicas.pay())
+    replicas.advance_time(2_000)
+    assert replicas.replies[token][0].state == "final"
+    assert body_id(raw) not in replicas.get_replica(1).pool
+    assert scan_rows(replicas, 1, schema.BATCH) == []
+    view = replicas.get_replica(1).status().view
+    replicas.advance_time(5_000)
+    assert replicas.get_replica(1).status().view == view, "nothing is owed any more"
 
 
 # -- the ledger --
 
 
 def test_restarted_node_has_same_ledger_and_continues() -> None:
-    lab = ReplicaNetwork()
-    lab.submit_one(0, lab.issue())
-    raw = lab.pay()
-    first = lab.submit_one(2, raw)
-    lab.crash(3)
-    lab.start(3)
-    lab.run_until_idle()
-    assert lab.heights() == [3] * 4
-    assert lab.get_replica(3).ledger.state.root == lab.get_replica(0).ledger.state.root
-    repeated = lab.submit_one(3, raw)
+    replicas = ReplicaNetwork()
+    replicas.submit_one(0, replicas.issue())
+    raw = replicas.pay()
+    first = replicas.submit_one(2, raw)
+    replicas.crash(3)
+    replicas.start(3)
+    replicas.run_until_idle()
+    assert replicas.heights() == [3] * 4
+    assert replicas.get_replica(3).ledger.state.root == replicas.get_replica(0).ledger.state.root
+    repeated = replicas.submit_one(3, raw)
     assert (repeated.height, repeated.index) == (first.height, first.index), "the first receipt"
-    assert lab.submit_one(3, lab.pay()).state == "final"
+    assert replicas.submit_one(3, replicas.pay()).state == "final"
 
 
 def test_block_lost_in_crash_is_recovered_by_catch_up() -> None:
-    lab = ReplicaNetwork()
-    lab.submit_one(0, lab.issue())
-    lab.get_node(3).held = []
-    lab.submit_one(0, lab.pay())
-    lab.crash(3)
-    lab.get_node(3).held = None
-    lab.start(3)
-    lab.run_until_idle()
-    lab.advance_time(2_000)
-    assert lab.heights() == [3] * 4
+    replicas = ReplicaNetwork()
+    replicas.submit_one(0, replicas.issue())
+    replicas.get_node(3).held = []
+    replicas.submit_one(0, replicas.pay())
+    replicas.crash(3)
+    replicas.get_node(3).held = None
+    replicas.start(3)
+    replicas.run_until_idle()
+    replicas.advance_time(2_000)
+    assert replicas.heights() == [3] * 4
 
 
 # -- the double-sign guard --
@@ -217,16 +224,16 @@ def test_block_lost_in_crash_is_recovered_by_catch_up() -> None:
 
 def test_node_refuses_to_start_if_double_sign_guard_is_ahead_of_database() -> None:
     """The database was rolled back or replaced, so the node no longer knows what its key signed."""
-    lab = ReplicaNetwork()
-    old_rows = lab.get_node(3).store.snapshot()
-    lab.submit_one(0, lab.issue())
-    lab.crash(3)
-    lab.get_node(3).store = MemoryStore(old_rows)
+    replicas = ReplicaNetwork()
+    old_rows = replicas.get_node(3).store.snapshot()
+    replicas.submit_one(0, replicas.issue())
+    replicas.crash(3)
+    replicas.get_node(3).store = MemoryStore(old_rows)
     with pytest.raises(OperationalError, match="ahead of the database"):
-        lab.start(3)
-    lab.get_node(3).store = MemoryStore()
+        replicas.start(3)
+    replicas.get_node(3).store = MemoryStore()
     with pytest.raises(OperationalError, match="ahead of the database"):
-        lab.start(3)
+        replicas.start(3)
 
 
 @ENGINES
@@ -234,29 +241,29 @@ def test_node_refuses_to_start_without_engine_record(engine: EngineName) -> None
     """The node knows what it signed but not what it saw prepared or appended. Its view change
     message would omit those blocks.
     """
-    lab = make_settled_network(engine)
-    lab.crash(3)
-    rows = lab.get_node(3).store.snapshot()
+    replicas = make_settled_network(engine)
+    replicas.crash(3)
+    rows = replicas.get_node(3).store.snapshot()
     del rows[schema.ENGINE]
-    lab.get_node(3).store = MemoryStore(rows)
+    replicas.get_node(3).store = MemoryStore(rows)
     with pytest.raises(OperationalError, match=r"COMMIT votes depend.* spare id"):
-        lab.start(3)
+        replicas.start(3)
 
 
 def test_node_refuses_to_start_with_other_nodes_database() -> None:
     """The data directory is copied from a node that has signed more than this one. Its record lacks
     what only this node's key signed.
     """
-    lab = make_settled_network("pbft")
-    leader = next(node for node in range(4) if lab.get_replica(node).is_leader)
+    replicas = make_settled_network("pbft")
+    leader = next(node for node in range(4) if replicas.get_replica(node).is_leader)
     other_node = (leader + 1) % 4
-    lab.crash(leader)
-    rows = lab.get_node(other_node).store.snapshot()
+    replicas.crash(leader)
+    rows = replicas.get_node(other_node).store.snapshot()
     record = GUARD_RECORD.decode(rows[schema.GUARD])
     rows[schema.GUARD] = GUARD_RECORD.encode(replace(record, sequence=record.sequence + 1_000))
-    lab.get_node(leader).store = MemoryStore(rows)
+    replicas.get_node(leader).store = MemoryStore(rows)
     with pytest.raises(OperationalError, match=r"belongs to another node.* spare id"):
-        lab.start(leader)
+        replicas.start(leader)
 
 
 def is_signed_statement(engine: EngineName, payload: bytes) -> bool:
@@ -269,16 +276,16 @@ def is_signed_statement(engine: EngineName, payload: bytes) -> bool:
 
 
 def make_settled_network(engine: EngineName) -> ReplicaNetwork:
-    lab = ReplicaNetwork(change=lambda genesis: replace(genesis, engine=engine))
-    lab.advance_time(3_000)  # wait for a leader
-    assert submit_and_check_final(lab, lab.issue())
-    return lab
+    replicas = ReplicaNetwork(change=lambda genesis: replace(genesis, engine=engine))
+    replicas.advance_time(3_000)  # wait for a leader
+    assert submit_and_check_final(replicas, replicas.issue())
+    return replicas
 
 
-def submit_and_check_final(lab: ReplicaNetwork, raw: bytes) -> bool:
-    token = lab.submit(0, raw, wait=Wait.FINAL)
-    lab.advance_time(3_000)
-    return lab.replies[token][0].state == "final"
+def submit_and_check_final(replicas: ReplicaNetwork, raw: bytes) -> bool:
+    token = replicas.submit(0, raw, wait=Wait.FINAL)
+    replicas.advance_time(3_000)
+    return replicas.replies[token][0].state == "final"
 
 
 @ENGINES
@@ -286,21 +293,21 @@ def test_rolled_back_node_halts_before_signing(engine: EngineName) -> None:
     """P17: the double-sign guard and the database were rolled back together, so only the peers know
     what the key signed.
     """
-    lab = make_settled_network(engine)
-    store, guard = lab.get_node(3).store.snapshot(), lab.get_node(3).guard.read()
-    assert submit_and_check_final(lab, lab.pay())
-    lab.crash(3)
-    lab.get_node(3).store, lab.get_node(3).guard = MemoryStore(store), MemoryGuard(guard)
-    lab.sent.clear()
-    lab.start(3)
-    lab.run_until_idle()
-    assert "set back to an older copy" in (lab.get_node(3).halted or "")
+    replicas = make_settled_network(engine)
+    store, guard = replicas.get_node(3).store.snapshot(), replicas.get_node(3).guard.read()
+    assert submit_and_check_final(replicas, replicas.pay())
+    replicas.crash(3)
+    replicas.get_node(3).store, replicas.get_node(3).guard = MemoryStore(store), MemoryGuard(guard)
+    replicas.sent.clear()
+    replicas.start(3)
+    replicas.run_until_idle()
+    assert "set back to an older copy" in (replicas.get_node(3).halted or "")
     frames = [
-        frame for sender, _, frame in lab.sent if sender == 3 and frame[0] == Channel.CONSENSUS
+        frame for sender, _, frame in replicas.sent if sender == 3 and frame[0] == Channel.CONSENSUS
     ]
     assert frames
     assert not [frame for frame in frames if is_signed_statement(engine, frame[1:])]
-    assert submit_and_check_final(lab, lab.pay())
+    assert submit_and_check_final(replicas, replicas.pay())
 
 
 @ENGINES
@@ -308,33 +315,35 @@ def test_wiped_node_does_not_vote_under_old_id(engine: EngineName) -> None:
     """R12: a wiped node would consider itself a new validator. Its bank must rejoin with its spare
     id.
     """
-    lab = make_settled_network(engine)
-    lab.crash(3)
-    lab.get_node(3).store, lab.get_node(3).guard = MemoryStore(), MemoryGuard()
-    lab.start(3)
-    lab.run_until_idle()
-    assert "spare id" in (lab.get_node(3).halted or "")
-    assert submit_and_check_final(lab, lab.pay())
+    replicas = make_settled_network(engine)
+    replicas.crash(3)
+    replicas.get_node(3).store, replicas.get_node(3).guard = MemoryStore(), MemoryGuard()
+    replicas.start(3)
+    replicas.run_until_idle()
+    assert "spare id" in (replicas.get_node(3).halted or "")
+    assert submit_and_check_final(replicas, replicas.pay())
 
 
 def test_stale_double_sign_guard_is_updated_before_sending() -> None:
     """The node crashed between the two writes."""
-    lab = ReplicaNetwork()
-    stale_guard = lab.get_node(3).guard.read()
-    lab.submit_one(0, lab.issue())
-    lab.crash(3)
-    lab.get_node(3).guard = MemoryGuard(stale_guard)
-    database_guard = lab.get_node(3).store.get(schema.GUARD)
+    replicas = ReplicaNetwork()
+    stale_guard = replicas.get_node(3).guard.read()
+    replicas.submit_one(0, replicas.issue())
+    replicas.crash(3)
+    replicas.get_node(3).guard = MemoryGuard(stale_guard)
+    database_guard = replicas.get_node(3).store.get(schema.GUARD)
     assert database_guard != stale_guard
-    lab.sent.clear()
-    lab.get_node(3).held = []
-    lab.start(3)
-    lab.run_until_idle()
-    assert [frame for sender, _, frame in lab.sent if sender == 3 and is_statement(frame)] == []
-    first_writes = (lab.get_node(3).held or [])[:1]
+    replicas.sent.clear()
+    replicas.get_node(3).held = []
+    replicas.start(3)
+    replicas.run_until_idle()
+    assert [
+        frame for sender, _, frame in replicas.sent if sender == 3 and is_statement(frame)
+    ] == []
+    first_writes = (replicas.get_node(3).held or [])[:1]
     assert [batch.guard is not None for batch, _ in first_writes] == [True]
-    lab.resume_disk(3)
-    current_guard = lab.get_node(3).guard.read()
+    replicas.resume_disk(3)
+    current_guard = replicas.get_node(3).guard.read()
     assert current_guard is not None
     assert database_guard is not None
     assert (
@@ -350,18 +359,20 @@ def is_statement(frame: bytes) -> bool:
 
 
 def test_vote_is_sent_only_after_batch_and_guard_are_durable() -> None:
-    lab = ReplicaNetwork()
-    lab.submit_one(0, lab.issue())
-    lab.get_node(1).held = []
-    lab.sent.clear()
-    token = lab.submit(0, lab.pay())
+    replicas = ReplicaNetwork()
+    replicas.submit_one(0, replicas.issue())
+    replicas.get_node(1).held = []
+    replicas.sent.clear()
+    token = replicas.submit(0, replicas.pay())
     assert [
-        message for message in lab.sent_consensus_messages(1) if isinstance(message, Vote)
+        message for message in replicas.sent_consensus_messages(1) if isinstance(message, Vote)
     ] == []
-    assert lab.replies[token][0].state == "final", "three others are a quorum"
-    lab.resume_disk(1)
+    assert replicas.replies[token][0].state == "final", "three others are a quorum"
+    replicas.resume_disk(1)
     assert [
-        message.phase for message in lab.sent_consensus_messages(1) if isinstance(message, Vote)
+        message.phase
+        for message in replicas.sent_consensus_messages(1)
+        if isinstance(message, Vote)
     ][:1] == [1]
 
 
@@ -369,22 +380,22 @@ def test_own_vote_counts_only_after_it_is_durable() -> None:
     """Validator 2 has two other PREPARE votes. Its own vote would complete a certificate, but is
     not durable yet.
     """
-    lab = ReplicaNetwork()
-    lab.submit_one(0, lab.issue())
-    box = lab.get_node(2)
+    replicas = ReplicaNetwork()
+    replicas.submit_one(0, replicas.issue())
+    box = replicas.get_node(2)
     box.held = []
     box.trace.clear()
-    lab.cut = {(3, 2)}
-    lab.submit(0, lab.pay())
+    replicas.cut = {(3, 2)}
+    replicas.submit(0, replicas.pay())
     assert len(box.find_traces("prepare")) == 1
     assert box.find_traces("commit") == []
-    lab.resume_disk(2)
+    replicas.resume_disk(2)
     assert len(box.find_traces("commit")) == 1
 
 
 def test_batch_is_stored_under_its_digest() -> None:
-    lab = make_lone_validator()
-    raw = lab.pay()
-    lab.submit(1, raw, wait=Wait.RECEIVED)
-    ((key, _),) = scan_rows(lab, 1, schema.BATCH)
+    replicas = make_lone_validator()
+    raw = replicas.pay()
+    replicas.submit(1, raw, wait=Wait.RECEIVED)
+    ((key, _),) = scan_rows(replicas, 1, schema.BATCH)
     assert key == schema.BATCH + batch_digest([BodyId(body_id(raw))])

@@ -10,7 +10,7 @@ from tallystick.node.core.effects import Outgoing
 from tallystick.node.core.events import Submit, Wait
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import BLOCK_DATA, BlockData, encode_block
-from tests.unit.node.core.lab import FakeNode, ReplicaNetwork
+from tests.unit.node.core.replica_network import FakeNode, ReplicaNetwork
 
 
 class VoteWatchingNetwork(ReplicaNetwork):
@@ -39,30 +39,30 @@ def test_vote_waits_until_payment_is_written_to_disk() -> None:
     """The same payment is submitted to the leader and to validator 1, whose batch is still
     unwritten when the block arrives.
     """
-    lab = VoteWatchingNetwork()
-    lab.submit_one(0, lab.issue())
-    lab.raw, other_payment = lab.pay(), lab.pay()
-    box = lab.get_node(1)
+    replicas = VoteWatchingNetwork()
+    replicas.submit_one(0, replicas.issue())
+    replicas.raw, other_payment = replicas.pay(), replicas.pay()
+    box = replicas.get_node(1)
     box.delayed_checks = []
-    for token, raw in ((901, lab.raw), (902, other_payment)):
-        lab.post(box, Submit(token, (raw,), Wait.FINAL, None))
-    lab.run_until_idle()
+    for token, raw in ((901, replicas.raw), (902, other_payment)):
+        replicas.post(box, Submit(token, (raw,), Wait.FINAL, None))
+    replicas.run_until_idle()
     first_check, box.delayed_checks = box.delayed_checks[0], None
-    lab._check_bodies(box, first_check)
-    lab.run_until_idle()
-    assert body_id(lab.raw) in lab.get_replica(1).pool
-    lab.on_disk.clear()
-    lab.submit(0, lab.raw)
-    assert lab.on_disk == [True, True]
+    replicas._check_bodies(box, first_check)
+    replicas.run_until_idle()
+    assert body_id(replicas.raw) in replicas.get_replica(1).pool
+    replicas.on_disk.clear()
+    replicas.submit(0, replicas.raw)
+    assert replicas.on_disk == [True, True]
 
 
 def test_pending_block_above_final_height_is_not_deleted() -> None:
     """Uncommitted blocks may not all fit in memory. The cleanup after each final block must keep
     their rows, or a prepared block could be lost on all nodes after a restart.
     """
-    lab = ReplicaNetwork()
-    lab.submit_one(0, lab.issue())
-    core = lab.get_replica(1)
+    replicas = ReplicaNetwork()
+    replicas.submit_one(0, replicas.issue())
+    core = replicas.get_replica(1)
     record = require_present(core.ledger.block(core.ledger.height), "the issue's block")
     prepared = BlockData(replace(record.header, height=1_000), record.result, b"")
     stale = BlockData(replace(record.header, height=1), record.result, b"")
@@ -70,9 +70,9 @@ def test_pending_block_above_final_height_is_not_deleted() -> None:
         schema.PENDING + encode_block(data).link: BLOCK_DATA.encode(data)
         for data in (prepared, stale)
     }
-    lab.crash(1)
-    lab.get_node(1).store.write([rows])
-    lab.start(1)
-    lab.submit_one(0, lab.pay())
-    assert lab.get_node(1).store.get(schema.PENDING + encode_block(prepared).link) is not None
-    assert lab.get_node(1).store.get(schema.PENDING + encode_block(stale).link) is None
+    replicas.crash(1)
+    replicas.get_node(1).store.write([rows])
+    replicas.start(1)
+    replicas.submit_one(0, replicas.pay())
+    assert replicas.get_node(1).store.get(schema.PENDING + encode_block(prepared).link) is not None
+    assert replicas.get_node(1).store.get(schema.PENDING + encode_block(stale).link) is None

@@ -3,8 +3,8 @@
 import pytest
 
 from tallystick.node.core.events import PeerFrame, Tick
-from tests.unit.node.core.lab import FakeNode
-from tests.unit.node.core.raising import UpgradeCluster
+from tests.unit.node.core.replica_network import FakeNode
+from tests.unit.node.core.upgrade_cluster import UpgradeCluster
 
 
 class EarlyWakeNetwork(UpgradeCluster):
@@ -59,13 +59,13 @@ class EarlyWakeNetwork(UpgradeCluster):
 )
 def test_no_timer_fires_before_reported_wakeup_deadline(engine: str, lossy: bool) -> None:
     EarlyWakeNetwork.early_effects, EarlyWakeNetwork.lossy = [], lossy
-    lab = EarlyWakeNetwork(engine=engine)
+    replicas = EarlyWakeNetwork(engine=engine)
     for _ in range(10):
-        lab.submit(1, lab.issue())
-        lab.advance_time(700)
-    lab.crash(0)
-    lab.advance_time(5_000)
-    lab.start(0)
-    lab.advance_time(5_000)
-    assert min(lab.heights()) > 1
-    assert lab.early_effects == []
+        replicas.submit(1, replicas.issue())
+        replicas.advance_time(700)
+    replicas.crash(0)
+    replicas.advance_time(5_000)
+    replicas.start(0)
+    replicas.advance_time(5_000)
+    assert min(replicas.heights()) > 1
+    assert replicas.early_effects == []

@@ -10,9 +10,14 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.repair.rebuild import LedgerRebuilder
 from tallystick.node.maintenance.verify.findings import EXIT_OK, Depth
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.test_epoch_change import EpochNetwork, settle_transaction
-from tests.unit.node.maintenance.backup.test_backup import verify_backup, write_backup
-from tests.unit.node.maintenance.stage import FakePeer, flip_byte, read_stored_rows, verify_rows
+from tests.unit.node.core.epoch_network import EpochNetwork, settle_transaction
+from tests.unit.node.maintenance.backup.backups import verify_backup, write_backup
+from tests.unit.node.maintenance.sample_ledgers import (
+    FakePeer,
+    flip_byte,
+    read_stored_rows,
+    verify_rows,
+)
 
 
 @pytest.fixture(scope="module")

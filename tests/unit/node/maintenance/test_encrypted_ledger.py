@@ -19,10 +19,14 @@ from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.keyring import KeyringDamaged
 from tallystick.node.storage.store_factory import open_store
-from tests.unit.node.core.lab import ReplicaNetwork
-from tests.unit.node.maintenance.backup.test_backup import select_ledger_rows, write_backup
+from tests.unit.node.core.replica_network import ReplicaNetwork
+from tests.unit.node.maintenance.backup.backups import select_ledger_rows, write_backup
 from tests.unit.node.maintenance.disk import flip_bits
-from tests.unit.node.maintenance.stage import FakePeer, build_populated_cluster, read_stored_rows
+from tests.unit.node.maintenance.sample_ledgers import (
+    FakePeer,
+    build_populated_cluster,
+    read_stored_rows,
+)
 
 KEY = InMemoryKey(b"\x07" * 32, "a test")
 OTHER_KEY = InMemoryKey(b"\x08" * 32, "another node")

@@ -9,9 +9,9 @@ from tallystick.consensus.pbft.messages import ViewChange
 from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.test_epoch_change import EpochNetwork, settle_transaction
+from tests.unit.node.core.epoch_network import EpochNetwork, settle_transaction
 from tests.unit.node.maintenance.disk import read_rows, write_database
-from tests.unit.node.maintenance.stage import FakePeer
+from tests.unit.node.maintenance.sample_ledgers import FakePeer
 
 
 def test_repair_across_epoch_boundary_drops_old_consensus_records(

@@ -25,15 +25,19 @@ from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.maintenance.repair.rebuild import LedgerRebuilder
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.waiting import SHORT, ReviewNetwork, make_network_with_all_hold_outcomes
-from tests.unit.node.maintenance.backup.test_backup import verify_backup, write_backup
+from tests.unit.node.core.review_network import (
+    SHORT,
+    ReviewNetwork,
+    make_network_with_all_hold_outcomes,
+)
+from tests.unit.node.maintenance.backup.backups import verify_backup, write_backup
 from tests.unit.node.maintenance.join.joiners import (
     FakeSnapshotSources,
     assert_matches_executed_ledger,
     run_join,
     select_table,
 )
-from tests.unit.node.maintenance.stage import FakePeer, read_stored_rows, verify_rows
+from tests.unit.node.maintenance.sample_ledgers import FakePeer, read_stored_rows, verify_rows
 
 EXPECTED_STATUSES = {
     "released": Status.SETTLED,

@@ -27,22 +27,22 @@ from tallystick.node.maintenance.repair.rebuild import LedgerRebuilder
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.row_checks import find_row_error
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.controlled import ControlsNetwork
-from tests.unit.node.core.waiting import SHORT, ReviewNetwork
-from tests.unit.node.maintenance.backup.test_backup import verify_backup, write_backup
+from tests.unit.node.core.controls_network import ControlsNetwork
+from tests.unit.node.core.review_network import SHORT, ReviewNetwork
+from tests.unit.node.maintenance.backup.backups import verify_backup, write_backup
 from tests.unit.node.maintenance.join.joiners import (
     FakeSnapshotSources,
     assert_matches_executed_ledger,
     run_join,
     select_table,
 )
-from tests.unit.node.maintenance.stage import FakePeer, read_stored_rows, verify_rows
+from tests.unit.node.maintenance.sample_ledgers import FakePeer, read_stored_rows, verify_rows
 
 
 class InstructionScenario(NamedTuple):
     """Two authorizations that outlived their ids' reservation. One was then captured in part."""
 
-    lab: ControlsNetwork
+    replicas: ControlsNetwork
     open: Outcome
     captured: Outcome
     captured_raw: bytes
@@ -81,8 +81,8 @@ def test_pruning_past_pending_instruction_is_reversible(
     scenario: InstructionScenario, tmp_path: Path
 ) -> None:
     cluster, store, archive = (
-        scenario.lab,
-        MemoryStore(read_stored_rows(scenario.lab)),
+        scenario.replicas,
+        MemoryStore(read_stored_rows(scenario.replicas)),
         Archive(tmp_path),
     )
     assert prune(store, cluster.genesis, archive).first > scenario.captured.height
@@ -106,15 +106,15 @@ def test_pruning_past_pending_instruction_is_reversible(
 
 
 def test_joined_node_has_receipt_of_pending_instruction(scenario: InstructionScenario) -> None:
-    store, _ = run_join(scenario.lab, FakeSnapshotSources(scenario.lab))
-    assert_matches_executed_ledger(scenario.lab, store)
-    ledger = Ledger(scenario.lab.genesis, store)
+    store, _ = run_join(scenario.replicas, FakeSnapshotSources(scenario.replicas))
+    assert_matches_executed_ledger(scenario.replicas, store)
+    ledger = Ledger(scenario.replicas.genesis, store)
     assert read_latest_receipt(ledger, scenario.open).outcome == scenario.open
     with pytest.raises(Refused) as raised:
         read_latest_receipt(ledger, scenario.captured)
     assert raised.value.reason is RejectReason.BELOW_SNAPSHOT
 
-    source = scenario.lab.get_replica(1).ledger
+    source = scenario.replicas.get_replica(1).ledger
     assert fill_missing_transactions(store, lambda height: [source.block(height)]) == []
     assert get_ended_payments(ledger.block(scenario.end_height)) == (scenario.captured_raw,)
 
@@ -122,7 +122,7 @@ def test_joined_node_has_receipt_of_pending_instruction(scenario: InstructionSce
 def test_repair_and_backup_keep_pending_instructions(
     scenario: InstructionScenario, tmp_path: Path
 ) -> None:
-    cluster, rows, target = scenario.lab, read_stored_rows(scenario.lab), MemoryStore()
+    cluster, rows, target = scenario.replicas, read_stored_rows(scenario.replicas), MemoryStore()
     source = MemoryStore({key: row for key, row in rows.items() if key[:1] == schema.LINK})
     rebuilder = LedgerRebuilder(
         cluster.genesis, source, target, FakePeer(cluster).request_blocks, cluster.keys.verify
@@ -138,11 +138,14 @@ def test_repair_and_backup_keep_pending_instructions(
 def test_verify_reports_modified_copy_of_completed_instruction(
     scenario: InstructionScenario,
 ) -> None:
-    rows, key = read_stored_rows(scenario.lab), schema.height_key(schema.BLOCK, scenario.end_height)
+    rows, key = (
+        read_stored_rows(scenario.replicas),
+        schema.height_key(schema.BLOCK, scenario.end_height),
+    )
     rows[key] = msgspec.msgpack.encode(replace(BLOCK_RECORD.decode(rows[key]), ended=(b"other",)))
-    assert [finding.key for finding in verify_rows(scenario.lab, rows, Depth.MERKLE).findings] == [
-        key
-    ]
+    assert [
+        finding.key for finding in verify_rows(scenario.replicas, rows, Depth.MERKLE).findings
+    ] == [key]
 
 
 def test_block_below_level_4_keeps_old_format() -> None:

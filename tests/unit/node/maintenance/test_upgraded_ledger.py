@@ -15,14 +15,14 @@ from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.raising import UpgradeCluster
+from tests.unit.node.core.upgrade_cluster import UpgradeCluster
 from tests.unit.node.maintenance.disk import read_rows, write_database
 from tests.unit.node.maintenance.join.joiners import (
     FakeSnapshotSources,
     assert_matches_executed_ledger,
     run_join,
 )
-from tests.unit.node.maintenance.stage import FakePeer
+from tests.unit.node.maintenance.sample_ledgers import FakePeer
 
 
 @pytest.fixture(scope="module")

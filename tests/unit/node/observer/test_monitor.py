@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from tallystick.network.wire.errors import InvariantError
 from tallystick.node.observer.http_app import make_observer_app
 from tallystick.node.observer.monitor import Observer
-from tests.security.stage import NodeApiHarness
+from tests.security.api_harness import NodeApiHarness
 
 
 @dataclass(frozen=True)

@@ -23,7 +23,7 @@ from tallystick.node.storage.resident_table import JOURNAL
 from tallystick.node.storage.row_crypto import NAME_BYTES_MAX
 from tallystick.node.storage.store_factory import HEIGHT_TABLES
 from tallystick.node.storage.write_overlay import Pairs
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 from tests.unit.node.storage.sealed_folder import NEW, OLD, opened, read_raw_rows
 
 # -- confidentiality --
@@ -36,16 +36,16 @@ def ledger() -> tuple[ReplicaNetwork, dict[bytes, bytes]]:
     """Return a test network and its ledger rows, which include settled and rejected payments and a
     pending batch.
     """
-    lab = ReplicaNetwork()
-    lab.run_until_idle()
-    lab.submit(0, lab.issue(amount_minor=987_654_321_987))
-    lab.run_until_idle()
+    replicas = ReplicaNetwork()
+    replicas.run_until_idle()
+    replicas.submit(0, replicas.issue(amount_minor=987_654_321_987))
+    replicas.run_until_idle()
     for number in range(12):
-        lab.submit(number % 4, lab.pay(amount_minor=1_234_567_890 + number))
-        lab.run_until_idle()
-    lab.submit(0, lab.pay(payer=1, creditor=2, amount_minor=2**50))
-    lab.run_until_idle()
-    return lab, lab.get_node(0).store.snapshot()
+        replicas.submit(number % 4, replicas.pay(amount_minor=1_234_567_890 + number))
+        replicas.run_until_idle()
+    replicas.submit(0, replicas.pay(payer=1, creditor=2, amount_minor=2**50))
+    replicas.run_until_idle()
+    return replicas, replicas.get_node(0).store.snapshot()
 
 
 def collect_plaintext_windows(rows: dict[bytes, bytes]) -> set[bytes]:

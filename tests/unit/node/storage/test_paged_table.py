@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from tallystick.node.storage import paged_table
 from tallystick.node.storage.paged_table import BUCKETS_PER_PAGE, Pages
-from tests.unit.network.wire.twins import load_pure_python
+from tests.unit.network.wire.python_fallbacks import load_pure_python
 
 compiled = pytest.mark.skipif(
     not paged_table.COMPILED, reason="there was no C compiler when this was installed"

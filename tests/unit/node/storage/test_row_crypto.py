@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tallystick.node.storage import row_crypto
-from tests.unit.network.wire.twins import load_pure_python
+from tests.unit.network.wire.python_fallbacks import load_pure_python
 
 compiled = pytest.mark.skipif(
     not row_crypto.COMPILED, reason="there was no C compiler when this was installed"

@@ -2,10 +2,7 @@
 produce an error message instead of a traceback.
 """
 
-import os
-import stat
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -20,10 +17,10 @@ from tallystick.node.storage.page_files import ROW_BYTES_MIN
 from tallystick.node.storage.resident_table import PAGE
 from tallystick.node.storage.store_factory import open_store
 from tallystick.node.storage.temporary_copy import open_temporary_copy
+from tests.unit.node.storage.permissions import read_only
 from tests.unit.node.storage.sealed_folder import OLD, opened
 
 ROWS: dict[bytes, bytes | None] = {b"t%04d" % number: b"%d" % number * 40 for number in range(500)}
-NOBODY = 65534
 
 
 @pytest.fixture
@@ -34,26 +31,6 @@ def shared_folder() -> Iterator[Path]:
     with TemporaryDirectory() as name:
         Path(name).chmod(0o755)
         yield Path(name)
-
-
-@contextmanager
-def read_only(folder: Path, file_mode: int = 0o444, folder_mode: int = 0o555) -> Iterator[None]:
-    """Run the block with read-only access to `folder`. Root ignores permissions, so it switches to
-    the user `nobody`.
-    """
-    paths = [folder, *folder.rglob("*")]
-    original_modes = {path: stat.S_IMODE(path.stat().st_mode) for path in paths}
-    for path in reversed(paths):
-        path.chmod(folder_mode if path.is_dir() else file_mode)
-    user = os.geteuid()
-    if user == 0:
-        os.seteuid(NOBODY)
-    try:
-        yield
-    finally:
-        os.seteuid(user)
-        for path, mode in original_modes.items():
-            path.chmod(mode)
 
 
 def read_files(folder: Path) -> dict[Path, bytes]:

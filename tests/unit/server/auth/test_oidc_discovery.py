@@ -19,7 +19,7 @@ from tallystick.server.auth.identity_providers import load_issuers
 from tallystick.server.auth.oidc_discovery import ProviderKeyCache
 from tallystick.server.auth.tokens import Scope, UnknownKey
 from tallystick.server.http.credential_store import CredentialStore
-from tests.issuing import FakeIssuer, generate_rsa_key, run_fake_issuer
+from tests.fake_issuer import FakeIssuer, generate_rsa_key, run_fake_issuer
 from tests.pauses import ignore_process_pauses
 
 NOW_MS = 1_700_000_000_000

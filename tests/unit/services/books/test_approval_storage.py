@@ -18,7 +18,7 @@ from tallystick.services.books.index.rebuild import rebuild_tables
 from tallystick.services.books.payments.approvals.queries import list_approvals
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
 from tests.books.customers import BANK_VIEWER
-from tests.unit.services.books.test_backup import Installation
+from tests.unit.services.books.installation import Installation
 
 
 async def store_approval(site: Installation, number: int) -> StoredApproval:

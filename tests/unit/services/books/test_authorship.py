@@ -13,18 +13,18 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.people import payee_directory
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.personal_data.identifiers import ledger_account_identifier
+from tests.books.fraud_alert_scenario import build_fraud_alert_scenario
 from tests.books.ledgers import ALDER, load_books
-from tests.books.noticed import build_fraud_alert_scenario
 
 CLERK = Viewer("token:anna.clerk", participant=ALDER)
 
 
 @pytest.fixture(params=["pseudonyms", "plain names of an earlier release"])
 async def authored_records(request, database, vault, monkeypatch):
-    town = build_fraud_alert_scenario()
-    books = await load_books(database, town.town, vault)
-    await database.write_durably(town.write_alerts)
-    position, account = town.get_position("abroad"), town.alice.account
+    fake_ledger = build_fraud_alert_scenario()
+    books = await load_books(database, fake_ledger.fake_ledger, vault)
+    await database.write_durably(fake_ledger.write_alerts)
+    position, account = fake_ledger.get_position("abroad"), fake_ledger.alice.account
     with monkeypatch.context() as patch:
         if request.param != "pseudonyms":
             for module in (payee_directory, notes):

@@ -27,20 +27,20 @@ from tallystick.services.books.people.erasure import (
 )
 from tallystick.services.books.people.person_separation import separate_person
 from tallystick.services.personal_data.identifiers import ledger_account_identifier
-from tests.books.investigated import ANNA, LISTED_NAME, build_mule_scenario
 from tests.books.keys import share_one_key
 from tests.books.ledgers import ALDER, load_books
-from tests.unit.services.books.test_backup import Installation
+from tests.books.mule_scenario import ANNA, LISTED_NAME, build_mule_scenario
+from tests.unit.services.books.installation import Installation
 
 STORY = build_mule_scenario()
-NOW, TODAY = STORY.town.now_ms, date(2026, 6, 1)
+NOW, TODAY = STORY.fake_ledger.now_ms, date(2026, 6, 1)
 CLOSE = CaseChange(CaseAction.DECIDE, "Mule account.", outcome=CaseOutcome.REPORTED)
 MULE = ledger_account_identifier(STORY.mule.account)
 
 
 @pytest.fixture
 async def books(database, vault):
-    return await load_books(database, STORY.town, vault)
+    return await load_books(database, STORY.fake_ledger, vault)
 
 
 async def open_investigation(books):

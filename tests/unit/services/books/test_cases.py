@@ -25,13 +25,13 @@ from tallystick.services.books.compliance.screening.hits import load_hits
 from tallystick.services.books.database.visibility import ComplianceDetail, Viewer
 from tallystick.services.books.index.rebuild import rebuild_tables
 from tallystick.services.books.supervision.queries import compute_review_statistics
-from tests.books.investigated import ANNA, BIRCH_OFFICER, DAY_MS, LISTED_NAME, build_mule_scenario
+from tests.books.fraud_alert_scenario import MANY_PAYERS, build_fraud_alert_scenario
+from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, load_books
-from tests.books.noticed import MANY_PAYERS, build_fraud_alert_scenario
-from tests.books.waiting import build_held_payment_scenario
+from tests.books.mule_scenario import ANNA, BIRCH_OFFICER, DAY_MS, LISTED_NAME, build_mule_scenario
 
 STORY = build_mule_scenario()
-NOW = STORY.town.now_ms
+NOW = STORY.fake_ledger.now_ms
 CLOSE = CaseChange(Do.DECIDE, "Rent from flatmates.", outcome=CaseOutcome.NOT_SUSPICIOUS)
 SUPERVISOR = Viewer("token:supervisor", everything=True)
 
@@ -39,7 +39,7 @@ SUPERVISOR = Viewer("token:supervisor", everything=True)
 @pytest.fixture
 async def books(database, vault):
     """Books with case 1 of Alder Bank, which has one alert."""
-    instance = await load_books(database, STORY.town, vault)
+    instance = await load_books(database, STORY.fake_ledger, vault)
     await raise_and_file(instance, STORY.make_fan_in_alert())
     return instance
 
@@ -107,7 +107,7 @@ async def test_accounts_of_one_customer_share_case(books, monkeypatch):
 
 async def test_unreviewed_high_scores_raise_alerts_for_payer_bank(database, vault):
     story = build_fraud_alert_scenario()
-    books = await load_books(database, story.town, vault)
+    books = await load_books(database, story.fake_ledger, vault)
     await database.write_durably(story.write_alerts)
     reviewed = story.get_position("yesterday")
     await record_disposition(books, ANNA.viewer, reviewed, 1, is_fraud=False, compliance=True)
@@ -245,14 +245,14 @@ async def test_log_verification_detects_tampering(books, vault):
 
 async def test_supervisor_sees_review_statistics_per_bank(database, vault):
     story = build_held_payment_scenario()
-    books, now_ms = await load_books(database, story.town, vault), story.town.now_ms
+    books, now_ms = await load_books(database, story.fake_ledger, vault), story.fake_ledger.now_ms
     for opened_ms in (now_ms - 5_000, now_ms - 31 * DAY_MS):
         case_number = await open_case(books, ANNA, story.alice.account, "Unusual.", opened_ms)
         if case_number == 1:
             await change_case(books, ANNA, 1, CLOSE, now_ms)
     (alder,) = await books.run_query(compute_review_statistics, SUPERVISOR, now_ms)
     assert (alder.holds, alder.holds_decided, alder.holds_expired) == (1, 3, 1)
-    times = {block.header.height: block.header.time_ms for block in story.town.blocks}
+    times = {block.header.height: block.header.time_ms for block in story.fake_ledger.blocks}
     wait_times = sorted(
         times[outcome.height] - times[story.began[name].height]
         for name, outcome in story.ended.items()

@@ -11,23 +11,23 @@ from tallystick.services.books.compliance.cases.export_verification import (
     receipt_path,
     verify_export,
 )
+from tests.books.harness import BooksHarness
 from tests.books.settlement import shared_settlement_scenario
-from tests.books.stage import BooksHarness
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksHarness]:
     with BooksHarness(
-        tmp_path_factory.mktemp("books"), shared_settlement_scenario().town
+        tmp_path_factory.mktemp("books"), shared_settlement_scenario().fake_ledger
     ) as harness:
         yield harness
 
 
-def export_verifies(stage: BooksHarness, name: str, **changes: object) -> bool:
+def export_verifies(harness: BooksHarness, name: str, **changes: object) -> bool:
     """Return whether a case with the named payment, changed as given, passes verification."""
-    position, genesis = str(shared_settlement_scenario().places[name]), stage.town.genesis
-    payment = stage.get(f"/v1/payments/{position}", stage.supervisor).document | changes
-    receipt = stage.get(f"/v1/receipts/{position}", stage.supervisor).body
+    position, genesis = str(shared_settlement_scenario().places[name]), harness.fake_ledger.genesis
+    payment = harness.get(f"/v1/payments/{position}", harness.supervisor).document | changes
+    receipt = harness.get(f"/v1/receipts/{position}", harness.supervisor).body
     files = {
         "case.json": json.dumps({"alerts": [], "payments": [payment]}).encode(),
         receipt_path(position): receipt,
@@ -40,19 +40,19 @@ def export_verifies(stage: BooksHarness, name: str, **changes: object) -> bool:
 @pytest.mark.parametrize(
     "name", ["split", "authorized", "captured", "voided", "matched", "second_side", "hit"]
 )
-def test_unmodified_payment_verifies(stage, name):
-    assert export_verifies(stage, name)
+def test_unmodified_payment_verifies(harness, name):
+    assert export_verifies(harness, name)
 
 
-def test_partial_capture_does_not_verify_with_authorized_amount(stage):
-    assert not export_verifies(stage, "captured", amount_minor="12000")
+def test_partial_capture_does_not_verify_with_authorized_amount(harness):
+    assert not export_verifies(harness, "captured", amount_minor="12000")
 
 
-def test_deal_leg_does_not_verify_with_amount_of_other_side(stage):
+def test_deal_leg_does_not_verify_with_amount_of_other_side(harness):
     ledger = shared_settlement_scenario()
     other_leg = {
         "payer": {"account": ledger.carol.account.hex()},
         "payee": {"account": ledger.alice.account.hex()},
         "asset": "EUR",
     }
-    assert not export_verifies(stage, "matched", **other_leg, amount_minor="5500")
+    assert not export_verifies(harness, "matched", **other_leg, amount_minor="5500")

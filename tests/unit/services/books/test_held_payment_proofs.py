@@ -26,8 +26,8 @@ from tallystick.services.books.statements.periods import (
 )
 from tallystick.services.books.statements.proofs import build_proven_statement
 from tallystick.services.db.connections import Database
+from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, load_books
-from tests.books.waiting import build_held_payment_scenario
 
 
 def omit_entries(
@@ -52,11 +52,11 @@ async def test_statement_proof_must_include_held_payments(database: Database) ->
         )
 
     scenario = build_held_payment_scenario(collect_records)
-    books = await load_books(database, scenario.town)
+    books = await load_books(database, scenario.fake_ledger)
     for record in records:
         await database.write(store_proof, record)
     heights = [record.block.header.height for record in records[::2]]
-    verifier = Verifier(scenario.town.genesis)
+    verifier = Verifier(scenario.fake_ledger.genesis)
     for holder, entry_count in ((scenario.alice, 5 + 4 + 2), (scenario.bob, 1 + 2)):
         bank = Viewer("a bank", participant=holder.bank)
         proven_statement = await build_proven_statement(

@@ -1,17 +1,12 @@
 """Findings on incoming payments reach the payee's bank and the supervisor, and nobody else."""
 
 from collections.abc import Iterator
-from functools import cache
 
 import msgspec
 import pytest
 
-from tallystick.contracts.aml.rule_outcome import REPORT
 from tallystick.network.proofs.incoming_findings import INCOMING_HEAD, INCOMING_HEAD_KEY
-from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.transactions import NO_ACCOUNT
-from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.node.core.sync import block_ranges
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.services.books.compliance.controls.incoming_findings import list_incoming_findings
@@ -22,46 +17,17 @@ from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.sync.incoming_collector import RETRY_MS, IncomingCollector
 from tallystick.services.books.sync.node_client import NodeRequestError
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, load_books
-from tests.books.settlement import SettlementScenario
-from tests.books.visitor import PageClient, PagesHarness
-from tests.ledger_actions import limit_row
+from tests.books.page_client import PageClient, PagesHarness
+from tests.unit.services.books.reported_payments import AT_BIRCH, AT_CEDAR, ledger_with_reports
 
 SUPERVISOR = Viewer("supervisor", everything=True)
-AT_BIRCH, AT_CEDAR = 23, 1
-
-
-@cache
-def ledger_with_reports() -> SettlementScenario:
-    """Return a network in which Alice has paid the shop 23 times, and Carol once, above 10 USD."""
-    scenario = SettlementScenario()
-    town, alice = scenario.town, scenario.alice
-    for level in range(2, 5):
-        town.raise_level(level)
-    rows = limit_row("received_amount", 10_00, action=REPORT), limit_row("received_amount", 900_00)
-    limits = LimitSet("USD", 2, NO_ACCOUNT, rows, ZERO)
-    town.seal(
-        town.make_issue(alice, 4_000_00),
-        *(scenario.make_policy_change(bank, limits) for bank in (BIRCH, CEDAR)),
-    )
-    threshold = LimitSet(
-        "USD", 2, NO_ACCOUNT, (limit_row("sent_amount", 76_99, action=REPORT),), ZERO
-    )
-    town.seal(scenario.make_policy_change(ALDER, threshold))
-    town.seal(
-        town.make_transfer(alice, scenario.carol, 33_00),
-        *(town.make_transfer(alice, scenario.shop, 11_00 + index) for index in range(21)),
-    )
-    town.seal(town.make_transfer(alice, scenario.shop, 1_00))
-    scenario.seal("!refused", town.make_transfer(alice, scenario.shop, 901_00))
-    scenario.seal("last", town.make_transfer(alice, scenario.shop, 77_00))
-    return scenario
 
 
 class FakeLogNodes:
     """Serves the log from the test ledger. Each node behaves as its name says."""
 
     def __init__(self, *names: str) -> None:
-        self.names, self._reader = names, LedgerReader(ledger_with_reports().town.ledger)
+        self.names, self._reader = names, LedgerReader(ledger_with_reports().fake_ledger.ledger)
 
     async def fetch_incoming_head(self):
         return INCOMING_HEAD.decode(self._reader.record(INCOMING_HEAD_KEY)), self._reader.height
@@ -83,7 +49,7 @@ async def list_findings(books, viewer=SUPERVISOR):
 
 
 def test_node_serves_findings_log_in_pages_of_limited_size(monkeypatch):
-    reader = LedgerReader(ledger_with_reports().town.ledger)
+    reader = LedgerReader(ledger_with_reports().fake_ledger.ledger)
     assert len(msgspec.msgpack.decode(reader.incoming_batches(reader.height, 0))) == 3
     monkeypatch.setattr(block_ranges, "RANGE_BLOCKS_MAX", 2)
     assert len(msgspec.msgpack.decode(reader.incoming_batches(reader.height, 0))) == 2
@@ -94,7 +60,7 @@ def test_node_serves_findings_log_in_pages_of_limited_size(monkeypatch):
 
 @pytest.mark.control("AML reports", "no report on an incoming payment can be withheld unnoticed")
 async def test_withheld_or_altered_batches_are_flagged_and_refetched(database):
-    books, now_ms = await load_books(database, ledger_with_reports().town), 0
+    books, now_ms = await load_books(database, ledger_with_reports().fake_ledger), 0
     nodes = FakeLogNodes("alters", "omits", "pruned")
     collector = IncomingCollector(database, nodes, lambda: now_ms)
     for has_gap in (False, True):
@@ -110,7 +76,7 @@ async def test_withheld_or_altered_batches_are_flagged_and_refetched(database):
 
 
 async def test_shard_stores_findings_of_current_banks(database):
-    books = await load_books(database, ledger_with_reports().town)
+    books = await load_books(database, ledger_with_reports().fake_ledger)
     for banks, count in (({CEDAR}, AT_CEDAR), ({BIRCH, CEDAR}, 24), ({BIRCH}, AT_BIRCH)):
         await database.write(record_shard, 1, frozenset(banks))
         await IncomingCollector(database, FakeLogNodes("honest")).collect_once()
@@ -118,17 +84,19 @@ async def test_shard_stores_findings_of_current_banks(database):
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory) -> Iterator[PagesHarness]:
-    with PagesHarness(tmp_path_factory.mktemp("incoming"), ledger_with_reports().town) as harness:
+def harness(tmp_path_factory) -> Iterator[PagesHarness]:
+    with PagesHarness(
+        tmp_path_factory.mktemp("incoming"), ledger_with_reports().fake_ledger
+    ) as harness:
         harness.run(IncomingCollector(harness.database, FakeLogNodes("honest")).collect_once())
         yield harness
 
 
-def test_payee_bank_paginates_all_findings(stage):
+def test_payee_bank_paginates_all_findings(harness):
     scenario, findings, cursor = ledger_with_reports(), [], ""
     while cursor is not None:
         path = f"/v1/incoming-findings?limit=10{cursor and f'&before={cursor}'}"
-        page = IncomingFindings(**stage.get(path, stage.bank(scenario.shop)).document)
+        page = IncomingFindings(**harness.get(path, harness.bank(scenario.shop)).document)
         findings, cursor = findings + page.findings, page.next
     assert [int(finding.amount_minor) for finding in findings] == [
         77_00,
@@ -139,40 +107,40 @@ def test_payee_bank_paginates_all_findings(stage):
         ("REPORT", str(scenario.places["last"])),
         ("REJECT", None),
     ]
-    at_cedar = stage.get(f"/v1/incoming-findings?bank={CEDAR}", stage.supervisor).document
+    at_cedar = harness.get(f"/v1/incoming-findings?bank={CEDAR}", harness.supervisor).document
     assert [finding["account"] for finding in at_cedar["findings"]] == [
         scenario.carol.account.hex()
     ]
 
 
 @pytest.mark.control("AML tipping off", "the payer's side never sees a payee's findings")
-def test_only_payee_bank_and_supervisor_see_findings(stage):
+def test_only_payee_bank_and_supervisor_see_findings(harness):
     scenario, shop = ledger_with_reports(), ledger_with_reports().shop.account.hex()
     text = "amount received in one payment is 77.00 USD"
     pages = "/compliance", "/compliance/incoming", f"/accounts/{shop}/controls"
     pages += (f"/compliance/incoming?account={shop}",)
-    for token in (stage.bank(scenario.shop), stage.supervisor):
-        visitor = PageClient(stage).sign_in(token)
-        assert [path for path in pages if text not in visitor.open(path).text] == []
+    for token in (harness.bank(scenario.shop), harness.supervisor):
+        page_client = PageClient(harness).sign_in(token)
+        assert [path for path in pages if text not in page_client.open(path).text] == []
     outsiders = (
-        stage.token("read:own compliance", ALDER),
-        stage.customer(scenario.alice, scenario.shop),
+        harness.token("read:own compliance", ALDER),
+        harness.customer(scenario.alice, scenario.shop),
     )
     for token in outsiders:
-        visitor = PageClient(stage).sign_in(token)
+        page_client = PageClient(harness).sign_in(token)
         for path in (*pages, f"/payments/{scenario.places['last']}"):
-            assert "amount received" not in visitor.open(path).text
+            assert "amount received" not in page_client.open(path).text
         for query in ("", f"?bank={BIRCH}", f"?account={shop}"):
-            reply = stage.get(f"/v1/incoming-findings{query}", token)
+            reply = harness.get(f"/v1/incoming-findings{query}", token)
             assert reply.status == 403 or reply.document["findings"] == []
 
 
-def test_threshold_report_is_shown_to_payer_bank_and_supervisor(stage):
+def test_threshold_report_is_shown_to_payer_bank_and_supervisor(harness):
     scenario, text = ledger_with_reports(), "amount sent in one payment is 77.00 USD"
-    tokens = stage.bank(scenario.alice), stage.supervisor, stage.bank(scenario.shop)
+    tokens = harness.bank(scenario.alice), harness.supervisor, harness.bank(scenario.shop)
     pages = [
-        PageClient(stage).sign_in(token).open("/compliance/reports").text
-        for token in (*tokens, stage.customer(scenario.alice))
+        PageClient(harness).sign_in(token).open("/compliance/reports").text
+        for token in (*tokens, harness.customer(scenario.alice))
     ]
     assert [text in page for page in pages] == [True, True, False, False]
     assert "33.00" not in pages[0]

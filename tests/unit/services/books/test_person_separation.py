@@ -68,10 +68,15 @@ async def clerk(database, vault):
     return Clerk(await load_books(database, ledger, vault), *holders)
 
 
-async def assert_separated(office):
-    max_export, anna_export = await office.export(office.max.hex()), await office.export(ANNA)
-    assert not any(text in max_export for text in ("anna", ANNA_IBAN.lower(), office.anna.hex()))
-    assert not any(text in anna_export for text in ("max", MAX_IBAN.lower(), office.max.hex()))
+async def assert_separated(service_dir):
+    max_export, anna_export = (
+        await service_dir.export(service_dir.max.hex()),
+        await service_dir.export(ANNA),
+    )
+    assert not any(
+        text in max_export for text in ("anna", ANNA_IBAN.lower(), service_dir.anna.hex())
+    )
+    assert not any(text in anna_export for text in ("max", MAX_IBAN.lower(), service_dir.max.hex()))
 
 
 @pytest.mark.parametrize("format_1", [False, True], ids=["own keys", "one shared key"])

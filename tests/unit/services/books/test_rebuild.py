@@ -22,9 +22,9 @@ from tallystick.services.books.index.projection.table_generations import (
 from tallystick.services.books.index.rebuild import rebuild_if_outdated, rebuild_tables
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.db.connections import Database, open_database
+from tests.books.block_ranges import iter_encoded_ranges
 from tests.books.ledgers import FakeLedger, build_random_ledger
 from tests.books.postgres import Server
-from tests.books.runs import iter_encoded_ranges
 
 
 def verify_ranges(ledger: FakeLedger) -> list[VerifiedRange]:

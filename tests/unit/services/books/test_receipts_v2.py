@@ -16,6 +16,7 @@ from tallystick.services.books.queries import get_payment
 from tallystick.services.books.queries.receipt_redaction import fetch_visible_receipt
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.db.connections import Database
+from tests.books.block_ranges import iter_encoded_ranges
 from tests.books.ledgers import (
     ALDER,
     BIRCH,
@@ -25,7 +26,6 @@ from tests.books.ledgers import (
     load_books,
     make_test_genesis,
 )
-from tests.books.runs import iter_encoded_ranges
 
 BANKS = {"payer's": Viewer("a", participant=ALDER), "payee's": Viewer("b", participant=BIRCH)}
 

@@ -13,8 +13,8 @@ from tallystick.services.books.index.block_store.receipts import ReceiptBuilder,
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.db.connections import SqliteDatabase
+from tests.books.block_ranges import iter_encoded_ranges
 from tests.books.ledgers import ALDER, FakeLedger, build_random_ledger
-from tests.books.runs import iter_encoded_ranges
 
 
 async def store_ledger(path: Path, ledger: FakeLedger) -> SqliteDatabase:

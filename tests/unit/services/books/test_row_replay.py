@@ -10,7 +10,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.core.change_file import read_entries
 from tests.books.ledgers import ALDER, BIRCH, ROLLING_MINOR, load_books
 from tests.books.settlement import shared_settlement_scenario
-from tests.unit.services.books.test_rules_replay import InMemoryHistory, make_limits
+from tests.unit.services.books.in_memory_history import InMemoryHistory, make_limits
 
 RULE = """asset = "USD"
 measure = "amount sent"
@@ -22,14 +22,16 @@ action = "reject"
 
 def test_replay_applies_basic_limits_to_splits_and_authorizations() -> None:
     result = replay_limits(
-        InMemoryHistory(shared_settlement_scenario().town), make_limits(99_00, ROLLING_MINOR), 1
+        InMemoryHistory(shared_settlement_scenario().fake_ledger),
+        make_limits(99_00, ROLLING_MINOR),
+        1,
     )
     assert [difference.amount_minor for difference in result.differences] == [100_00, 120_00]
 
 
 async def test_proposed_rules_are_replayed_on_top_of_active_rules(database, vault) -> None:
     scenario = shared_settlement_scenario()
-    books = await load_books(database, scenario.town, vault)
+    books = await load_books(database, scenario.fake_ledger, vault)
 
     async def replay_rule(table: str, bank: int | None, first: int = 1, of: str = "tier = 2"):
         entries = read_entries(f"[[{table}]]\n{of}\n{RULE}".encode())

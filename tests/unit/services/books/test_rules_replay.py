@@ -2,7 +2,6 @@
 limits.
 """
 
-from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 
@@ -13,17 +12,15 @@ from sqlalchemy import text as text_
 
 from tallystick.cli.rules.books_history import BooksHistory
 from tallystick.cli.rules.chart import draw_chart
-from tallystick.cli.rules.history_sources import LedgerHistory, ReplayHistory
+from tallystick.cli.rules.history_sources import LedgerHistory
 from tallystick.cli.rules.limit_simulation import LimitsReplayResult, replay_limits
 from tallystick.cli.rules.report import format_replay_result, replay_result_to_json
 from tallystick.contracts.aml.what_if import Verdict
-from tallystick.network.proofs.governance_records import Limit, limits_in_force
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.tables import GENERATIONS
-from tallystick.services.books.index.certified_block import Block
 from tallystick.services.db.connections import Database
 from tallystick.services.personal_data.vault import Vault
 from tests.books.ledgers import (
@@ -35,39 +32,9 @@ from tests.books.ledgers import (
     load_books,
     make_test_genesis,
 )
+from tests.unit.services.books.in_memory_history import InMemoryHistory, make_limits
 
 MINUTES = 60_000
-
-
-def make_limits(cap: int, rolling: int) -> tuple[NewLimit, ...]:
-    return tuple(
-        NewLimit(rule, "USD", 2, limit_minor, 0, ZERO)
-        for rule, limit_minor in ((1, cap), (4, rolling))
-    )
-
-
-class InMemoryHistory(ReplayHistory):
-    """An in-memory replay history of a test ledger."""
-
-    first = 1
-
-    def __init__(self, fake_ledger: FakeLedger) -> None:
-        self.town, self.genesis, self.height = (
-            fake_ledger,
-            fake_ledger.genesis,
-            len(fake_ledger.blocks),
-        )
-
-    def limits(self) -> tuple[Limit, ...]:
-        return limits_in_force(self.town.limits(), self.height + 1)
-
-    def blocks(self, height: int) -> Iterator[Block]:
-        yield from self.town.blocks[height - 1 :]
-
-    def tier(self, account: bytes) -> int:
-        record = self.town.ledger.account(account)
-        assert record is not None
-        return record.tier
 
 
 def make_busy_ledger(seed: int, cap: int = CAP_MINOR, rolling: int = ROLLING_MINOR) -> FakeLedger:

@@ -23,14 +23,14 @@ from tallystick.services.books.statements import proofs as statement_proofs
 from tallystick.services.books.statements.proofs import build_proven_statement
 from tallystick.services.db.connections import Database
 from tests.books.ledgers import ALDER, BIRCH, load_books
-from tests.unit.network.proofs.test_statement_verifier import StatementFixture, get_fixture
+from tests.unit.network.proofs.sample_statement import StatementFixture, get_fixture
 
 BANK = Viewer("Alder Bank", participant=ALDER)
 
 
 async def make_books_with_proofs(database: Database) -> Books:
     """Return a populated books database with a proof of Alice's account for each noon."""
-    books = await load_books(database, get_fixture().town)
+    books = await load_books(database, get_fixture().fake_ledger)
     for record in get_fixture().records:
         await database.write(store_proof, record)
     return books
@@ -48,7 +48,7 @@ async def test_proven_statement_verifies_and_matches_books(
     books, account, ledger = (
         await make_books_with_proofs(database),
         get_fixture().account,
-        get_fixture().town,
+        get_fixture().fake_ledger,
     )
     heights = [record.block.header.height for record in get_fixture().records]
     for first, last in ((heights[1] + 1, heights[1] + 2), (heights[0] + 1, heights[-1])):
@@ -73,15 +73,17 @@ async def test_statement_with_marker_transactions_verifies_and_counts_only_payme
     database: Database,
 ) -> None:
     ledger = StatementFixture()
-    town, alice, first = ledger.town, ledger.alice, len(ledger.town.blocks) + 1
+    fake_ledger, alice, first = ledger.fake_ledger, ledger.alice, len(ledger.fake_ledger.blocks) + 1
     notes = b"missed-date:2026-01-05".ljust(32, b"\0"), b"n" * 32
-    markers = [town.make_transfer(alice, alice, 7_00, "EUR", payload_root=note) for note in notes]
-    town.seal(*markers, town.make_transfer(ledger.bob, alice, 3_00, "EUR"))
-    books = await load_books(database, town)
+    markers = [
+        fake_ledger.make_transfer(alice, alice, 7_00, "EUR", payload_root=note) for note in notes
+    ]
+    fake_ledger.seal(*markers, fake_ledger.make_transfer(ledger.bob, alice, 3_00, "EUR"))
+    books = await load_books(database, fake_ledger)
     for record in (ledger.records[-1], ledger.record()):
         await database.write(store_proof, record)
     proven = await build_proven_statement(books, BANK, ledger.account, first, first)
-    assert verify_statement(proven, town.genesis).ok
+    assert verify_statement(proven, fake_ledger.genesis).ok
     turnover = {
         totals.asset: (totals.in_minor, totals.out_minor) for totals in compute_asset_totals(proven)
     }
@@ -92,7 +94,7 @@ async def test_unauthorized_or_unavailable_statement_is_refused(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books, account = await make_books_with_proofs(database), get_fixture().account
-    last_height = len(get_fixture().town.blocks)
+    last_height = len(get_fixture().fake_ledger.blocks)
     customer = Viewer("alice", accounts=frozenset({account}))
     stranger = Viewer("b", participant=BIRCH)
     assert (await get_refusal(build_proven_statement(books, customer, account, 5, 6)))[
@@ -128,7 +130,7 @@ async def test_proof_gap_over_24_hours_is_reported(database: Database) -> None:
 
     await database.write(delete_proofs)
     reason, message = await get_refusal(
-        build_proven_statement(books, BANK, account, 2, len(get_fixture().town.blocks))
+        build_proven_statement(books, BANK, account, 2, len(get_fixture().fake_ledger.blocks))
     )
     assert (reason, "within 24 hours after block 1" in message) == (RejectReason.NOT_FOUND, True)
 
@@ -136,7 +138,7 @@ async def test_proof_gap_over_24_hours_is_reported(database: Database) -> None:
 async def test_proofs_are_collected_only_for_enabled_accounts(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await load_books(database, get_fixture().town)
+    await load_books(database, get_fixture().fake_ledger)
     record = get_fixture().records[-1]
     account, proof_ms = get_fixture().account, record.block.header.time_ms
     assert await database.read(find_accounts_due_for_proof, proof_ms) == []

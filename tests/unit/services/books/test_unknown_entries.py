@@ -61,7 +61,7 @@ UNKNOWN_VALUES = {
 class Scenario:
     database: Database
     books: Books
-    town: FakeLedger
+    fake_ledger: FakeLedger
     alice: AccountHolder
     bob: AccountHolder
     place: LedgerPosition
@@ -79,7 +79,7 @@ class Scenario:
         return Reporter(self.books, BIRCH, WRITER, load_time_zone("UTC"))
 
     async def build_report(self) -> list[ReportFile]:
-        now = datetime.fromtimestamp(self.town.blocks[-1].header.time_ms / 1000, UTC)
+        now = datetime.fromtimestamp(self.fake_ledger.blocks[-1].header.time_ms / 1000, UTC)
         files = self.reporter.generate_daily_reports(
             INTRADAY_REPORT, self.bob.account, now.date(), now
         )

@@ -25,6 +25,7 @@ from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.wallet.keys.signers import LocalSigner
+from tests.books.held_payment_scenario import people_decide
 from tests.books.ledgers import (
     ALDER,
     BIRCH,
@@ -34,9 +35,8 @@ from tests.books.ledgers import (
     load_books,
     make_test_genesis,
 )
-from tests.books.waiting import people_decide
 from tests.sim.crypto import derive_spend_key
-from tests.unit.services.fraud.made import strict_model
+from tests.unit.services.fraud.trained_models import strict_model
 
 FRAUD_SCORE = 28
 HIGH_SCORE = 7_500
@@ -44,7 +44,7 @@ HIGH_SCORE = 7_500
 
 @dataclass
 class FraudHarness:
-    town: FakeLedger
+    fake_ledger: FakeLedger
     alice: AccountHolder
     bob: AccountHolder
     attester: AccountHolder
@@ -56,7 +56,9 @@ class FraudHarness:
         """Start a new service instance that resumes after the last recorded result."""
         watch = watch or PaymentScorer(strict_model())
         self.answers = ScoreRequestHandler(
-            self.books, watch, ScoreAttester(self.town.genesis, self.attester.account, self.signer)
+            self.books,
+            watch,
+            ScoreAttester(self.fake_ledger.genesis, self.attester.account, self.signer),
         )
         results = ResultBuffer(await self.books.database.read(read_recorded_position), HIGH_SCORE)
         self.stream = ScoringStream(self.books, watch, results, self.answers)
@@ -66,8 +68,10 @@ class FraudHarness:
         return LocalSigner(derive_spend_key(self.attester.key).secret)
 
     async def index_new_blocks(self) -> None:
-        await self.books.database.write(BlockWriter().write, self.town.blocks[self.indexed_count :])
-        self.indexed_count = len(self.town.blocks)
+        await self.books.database.write(
+            BlockWriter().write, self.fake_ledger.blocks[self.indexed_count :]
+        )
+        self.indexed_count = len(self.fake_ledger.blocks)
 
     async def catch_up(self, records: bool = True) -> None:
         """Index the latest blocks and let the service process them."""
@@ -82,12 +86,14 @@ class FraudHarness:
         outcomes.
         """
         transactions = [
-            self.town.make_holdable_payment(self.alice, self.bob, amount_minor)
+            self.fake_ledger.make_holdable_payment(self.alice, self.bob, amount_minor)
             for amount_minor in amounts_minor
         ]
-        self.town.seal(*await self.answers.score_payments(transactions, self.town.now_ms))
-        self.town.now_ms += later_ms
-        return self.town.seal(*transactions)
+        self.fake_ledger.seal(
+            *await self.answers.score_payments(transactions, self.fake_ledger.now_ms)
+        )
+        self.fake_ledger.now_ms += later_ms
+        return self.fake_ledger.seal(*transactions)
 
     async def read_alerts(self) -> dict[int, tuple[int, bool, list[str]]]:
         """Map each alert's position to its score, whether the score is high, and its reasons."""

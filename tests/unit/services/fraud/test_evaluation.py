@@ -37,7 +37,7 @@ from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS
 from tallystick.services.fraud.synthetic.isolated_cases import EvaluationPopulation, merge_payments
 from tallystick.services.fraud.synthetic.population import DAY_MS
 from tallystick.services.fraud.training_examples import build_examples
-from tests.unit.services.fraud.made import training_examples
+from tests.unit.services.fraud.trained_models import training_examples
 
 PATTERNS = {name: pattern for group in GROUPS.values() for name, pattern in group.items()}
 
@@ -152,11 +152,13 @@ def test_all_rankings_and_views_use_same_payments() -> None:
 
 
 def test_half_space_trees_detect_fraud_at_minimum_size() -> None:
-    town = EvaluationPopulation("a test", 20, TREES_DAYS_MIN // 20)
+    fake_ledger = EvaluationPopulation("a test", 20, TREES_DAYS_MIN // 20)
     name = "parts below the limit"
-    ledger = town.merge_with_history(town.generate_case(name, TRAINING_PATTERNS[name], 0))
+    ledger = fake_ledger.merge_with_history(
+        fake_ledger.generate_case(name, TRAINING_PATTERNS[name], 0)
+    )
     visible = list(iter_visible_examples(ledger, supervisor_view, lambda _: True))
-    scores = train_online_ranker(town)([example.features for example in visible])
+    scores = train_online_ranker(fake_ledger)([example.features for example in visible])
     assert (
         max(score for score, example in zip(scores, visible, strict=True) if example.is_fraud)
         >= 5_000

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from tallystick.services.books.database.store.fraud_tables import Reason
 from tallystick.services.fraud.explanations import REASONS_MAX, explain_score
 from tallystick.services.fraud.features import NAMES, Features
-from tests.unit.services.fraud.made import small_model, training_examples
+from tests.unit.services.fraud.trained_models import small_model, training_examples
 
 BASELINE = replace(Features(*[0] * len(NAMES)), payer_days=90, payee_days=90, payee_known_days=30)
 

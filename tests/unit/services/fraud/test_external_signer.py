@@ -42,7 +42,7 @@ async def find_problem(bank, signer) -> str:
 
 
 async def test_external_signer_signs_each_score_once_outside_event_loop(bank):
-    hsm, ledger = FakeHsm(bank.signer), bank.town
+    hsm, ledger = FakeHsm(bank.signer), bank.fake_ledger
     bank.answers._attester = ScoreAttester(ledger.genesis, bank.attester.account, hsm.signer)
     payment = ledger.make_holdable_payment(bank.alice, bank.bob, 20_00)
     hsm.is_present = False
@@ -65,7 +65,7 @@ async def test_key_of_another_account_is_reported(bank):
 
 
 async def test_signature_threshold_above_one_is_reported(bank):
-    ledger, keys = bank.town, tuple(sorted((bank.signer.key, LocalSigner.generate().key)))
+    ledger, keys = bank.fake_ledger, tuple(sorted((bank.signer.key, LocalSigner.generate().key)))
     replacement = decode(ledger.make_key_replacement(bank.attester, bank.attester.key))
     two_keys = structs.replace(replacement, keys=keys, threshold=2, witnesses=())
     ledger.seal(ledger.purse.sign(two_keys, bank.attester.key))

@@ -6,10 +6,10 @@ from pathlib import Path
 from tallystick.services.fraud.history.examples import build_history_examples
 from tallystick.services.fraud.history.reader import read_history
 from tallystick.services.fraud.history_evaluation import evaluate_history, format_history_evaluation
-from tests.unit.services.fraud.made import strict_model
-from tests.unit.services.fraud.test_command import office, run_fraud
+from tests.unit.services.fraud.commands import run_fraud, service_dir
+from tests.unit.services.fraud.trained_models import strict_model
 
-__all__ = ["office"]
+__all__ = ["service_dir"]
 START_S = 1_798_761_600
 
 
@@ -25,18 +25,20 @@ def write_history(folder: Path, payments: int, labels: tuple[str, str] = ("no", 
     return path
 
 
-def test_model_trained_on_history_detects_later_fraud(office: Path) -> None:
-    with (office / "fraud.toml").open("a") as file:
+def test_model_trained_on_history_detects_later_fraud(service_dir: Path) -> None:
+    with (service_dir / "fraud.toml").open("a") as file:
         file.write("[thresholds]\nUSD = 10000\n")
-    file = ("--history", str(write_history(office, 4_000)))
+    file = ("--history", str(write_history(service_dir, 4_000)))
     size_args = ("--days", "8", "--people", "100", "--populations", "1", "--no-synthetic")
-    training = run_fraud(office, "train", *file, *size_args, "--before", "2027-01-21", by="anna")
+    training = run_fraud(
+        service_dir, "train", *file, *size_args, "--before", "2027-01-21", by="anna"
+    )
     assert "2880 payments from a history file, 144 of them labelled as fraud." in training.output
-    (metadata_path,) = (office / "models").glob("*/about.json")
+    (metadata_path,) = (service_dir / "models").glob("*/about.json")
     assert json.loads(metadata_path.read_text())["features"] == 2
     evaluate_args = ("--since", "21.01.2027", "--alerts", "5", "--json")
     evaluation = json.loads(
-        run_fraud(office, "evaluate", training.stdout[:12], *file, *evaluate_args).stdout
+        run_fraud(service_dir, "evaluate", training.stdout[:12], *file, *evaluate_args).stdout
     )
     assert evaluation["model"] == {
         "payments": 1_120,
@@ -48,9 +50,10 @@ def test_model_trained_on_history_detects_later_fraud(office: Path) -> None:
     }
 
 
-def test_history_options_require_history_file(office: Path) -> None:
+def test_history_options_require_history_file(service_dir: Path) -> None:
     assert (
-        "--since requires --history" in run_fraud(office, "evaluate", "a", "--since", "2027").stderr
+        "--since requires --history"
+        in run_fraud(service_dir, "evaluate", "a", "--since", "2027").stderr
     )
 
 

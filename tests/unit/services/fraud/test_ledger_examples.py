@@ -20,14 +20,14 @@ from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.training import train_model
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR
 from tests.unit.services.fraud.bank import HIGH_SCORE, fraud_harness, outcome_position
-from tests.unit.services.fraud.made import small_model, training_examples
+from tests.unit.services.fraud.trained_models import small_model, training_examples
 
 
 @pytest.fixture
 async def bank(database):
     async with fraud_harness(database, ScoreRule(HIGH_SCORE)) as instance:
         await instance.catch_up()
-        instance.town.now_ms += 86_400_000
+        instance.fake_ledger.now_ms += 86_400_000
         yield instance
 
 
@@ -46,14 +46,16 @@ async def record_dispositions(bank, *dispositions):
 
 
 async def test_supervisor_label_overrides_bank_label_which_overrides_decision(bank):
-    town, officer = bank.town, bank.town.get_root_holder(ALDER)
-    town.seal(*(town.make_transfer(bank.alice, bank.bob, CAP_MINOR) for _ in range(2)))
+    fake_ledger, officer = bank.fake_ledger, bank.fake_ledger.get_root_holder(ALDER)
+    fake_ledger.seal(
+        *(fake_ledger.make_transfer(bank.alice, bank.bob, CAP_MINOR) for _ in range(2))
+    )
     await bank.catch_up()
     denied, released, corrected, disputed, undecided = await bank.pay(*[CAP_MINOR] * 5)
-    town.seal(
-        town.make_decision(officer, denied.digest, Ruling.DENY),
-        town.make_decision(officer, released.digest, Ruling.LET_GO),
-        town.make_decision(officer, corrected.digest, Ruling.DENY),
+    fake_ledger.seal(
+        fake_ledger.make_decision(officer, denied.digest, Ruling.DENY),
+        fake_ledger.make_decision(officer, released.digest, Ruling.LET_GO),
+        fake_ledger.make_decision(officer, corrected.digest, Ruling.DENY),
     )
     await bank.catch_up()
     disputed_position = outcome_position(disputed)
@@ -74,7 +76,7 @@ async def test_supervisor_label_overrides_bank_label_which_overrides_decision(ba
     today = [
         example
         for example in await load_ledger_examples(bank.books)
-        if example.time_ms > town.now_ms - 60_000
+        if example.time_ms > fake_ledger.now_ms - 60_000
     ]
     assert [(example.is_judged, example.pattern) for example in today] == [
         (True, CONFIRMED_FRAUD_PATTERN),

@@ -15,7 +15,7 @@ from tallystick.services.fraud.payment_record import ObservedPayment, PaymentRes
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.synthetic.dataset import generate_payments
 from tallystick.services.fraud.training_examples import build_examples
-from tests.unit.services.fraud.made import (
+from tests.unit.services.fraud.trained_models import (
     full_model,
     small_model,
     training_examples,

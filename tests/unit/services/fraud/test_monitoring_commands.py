@@ -14,7 +14,7 @@ from tallystick.services.db.connections import open_database
 from tallystick.services.fraud.monitoring import workspace
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, load_books
-from tests.unit.services.fraud.test_monitoring_rules import build_rule_file
+from tests.unit.services.fraud.rule_files import build_rule_file
 
 HISTORY = """\
 id,time,payer,payee,payer_bank,payee_bank,amount,currency,label
@@ -135,21 +135,21 @@ def test_officers_cannot_share_key():
 
 
 def test_backtest_validates_draft_and_uses_ledger(monkeypatch):
-    town, url = FakeLedger(), f"sqlite:///{Path.cwd()}/books.sqlite"
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(
-        town.make_issue(alice, 1_000_00),
-        town.make_transfer(alice, bob, 300_00),
-        town.make_transfer(alice, bob, 1),
+    fake_ledger, url = FakeLedger(), f"sqlite:///{Path.cwd()}/books.sqlite"
+    alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
+    fake_ledger.seal(
+        fake_ledger.make_issue(alice, 1_000_00),
+        fake_ledger.make_transfer(alice, bob, 300_00),
+        fake_ledger.make_transfer(alice, bob, 1),
     )
 
     async def fill_books():
-        books = await load_books(open_database(url), town)
+        books = await load_books(open_database(url), fake_ledger)
         await books.database.close()
 
     asyncio.run(fill_books())
     monkeypatch.setattr(
-        workspace, "open_books_database", lambda _: Books(open_database(url), town.genesis)
+        workspace, "open_books_database", lambda _: Books(open_database(url), fake_ledger.genesis)
     )
     Path("customers.csv").write_text(f"account,kind\n{alice.account.hex()},person\n")
     Path("fraud.toml").write_text('books = "books.toml"\ncustomers = "customers.csv"')

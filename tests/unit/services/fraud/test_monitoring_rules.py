@@ -12,18 +12,9 @@ from tallystick.services.fraud.monitoring.starter_rules import render_starter_ru
 from tallystick.services.fraud.monitoring.variables import VARIABLES, Observation
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment, PaymentResult
 from tallystick.services.fraud.prescored_payments import InFlightPayments
+from tests.unit.services.fraud.rule_files import OTHER_BANK, OWN_BANK, build_rule_file, parse_text
 
-OWN_BANK, OTHER_BANK = 2, 3
 STARTER = render_starter_rules(OWN_BANK, Asset("USD", 2), 10_000_00)
-
-
-def build_rule_file(*conditions: str, fields: str = 'asset = "USD"', bank: int = OWN_BANK) -> str:
-    condition_lines = "".join(f'  "{condition}",\n' for condition in conditions)
-    return f'bank = {bank}\n[[rule]]\nname = "test"\n{fields}\nwhen = [\n{condition_lines}]\n'
-
-
-def parse_text(text: str):
-    return parse_rules(text.encode(), "rules.toml", {})
 
 
 class MonitorHarness:

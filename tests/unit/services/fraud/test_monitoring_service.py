@@ -24,7 +24,7 @@ from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, load_books, make_test_genesis
 from tests.unit.services.fraud.bank import outcome_position
-from tests.unit.services.fraud.test_monitoring_rules import build_rule_file, parse_text
+from tests.unit.services.fraud.rule_files import build_rule_file, parse_text
 
 KEYS = {name: LocalSigner(name.encode().ljust(32, b".")) for name in ("anna", "ben", "cora", "dan")}
 STAFF = {ALDER: ("anna", "ben"), BIRCH: ("cora", "dan")}
@@ -60,17 +60,20 @@ def activate_rules(config, text, bank=ALDER):
 @pytest.fixture
 async def ledger(database, config):
     """The books after Alice has paid Bob 10, 200 and 300 USD, and the alerts that are due."""
-    town = FakeLedger()
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.make_issue(alice, 1_000_00))
-    _, medium, large = town.seal(
-        *(town.make_transfer(alice, bob, amount_minor) for amount_minor in (10_00, 200_00, 300_00))
+    fake_ledger = FakeLedger()
+    alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
+    fake_ledger.seal(fake_ledger.make_issue(alice, 1_000_00))
+    _, medium, large = fake_ledger.seal(
+        *(
+            fake_ledger.make_transfer(alice, bob, amount_minor)
+            for amount_minor in (10_00, 200_00, 300_00)
+        )
     )
     activate_rules(config, build_rule_file("amount > 100", bank=ALDER))
     activate_rules(
         config, build_rule_file("received_24h > 500", fields=INCOMING, bank=BIRCH), BIRCH
     )
-    return await load_books(database, town), [
+    return await load_books(database, fake_ledger), [
         (outcome_position(medium), ALDER, alice.account),
         (outcome_position(large), ALDER, alice.account),
         (outcome_position(large), BIRCH, bob.account),

@@ -11,8 +11,8 @@ from tallystick.network.wire.transactions import NewLimit
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
+from tests.books.held_payment_scenario import HeldPaymentScenario, build_held_payment_scenario
 from tests.books.ledgers import CAP_MINOR, AccountHolder, FakeLedger
-from tests.books.waiting import HeldPaymentScenario, build_held_payment_scenario
 from tests.unit.services.books.queries.conftest import RunQuery
 
 LOWER_LIMIT_MINOR = 500_00
@@ -24,28 +24,30 @@ def build_scenario() -> HeldPaymentScenario:
     tier change for Alice.
     """
     scenario = build_held_payment_scenario()
-    town, alice, bob = scenario.town, scenario.alice, scenario.bob
-    town.seal(
-        town.make_transfer(AccountHolder(alice.account, alice.bank, bob.key), bob, 1_11),
-        town.make_transfer(alice, bob, 2_22, "XYZ"),
-        town.make_transfer(alice, bob, 10**15),
-        town.make_transfer(alice, alice, 4_44),
-        town.make_issue(alice, 5_00),
+    fake_ledger, alice, bob = scenario.fake_ledger, scenario.alice, scenario.bob
+    fake_ledger.seal(
+        fake_ledger.make_transfer(AccountHolder(alice.account, alice.bank, bob.key), bob, 1_11),
+        fake_ledger.make_transfer(alice, bob, 2_22, "XYZ"),
+        fake_ledger.make_transfer(alice, bob, 10**15),
+        fake_ledger.make_transfer(alice, alice, 4_44),
+        fake_ledger.make_issue(alice, 5_00),
     )
     current_limit = next(
-        limit for limit in town.limits() if (limit.rule, limit.asset, limit.tier) == (1, "USD", 2)
+        limit
+        for limit in fake_ledger.limits()
+        if (limit.rule, limit.asset, limit.tier) == (1, "USD", 2)
     )
-    town.seal(
-        town.changes(
+    fake_ledger.seal(
+        fake_ledger.changes(
             limits=(NewLimit(1, "USD", 2, LOWER_LIMIT_MINOR, 0, setting_digest(current_limit)),)
         )
     )
-    town.seal(town.make_transfer(alice, bob, 3_33))
+    fake_ledger.seal(fake_ledger.make_transfer(alice, bob, 3_33))
     return scenario
 
 
-def town() -> FakeLedger:
-    return build_scenario().town
+def fake_ledger() -> FakeLedger:
+    return build_scenario().fake_ledger
 
 
 def read_all_payments(ask: RunQuery, payments_max: int = 100) -> list[ObservedPayment]:

@@ -30,7 +30,7 @@ from tallystick.services.fraud.payment_source import fetch_payments_after
 from tallystick.services.fraud.prescored_payments import InFlightPayments
 from tests.books.ledgers import ALDER, CAP_MINOR
 from tests.unit.services.fraud.bank import HIGH_SCORE, fraud_harness, outcome_position
-from tests.unit.services.fraud.made import strict_model
+from tests.unit.services.fraud.trained_models import strict_model
 
 
 @pytest.fixture
@@ -46,18 +46,19 @@ async def bank(tmp_path, monkeypatch):
 async def test_node_scores_over_http_and_holds_unscored_payment(bank):
     class FakeNode:
         async def submit(self, bodies, *_):
-            outcomes.extend(bank.town.seal(*bodies))
+            outcomes.extend(bank.fake_ledger.seal(*bodies))
             return [Answer("final", b"")] * len(bodies)
 
     async def pay_and_get_status(node):
-        raw = bank.town.make_holdable_payment(bank.alice, bank.bob, 21_00)
+        raw = bank.fake_ledger.make_holdable_payment(bank.alice, bank.bob, 21_00)
         await node.submit([raw], Wait.FINAL, ALDER, 9)
         return outcomes[-1].status
 
     outcomes = []
     rules = SimpleNamespace(
         find_needs=lambda bodies, _: {
-            raw: AssessmentNeed(bank.town.purse.digest(decode(raw)), 60_000) for raw in bodies
+            raw: AssessmentNeed(bank.fake_ledger.purse.digest(decode(raw)), 60_000)
+            for raw in bodies
         },
         find_attestation_error=lambda _: "",
         accepts_assessments=lambda: False,
@@ -68,7 +69,7 @@ async def test_node_scores_over_http_and_holds_unscored_payment(bank):
             FakeNode(),
             str(server.make_url("/")),
             rules,
-            lambda: bank.town.now_ms,
+            lambda: bank.fake_ledger.now_ms,
             CollectorRegistry(),
         )
         assert await pay_and_get_status(node) == Status.HELD  # the service has not caught up yet
@@ -79,24 +80,27 @@ async def test_node_scores_over_http_and_holds_unscored_payment(bank):
 
 
 async def test_attestation_names_payment_and_model_and_is_reused(bank):
-    raw = bank.town.make_holdable_payment(bank.alice, bank.bob, 21_00)
-    (encoded,) = await bank.answers.score_payments([raw], bank.town.now_ms)
+    raw = bank.fake_ledger.make_holdable_payment(bank.alice, bank.bob, 21_00)
+    (encoded,) = await bank.answers.score_payments([raw], bank.fake_ledger.now_ms)
     attestation = decode(encoded)
     assert (attestation.account, attestation.id) == (
         bank.attester.account,
-        bank.town.purse.digest(decode(raw)),
+        bank.fake_ledger.purse.digest(decode(raw)),
     )
     assert (attestation.subject, attestation.basis) == (Subject.SCORE, strict_model().digest)
     assert attestation.value < HIGH_SCORE
-    assert await bank.answers.score_payments([raw, raw], bank.town.now_ms + 1_000) == [encoded]
+    assert await bank.answers.score_payments([raw, raw], bank.fake_ledger.now_ms + 1_000) == [
+        encoded
+    ]
 
 
 async def test_attestation_for_other_payment_is_ignored(bank):
     scored_payment, other_payment = (
-        bank.town.make_holdable_payment(bank.alice, bank.bob, minor) for minor in (7_00, 8_00)
+        bank.fake_ledger.make_holdable_payment(bank.alice, bank.bob, minor)
+        for minor in (7_00, 8_00)
     )
-    (attestation,) = await bank.answers.score_payments([scored_payment], bank.town.now_ms)
-    statuses = [outcome.status for outcome in bank.town.seal(attestation, other_payment)]
+    (attestation,) = await bank.answers.score_payments([scored_payment], bank.fake_ledger.now_ms)
+    statuses = [outcome.status for outcome in bank.fake_ledger.seal(attestation, other_payment)]
     assert statuses == [Status.SETTLED, Status.HELD]
 
 
@@ -117,9 +121,9 @@ async def test_burst_of_in_flight_payments_is_held_before_indexing(bank):
 
 
 async def test_forged_payments_get_no_score_and_affect_no_others(bank):
-    signed = decode(bank.town.make_holdable_payment(bank.alice, bank.bob, 21_00))
+    signed = decode(bank.fake_ledger.make_holdable_payment(bank.alice, bank.bob, 21_00))
     forged = [replace(signed, id=bytes([index]) * 32, amount_minor=CAP_MINOR) for index in range(4)]
-    assert await bank.answers.score_payments([*map(encode, forged)], bank.town.now_ms) == []
+    assert await bank.answers.score_payments([*map(encode, forged)], bank.fake_ledger.now_ms) == []
     assert (await bank.pay(CAP_MINOR))[0].status == Status.SETTLED
 
 
@@ -135,22 +139,23 @@ def test_in_flight_payments_use_bounded_memory():
 
 
 async def test_held_payment_alert_shows_attested_score(bank):
-    raw = bank.town.make_holdable_payment(bank.alice, bank.bob, CAP_MINOR + 1)
-    (attestation,) = await bank.answers.score_payments([raw], bank.town.now_ms)
-    bank.town.seal(
-        attestation, *(bank.town.make_transfer(bank.alice, bank.bob, CAP_MINOR) for _ in range(3))
+    raw = bank.fake_ledger.make_holdable_payment(bank.alice, bank.bob, CAP_MINOR + 1)
+    (attestation,) = await bank.answers.score_payments([raw], bank.fake_ledger.now_ms)
+    bank.fake_ledger.seal(
+        attestation,
+        *(bank.fake_ledger.make_transfer(bank.alice, bank.bob, CAP_MINOR) for _ in range(3)),
     )
-    (outcome,) = bank.town.seal(raw)
+    (outcome,) = bank.fake_ledger.seal(raw)
     await bank.catch_up()
     assert (await bank.read_alerts())[outcome_position(outcome)][0] == decode(attestation).value
 
 
 async def test_unindexed_payer_gets_no_score(bank):
-    newcomer = bank.town.open(ALDER)
-    raw = bank.town.make_holdable_payment(newcomer, bank.bob, 1_00)
-    assert await bank.answers.score_payments([raw], bank.town.now_ms) == []
+    newcomer = bank.fake_ledger.open(ALDER)
+    raw = bank.fake_ledger.make_holdable_payment(newcomer, bank.bob, 1_00)
+    assert await bank.answers.score_payments([raw], bank.fake_ledger.now_ms) == []
     await bank.catch_up()
-    assert len(await bank.answers.score_payments([raw], bank.town.now_ms)) == 1
+    assert len(await bank.answers.score_payments([raw], bank.fake_ledger.now_ms)) == 1
 
 
 async def test_tier_change_updates_limit_used_for_scoring(bank):
@@ -163,8 +168,8 @@ async def test_tier_change_updates_limit_used_for_scoring(bank):
         return bank.answers.mark_ordered(observed).payment.limit_minor
 
     assert await observed_limit() == CAP_MINOR
-    (tier_outcome,) = bank.town.seal(
-        bank.town.changes(tiers=(NewTier(bank.alice.account, 3, ZERO),))
+    (tier_outcome,) = bank.fake_ledger.seal(
+        bank.fake_ledger.changes(tiers=(NewTier(bank.alice.account, 3, ZERO),))
     )
     assert tier_outcome.status == Status.SETTLED
     await bank.catch_up()
@@ -176,18 +181,24 @@ async def test_clock_skew_does_not_invalidate_score(bank, monkeypatch, off_ms):
     """The service's clock is a year ahead. If the node's clock is behind, the ledger's time is used
     instead.
     """
-    monkeypatch.setattr("time.time_ns", lambda: (bank.town.now_ms + 365 * 86_400_000) * 10**6)
-    raw = bank.town.make_holdable_payment(bank.alice, bank.bob, 21_00)
-    (attestation,) = await bank.answers.score_payments([raw], bank.town.now_ms + off_ms)
-    assert decode(attestation).valid_until_ms == bank.town.now_ms + SCORE_VALIDITY_MS
-    assert [outcome.status for outcome in bank.town.seal(attestation, raw)] == [Status.SETTLED] * 2
+    monkeypatch.setattr(
+        "time.time_ns", lambda: (bank.fake_ledger.now_ms + 365 * 86_400_000) * 10**6
+    )
+    raw = bank.fake_ledger.make_holdable_payment(bank.alice, bank.bob, 21_00)
+    (attestation,) = await bank.answers.score_payments([raw], bank.fake_ledger.now_ms + off_ms)
+    assert decode(attestation).valid_until_ms == bank.fake_ledger.now_ms + SCORE_VALIDITY_MS
+    assert [outcome.status for outcome in bank.fake_ledger.seal(attestation, raw)] == [
+        Status.SETTLED
+    ] * 2
 
 
 async def test_fast_node_clock_does_not_affect_later_scores(bank):
-    raw = bank.town.make_holdable_payment(bank.alice, bank.bob, 21_00)
-    await bank.answers.score_payments([raw], bank.town.now_ms + 365 * 86_400_000)
-    (attestation,) = await bank.answers.score_payments([raw], bank.town.now_ms)
-    assert [outcome.status for outcome in bank.town.seal(attestation, raw)] == [Status.SETTLED] * 2
+    raw = bank.fake_ledger.make_holdable_payment(bank.alice, bank.bob, 21_00)
+    await bank.answers.score_payments([raw], bank.fake_ledger.now_ms + 365 * 86_400_000)
+    (attestation,) = await bank.answers.score_payments([raw], bank.fake_ledger.now_ms)
+    assert [outcome.status for outcome in bank.fake_ledger.seal(attestation, raw)] == [
+        Status.SETTLED
+    ] * 2
     assert (await bank.pay(*[CAP_MINOR] * 4))[-1].status == Status.HELD
 
 

@@ -15,7 +15,7 @@ from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.synthetic.dataset import generate_payments
 from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS
 from tallystick.services.fraud.synthetic.population import PERSON_LIMIT_MINOR
-from tests.unit.services.fraud.made import small_model, strict_model
+from tests.unit.services.fraud.trained_models import small_model, strict_model
 
 HIGH = 7_500
 

@@ -15,8 +15,8 @@ from tallystick.services.fraud.replay import replay_scores
 from tallystick.services.fraud.score_recorder import read_recorded_position
 from tallystick.services.fraud.settings_log import SettingsLog
 from tallystick.services.fraud.settings_source import SettingsSource
-from tests.unit.services.fraud.made import strict_model
-from tests.unit.services.fraud.test_stream_scorer import ModelApprovers, bank
+from tests.unit.services.fraud.model_approvers import ModelApprovers, bank
+from tests.unit.services.fraud.trained_models import strict_model
 
 __all__ = ["bank"]
 
@@ -80,7 +80,7 @@ async def test_changed_customer_file_applies_to_scores_and_replay(bank, tmp_path
 
 async def test_service_rebuilds_v1_state_for_v2_model(bank, tmp_path, monkeypatch):
     monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)
-    approvers, network = ModelApprovers(tmp_path), genesis_hash(bank.town.genesis)
+    approvers, network = ModelApprovers(tmp_path), genesis_hash(bank.fake_ledger.genesis)
     approvers.record_decision("approved", approvers.made("card"), "ben")
     await bank.catch_up()
     bank.stream.scorer.history.version = 1

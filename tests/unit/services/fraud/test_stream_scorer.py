@@ -8,17 +8,15 @@ import json
 import pytest
 from sqlalchemy import delete, update
 
-from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions import NewAsset
 from tallystick.services.books.compliance.fraud_alerts.queries import read_last_health_report
 from tallystick.services.books.database.store.fraud_tables import NOTICES, SCORED_RANGES
 from tallystick.services.fraud import score_recorder, service, stream_scorer
-from tallystick.services.fraud.config import FraudConfig
-from tallystick.services.fraud.model_approval import LOG_FILE, DecisionLogReader, record_decision
+from tallystick.services.fraud.model_approval import LOG_FILE, DecisionLogReader
 from tallystick.services.fraud.models.half_space_trees import DIGEST
-from tallystick.services.fraud.models.model_store import TREES_FILE, save_model
+from tallystick.services.fraud.models.model_store import TREES_FILE
 from tallystick.services.fraud.profile_snapshot import load_state, save_state
 from tallystick.services.fraud.replay import replay_scores
 from tallystick.services.fraud.score_recorder import (
@@ -27,21 +25,17 @@ from tallystick.services.fraud.score_recorder import (
     read_scored_ranges,
 )
 from tallystick.services.fraud.scorer import PaymentScorer
-from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import CAP_MINOR, CENTRAL
-from tests.unit.services.fraud.bank import HIGH_SCORE, fraud_harness, outcome_position
-from tests.unit.services.fraud.made import strict_model, training_result
+from tests.unit.services.fraud.bank import outcome_position
+from tests.unit.services.fraud.model_approvers import ModelApprovers, bank
+from tests.unit.services.fraud.trained_models import strict_model
 
-
-@pytest.fixture
-async def bank(database):
-    async with fraud_harness(database, ScoreRule(HIGH_SCORE)) as instance:
-        yield instance
+__all__ = ["bank"]  # fixtures
 
 
 def send_burst(bank, times=4):
-    return bank.town.seal(
-        *(bank.town.make_transfer(bank.alice, bank.bob, CAP_MINOR) for _ in range(times))
+    return bank.fake_ledger.seal(
+        *(bank.fake_ledger.make_transfer(bank.alice, bank.bob, CAP_MINOR) for _ in range(times))
     )
 
 
@@ -96,10 +90,10 @@ async def test_replay_matches_across_crashes_and_model_changes(bank, monkeypatch
 
 
 async def test_replay_skips_payment_in_asset_created_later(bank):
-    bank.town.seal(bank.town.make_transfer(bank.alice, bank.bob, 5, "GBP"))
+    bank.fake_ledger.seal(bank.fake_ledger.make_transfer(bank.alice, bank.bob, 5, "GBP"))
     send_burst(bank, 1)
     await bank.catch_up()
-    bank.town.seal(bank.town.changes(assets=(NewAsset("GBP", CENTRAL, 10**9),)))
+    bank.fake_ledger.seal(bank.fake_ledger.changes(assets=(NewAsset("GBP", CENTRAL, 10**9),)))
     await bank.catch_up()
     assert (await replay_scores(bank.books, load_test_model)).differ == ()
 
@@ -151,7 +145,7 @@ async def test_results_survive_database_write_failures(bank, monkeypatch):
 
 async def test_saved_state_resumes_and_invalid_state_is_discarded(bank, tmp_path):
     await bank.catch_up()
-    path, network = tmp_path / "fraud.state", genesis_hash(bank.town.genesis)
+    path, network = tmp_path / "fraud.state", genesis_hash(bank.fake_ledger.genesis)
     until = await bank.books.database.read(read_recorded_position)
     save_state(path, network, bank.stream.scorer)
     assert load_state(path, network, until).dump() == bank.stream.scorer.dump()
@@ -163,25 +157,6 @@ async def test_saved_state_resumes_and_invalid_state_is_discarded(bank, tmp_path
     assert load_state(tmp_path, network, until).dump() == empty
     path.write_bytes(path.read_bytes()[:-1])
     assert load_state(path, network, until).dump() == empty
-
-
-class ModelApprovers:
-    """Two approvers and a model directory."""
-
-    def __init__(self, folder):
-        self.keys = {name: LocalSigner(name.encode().ljust(32, b".")) for name in ("anna", "ben")}
-        people = {name: signer.key.hex() for name, signer in self.keys.items()}
-        self.config = FraudConfig(
-            folder / "models", listen="127.0.0.1:0", state=folder / "state", people=people
-        )
-
-    def made(self, model_card):
-        name = save_model(self.config.models, training_result(), "practice", b"[]", model_card)
-        self.record_decision("made", name, "anna")
-        return name
-
-    def record_decision(self, what, name, by):
-        record_decision(self.config.models, self.config.keys, what, name, by, self.keys[by])
 
 
 async def test_only_approved_unmodified_model_is_active(bank, tmp_path):
@@ -269,7 +244,7 @@ async def test_service_saves_state_on_shutdown(bank, tmp_path, monkeypatch):
         await task
     until = await bank.books.database.read(read_recorded_position)
     assert (
-        load_state(config.state, genesis_hash(bank.town.genesis), until).history.position
+        load_state(config.state, genesis_hash(bank.fake_ledger.genesis), until).history.position
         == until
         > 0
     )

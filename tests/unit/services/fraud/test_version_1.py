@@ -17,7 +17,7 @@ from tallystick.services.fraud.profile_snapshot import load_state
 from tallystick.services.fraud.score_recorder import ScoreDigest
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.synthetic.dataset import generate_payments
-from tests.unit.services.fraud.made import strict_model, training_examples
+from tests.unit.services.fraud.trained_models import strict_model, training_examples
 
 FOLDER = Path(__file__).with_name("version_1")
 MODEL = "c717b7599c3ff16e194ffc51599ab108b8881f9cfc34d10eb1566b4d1a7c2689"

@@ -66,7 +66,7 @@ def parse_page(file: ReportFile) -> StatementPage:
 
 
 def fetch_pages(
-    filled: PopulatedBooks,
+    populated_books: PopulatedBooks,
     account: AccountHolder,
     day: date | None,
     name: str = STATEMENT,
@@ -75,9 +75,9 @@ def fetch_pages(
     """Generate and parse the reports for one day."""
 
     async def generate_files() -> list[ReportFile]:
-        reporter = Reporter(filled.books, account.bank, WRITER, ZONE, **options)
+        reporter = Reporter(populated_books.books, account.bank, WRITER, ZONE, **options)
         return [
             file async for file in reporter.generate_daily_reports(name, account.account, day, NOW)
         ]
 
-    return [parse_page(file) for file in filled.run(generate_files())]
+    return [parse_page(file) for file in populated_books.run(generate_files())]

@@ -8,7 +8,7 @@ from tallystick.services.db.connections import open_database
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.intake import inbox
 from tallystick.services.iso.store import message_store
-from tests.unit.services.iso.stage import Killed, make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import Killed, make_uetrs, payment_xml, running_gateway
 
 STEPS = ("add_messages", "release_file", "add_final_responses", "mark_published")
 """The transactions of `store`, in order."""

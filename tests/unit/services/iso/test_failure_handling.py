@@ -17,7 +17,7 @@ from tallystick.services.iso.intake import inbox
 from tallystick.services.iso.messages.payment_status import gateway_rejection_status
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import decrypt_messages
-from tests.unit.services.iso.stage import SETTLED, make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import SETTLED, make_uetrs, payment_xml, running_gateway
 
 
 @pytest.fixture

@@ -22,11 +22,11 @@ from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.report_requests import KINDS
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, FakeLedger, load_books
 from tests.books.shards import make_sharded_network_file, shared_mixed_scenario
-from tests.unit.services.iso.delivery.conftest import town
-from tests.unit.services.iso.delivery.hubs import make_outbound_payment, open_gateways
+from tests.unit.services.iso.delivery.conftest import fake_ledger
+from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
 from tests.unit.services.iso.statements import NOW, WRITER, ZONE
 
-__all__ = ["town"]
+__all__ = ["fake_ledger"]
 
 
 class _FakeOutbox:
@@ -51,7 +51,7 @@ async def full_and_shard(bank: int, tmp_path: Path) -> AsyncIterator[list[Books]
     """Yield full books and the bank's shard."""
     databases = [open_database(f"sqlite:///{tmp_path / name}") for name in ("full", "shard")]
     yield [
-        await load_books(database, shared_mixed_scenario().town, banks=banks)
+        await load_books(database, shared_mixed_scenario().fake_ledger, banks=banks)
         for database, banks in zip(databases, ((), (bank,)), strict=True)
     ]
     for database in databases:
@@ -59,7 +59,7 @@ async def full_and_shard(bank: int, tmp_path: Path) -> AsyncIterator[list[Books]
 
 
 def _iter_outcomes() -> Iterator[Any]:
-    blocks = shared_mixed_scenario().town.blocks
+    blocks = shared_mixed_scenario().fake_ledger.blocks
     return (OUTCOME.decode(leaf) for block in blocks for leaf in block.outcomes)
 
 
@@ -71,7 +71,9 @@ def _list_accounts(bank: int) -> list[bytes]:
         for account_id in (outcome.account, outcome.opened)
         if account_id
     }
-    records = {account_id: scenario.town.ledger.account(account_id) for account_id in account_ids}
+    records = {
+        account_id: scenario.fake_ledger.ledger.account(account_id) for account_id in account_ids
+    }
     return sorted(
         account_id
         for account_id, record in records.items()
@@ -130,21 +132,22 @@ async def test_duplicate_checks_and_returns_find_same_payments(
 
 
 async def test_gateways_on_different_shards_deliver_and_prove_message(
-    town: FakeLedger, tmp_path: Path
+    fake_ledger: FakeLedger, tmp_path: Path
 ) -> None:
     payer, payee, third, id_ = (
-        town.get_root_holder(ALDER),
-        town.get_root_holder(BIRCH),
-        town.get_root_holder(CEDAR),
+        fake_ledger.get_root_holder(ALDER),
+        fake_ledger.get_root_holder(BIRCH),
+        fake_ledger.get_root_holder(CEDAR),
         b"\1" * 32,
     )
-    async with open_gateways(tmp_path, town, ALDER, BIRCH, sharded=True) as gateways:
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH, sharded=True) as gateways:
         (root,) = await gateways[0].sender.hand_over(
-            BIRCH, [make_outbound_payment(town, payer, payee)]
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee)]
         )
-        unrelated = town.make_transfer(payer, third, 1_00, "EUR")
-        town.seal(
-            unrelated, town.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root)
+        unrelated = fake_ledger.make_transfer(payer, third, 1_00, "EUR")
+        fake_ledger.seal(
+            unrelated,
+            fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root),
         )
         for hub in gateways:
             await hub.index_and_deliver()

@@ -2,6 +2,6 @@
 
 from tests.books.postgres import server, url
 from tests.unit.services.books.conftest import database
-from tests.unit.services.books.queries.conftest import ask, filled
+from tests.unit.services.books.queries.conftest import ask, populated_books
 
-__all__ = ["ask", "database", "filled", "server", "url"]
+__all__ = ["ask", "database", "populated_books", "server", "url"]

@@ -29,7 +29,7 @@ async def test_missing_database_file_is_not_created(tmp_path: Path) -> None:
 
 
 async def test_source_works_once_books_are_initialized(database: Database) -> None:
-    ledger = build_everyday_scenario().town
+    ledger = build_everyday_scenario().fake_ledger
     source = BooksSource(database, ledger.genesis, ALL_EVENTS)
     await database.write(lambda connection: None)
     with pytest.raises(OperationalError, match="has not been initialized"):
@@ -39,7 +39,7 @@ async def test_source_works_once_books_are_initialized(database: Database) -> No
 
 
 async def test_books_of_another_network_are_refused(database: Database) -> None:
-    genesis = build_everyday_scenario().town.genesis
+    genesis = build_everyday_scenario().fake_ledger.genesis
     await database.write(initialize_books, genesis)
 
     with pytest.raises(WrongNetwork, match="belongs to another network"):

@@ -21,7 +21,7 @@ HIDDEN_REASONS = {reason.code for reason in AML_REJECTION_REASONS}
 
 
 @cache
-def town() -> FakeLedger:
+def fake_ledger() -> FakeLedger:
     return build_random_ledger(11, blocks=12, payments=30, customer_count=8)
 
 

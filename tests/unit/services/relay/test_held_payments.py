@@ -7,8 +7,8 @@ from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.db.connections import Database
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
+from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import ALDER, BIRCH, load_books
-from tests.books.waiting import build_held_payment_scenario
 
 HELD = "held", "A_PERSON_DECIDES"
 STEPS = {
@@ -23,7 +23,7 @@ PAID = {"released": [("settled", None)]}
 
 async def test_relay_and_stream_report_same_events_for_held_payment(database: Database) -> None:
     scenario = build_held_payment_scenario()
-    books = await load_books(database, scenario.town)
+    books = await load_books(database, scenario.fake_ledger)
     names = {outcome.id.hex(): name for name, outcome in scenario.began.items()}
 
     def group_steps(

@@ -7,7 +7,7 @@ from tallystick.network.proofs.control_records import CONTROLS, CONTROLS_RECORD,
 from tallystick.node.core.ledger.certified_state import CertifiedState
 from tallystick.node.core.ledger.write_buffer import WriteBuffer
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 
 class CountingRows(WriteBuffer):

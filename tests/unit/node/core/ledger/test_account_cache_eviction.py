@@ -3,7 +3,7 @@
 import pytest
 
 from tallystick.node.core.ledger import accounts
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 
 def test_account_evicted_mid_step_reloads_latest_value(

@@ -5,7 +5,7 @@ accumulate in memory.
 from msgspec.structs import replace
 
 from tallystick.network.proofs.expiry_windows import CLOSED_WINDOW, window_key, window_start
-from tests.unit.node.core.lab import STEADY, ReplicaNetwork
+from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
 
 SHORT_WINDOWS = replace(STEADY, idle_block_ms=1_000, window_ms=1_000, max_validity_ms=2_000)
 

@@ -26,7 +26,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.schema import window_row_key
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import STEADY, ReplicaNetwork
+from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
 
 WINDOW_MS = 5_000
 LEAVES_PER_BLOCK = 3
@@ -34,9 +34,9 @@ LEAVES_PER_BLOCK = 3
 
 
 @pytest.fixture
-def lab(monkeypatch: pytest.MonkeyPatch) -> ReplicaNetwork:
+def replicas(monkeypatch: pytest.MonkeyPatch) -> ReplicaNetwork:
     """Return a network that produces an idle block every second, so that windows advance."""
-    lab = ReplicaNetwork(
+    replicas = ReplicaNetwork(
         parameters=replace(
             STEADY,
             window_ms=WINDOW_MS,
@@ -44,73 +44,73 @@ def lab(monkeypatch: pytest.MonkeyPatch) -> ReplicaNetwork:
             block_transactions_max=LEAVES_PER_BLOCK,
         )
     )
-    monkeypatch.setattr(trust, "verify_vote", lab.keys.verify)
-    lab.submit_one(0, lab.issue(amount_minor=20_000))
-    return lab
+    monkeypatch.setattr(trust, "verify_vote", replicas.keys.verify)
+    replicas.submit_one(0, replicas.issue(amount_minor=20_000))
+    return replicas
 
 
-def read_windows_mark(lab: ReplicaNetwork, node: int = 0) -> WindowsMark:
-    return WINDOWS_MARK.decode(lab.get_replica(node).ledger.state.record(WINDOWS_KEY) or b"")
+def read_windows_mark(replicas: ReplicaNetwork, node: int = 0) -> WindowsMark:
+    return WINDOWS_MARK.decode(replicas.get_replica(node).ledger.state.record(WINDOWS_KEY) or b"")
 
 
 def window_start_ms(transaction: Transfer) -> int:
     return window_start(transaction.valid_until_ms, WINDOW_MS)
 
 
-def prove_absence(lab: ReplicaNetwork, unordered: Transfer, node: int = 0) -> Absence:
+def prove_absence(replicas: ReplicaNetwork, unordered: Transfer, node: int = 0) -> Absence:
     """Fetch the non-inclusion proof for `unordered` from `node` and verify it."""
-    digest = verifier.Verifier(lab.genesis).digest(unordered)
-    reader = lab.get_replica(node).reader
+    digest = verifier.Verifier(replicas.genesis).digest(unordered)
+    reader = replicas.get_replica(node).reader
     proof = reader.prepare_absence_proof(
         unordered.account, unordered.id, digest, unordered.valid_until_ms
     )()
     absence = Absence(1, encode(unordered), digest, proof)
-    verification = verify_absence(absence, lab.genesis)
+    verification = verify_absence(absence, replicas.genesis)
     assert verification.ok, verification.failed
     return absence
 
 
-def get_proof_refusal(lab: ReplicaNetwork, transaction: Transfer) -> RejectReason:
+def get_proof_refusal(replicas: ReplicaNetwork, transaction: Transfer) -> RejectReason:
     with pytest.raises(Refused) as exc_info:
-        prove_absence(lab, transaction)
+        prove_absence(replicas, transaction)
     return exc_info.value.reason
 
 
-def assert_nodes_agree(lab: ReplicaNetwork) -> None:
-    roots = {lab.get_replica(node).ledger.state.root for node in range(4)}
-    assert len(set(lab.heights())) == len(roots) == 1
-    assert [box.halted for box in lab.nodes.values()] == [None] * 4
+def assert_nodes_agree(replicas: ReplicaNetwork) -> None:
+    roots = {replicas.get_replica(node).ledger.state.root for node in range(4)}
+    assert len(set(replicas.heights())) == len(roots) == 1
+    assert [box.halted for box in replicas.nodes.values()] == [None] * 4
 
 
-def test_unordered_payment_is_proven_absent_after_window_closes(lab: ReplicaNetwork) -> None:
-    unordered = lab.transfer()
-    paid = lab.transfer(valid_until_ms=unordered.valid_until_ms)
-    lab.submit_one(0, lab.sign(paid, 0))
+def test_unordered_payment_is_proven_absent_after_window_closes(replicas: ReplicaNetwork) -> None:
+    unordered = replicas.transfer()
+    paid = replicas.transfer(valid_until_ms=unordered.valid_until_ms)
+    replicas.submit_one(0, replicas.sign(paid, 0))
     assert (
-        get_proof_refusal(lab, unordered) is RejectReason.NOT_FOUND
+        get_proof_refusal(replicas, unordered) is RejectReason.NOT_FOUND
     )  # the payment can still be ordered
-    lab.advance_time(60_000 + 2 * WINDOW_MS)
+    replicas.advance_time(60_000 + 2 * WINDOW_MS)
     for node in range(4):
-        assert prove_absence(lab, unordered, node).proof.window is not None
-    assert get_proof_refusal(lab, paid) is RejectReason.ALREADY_ORDERED
+        assert prove_absence(replicas, unordered, node).proof.window is not None
+    assert get_proof_refusal(replicas, paid) is RejectReason.ALREADY_ORDERED
 
 
-def test_empty_window_yields_non_inclusion_proof(lab: ReplicaNetwork) -> None:
-    unordered = lab.transfer(valid_until_ms=lab.now_ms + 30_000)
-    lab.advance_time(30_000 + 2 * WINDOW_MS)
-    assert prove_absence(lab, unordered).proof.window is None
+def test_empty_window_yields_non_inclusion_proof(replicas: ReplicaNetwork) -> None:
+    unordered = replicas.transfer(valid_until_ms=replicas.now_ms + 30_000)
+    replicas.advance_time(30_000 + 2 * WINDOW_MS)
+    assert prove_absence(replicas, unordered).proof.window is None
 
 
-def test_copy_signed_with_wrong_key_is_recorded_in_expiry_window(lab: ReplicaNetwork) -> None:
-    unordered = lab.transfer()
-    ledger = lab.get_replica(0).ledger
-    forged_copy = lab.bodies.check(lab.sign(unordered, 2))
+def test_copy_signed_with_wrong_key_is_recorded_in_expiry_window(replicas: ReplicaNetwork) -> None:
+    unordered = replicas.transfer()
+    ledger = replicas.get_replica(0).ledger
+    forged_copy = replicas.bodies.check(replicas.sign(unordered, 2))
     assert isinstance(forged_copy, CheckedBody)
     layer = ledger.execute(ledger.link, ledger.time_ms, NodeId(0), [forged_copy])
     assert (
         len(layer.changes.rejected_without_id) == 1
     )  # admission would refuse it, but a malicious leader can order it
-    ledger_copy = copy_ledger(lab)
+    ledger_copy = copy_ledger(replicas)
     finalize_blocks(ledger_copy, [[forged_copy]])
     close_due_windows(ledger_copy, unordered.valid_until_ms + 2 * WINDOW_MS)
     record = decode_window_record(
@@ -121,85 +121,93 @@ def test_copy_signed_with_wrong_key_is_recorded_in_expiry_window(lab: ReplicaNet
         ledger_copy.rows.get(window_row_key(window_start_ms(unordered), number)) or b""
         for number in range(2)
     ]
-    assert any(verifier.Verifier(lab.genesis).digest(unordered) in row for row in rows)
+    assert any(verifier.Verifier(replicas.genesis).digest(unordered) in row for row in rows)
 
 
-def test_backlog_of_expiry_windows_is_closed_after_outage(lab: ReplicaNetwork) -> None:
+def test_backlog_of_expiry_windows_is_closed_after_outage(replicas: ReplicaNetwork) -> None:
     """Seven windows contain more leaves than one block can hash. Each lost payment eventually gets
     its proof.
     """
     unordered = []
     for index in range(7):
-        until_ms = lab.now_ms + 30_000 + index * WINDOW_MS
-        unordered.append(lab.transfer(valid_until_ms=until_ms))
-        lab.submit(0, *[lab.pay(valid_until_ms=until_ms) for _ in range(LEAVES_PER_BLOCK - 1)])
-    lab.run_until_idle()
-    lab.now_ms += 500_000  # simulate an outage
-    lab.advance_time(1_000)
-    lagging_mark = read_windows_mark(lab)
+        until_ms = replicas.now_ms + 30_000 + index * WINDOW_MS
+        unordered.append(replicas.transfer(valid_until_ms=until_ms))
+        replicas.submit(
+            0, *[replicas.pay(valid_until_ms=until_ms) for _ in range(LEAVES_PER_BLOCK - 1)]
+        )
+    replicas.run_until_idle()
+    replicas.now_ms += 500_000  # simulate an outage
+    replicas.advance_time(1_000)
+    lagging_mark = read_windows_mark(replicas)
     assert lagging_mark.oldest_ms < lagging_mark.current_ms
-    assert {get_proof_refusal(lab, payment) for payment in unordered[3:]} == {
+    assert {get_proof_refusal(replicas, payment) for payment in unordered[3:]} == {
         RejectReason.NOT_FOUND
     }
-    lab.advance_time(15_000)
-    assert read_windows_mark(lab).oldest_ms >= window_start_ms(unordered[-1]) + WINDOW_MS
+    replicas.advance_time(15_000)
+    assert read_windows_mark(replicas).oldest_ms >= window_start_ms(unordered[-1]) + WINDOW_MS
     for payment in unordered:
-        proof = prove_absence(lab, payment).proof
+        proof = prove_absence(replicas, payment).proof
         assert proof.window is not None
         assert proof.window.count >= LEAVES_PER_BLOCK - 1
-    assert_nodes_agree(lab)
+    assert_nodes_agree(replicas)
 
 
-def test_restarted_validator_resumes_closing_window_at_saved_cursor(lab: ReplicaNetwork) -> None:
-    until_ms = lab.now_ms + 30_000
+def test_restarted_validator_resumes_closing_window_at_saved_cursor(
+    replicas: ReplicaNetwork,
+) -> None:
+    until_ms = replicas.now_ms + 30_000
     for _ in range(5):
-        lab.submit(0, *[lab.pay(valid_until_ms=until_ms) for _ in range(LEAVES_PER_BLOCK)])
-    lab.run_until_idle()
-    while not read_windows_mark(lab, 2).hashed:
-        lab.advance_time(1_000)
-    assert read_windows_mark(lab, 2).hashed % LEAVES_PER_BLOCK == 0
-    lab.crash(2)
-    lab.start(2)
-    lab.run_until_idle()
-    lab.advance_time(20_000)
-    assert_nodes_agree(lab)
-    assert read_windows_mark(lab, 2).hashed == 0
+        replicas.submit(
+            0, *[replicas.pay(valid_until_ms=until_ms) for _ in range(LEAVES_PER_BLOCK)]
+        )
+    replicas.run_until_idle()
+    while not read_windows_mark(replicas, 2).hashed:
+        replicas.advance_time(1_000)
+    assert read_windows_mark(replicas, 2).hashed % LEAVES_PER_BLOCK == 0
+    replicas.crash(2)
+    replicas.start(2)
+    replicas.run_until_idle()
+    replicas.advance_time(20_000)
+    assert_nodes_agree(replicas)
+    assert read_windows_mark(replicas, 2).hashed == 0
     assert (
         decode_window_record(
-            lab.get_replica(2).ledger.state.record(window_key(window_start(until_ms, WINDOW_MS)))
+            replicas.get_replica(2).ledger.state.record(
+                window_key(window_start(until_ms, WINDOW_MS))
+            )
             or b""
         ).count
         == 15
     )
 
 
-def test_lagging_validator_closes_same_windows(lab: ReplicaNetwork) -> None:
-    unordered = lab.transfer()
-    lab.crash(3)
+def test_lagging_validator_closes_same_windows(replicas: ReplicaNetwork) -> None:
+    unordered = replicas.transfer()
+    replicas.crash(3)
     for _ in range(4):
-        lab.submit(0, *[lab.pay() for _ in range(LEAVES_PER_BLOCK)])
-        lab.advance_time(WINDOW_MS)
-    lab.advance_time(80_000)
-    lab.start(3)
-    lab.run_until_idle()
-    lab.advance_time(5_000)
-    assert_nodes_agree(lab)
+        replicas.submit(0, *[replicas.pay() for _ in range(LEAVES_PER_BLOCK)])
+        replicas.advance_time(WINDOW_MS)
+    replicas.advance_time(80_000)
+    replicas.start(3)
+    replicas.run_until_idle()
+    replicas.advance_time(5_000)
+    assert_nodes_agree(replicas)
     assert (
-        prove_absence(lab, unordered, 3).proof.window
-        == prove_absence(lab, unordered, 0).proof.window
+        prove_absence(replicas, unordered, 3).proof.window
+        == prove_absence(replicas, unordered, 0).proof.window
     )
 
 
 # -- pending blocks --
 
 
-def copy_ledger(lab: ReplicaNetwork) -> Ledger:
+def copy_ledger(replicas: ReplicaNetwork) -> Ledger:
     """Return a copy of node 0's ledger."""
-    return Ledger(lab.genesis, MemoryStore(lab.get_node(0).store.snapshot()))
+    return Ledger(replicas.genesis, MemoryStore(replicas.get_node(0).store.snapshot()))
 
 
-def check_bodies(lab: ReplicaNetwork, *transactions: bytes) -> list[CheckedBody]:
-    checked = [lab.bodies.check(raw) for raw in transactions]
+def check_bodies(replicas: ReplicaNetwork, *transactions: bytes) -> list[CheckedBody]:
+    checked = [replicas.bodies.check(raw) for raw in transactions]
     return [body for body in checked if isinstance(body, CheckedBody)]
 
 
@@ -225,23 +233,25 @@ def close_due_windows(ledger: Ledger, at_ms: int) -> None:
             return
 
 
-def test_uncommitted_blocks_compute_same_window_root(lab: ReplicaNetwork) -> None:
+def test_uncommitted_blocks_compute_same_window_root(replicas: ReplicaNetwork) -> None:
     """Hashing starts before any entry of the window is certified. The entries are in pending
     layers, and each branch has its own.
     """
-    until_ms = lab.now_ms + 2_000
+    until_ms = replicas.now_ms + 2_000
     blocks = [
-        check_bodies(lab, *[lab.pay(valid_until_ms=until_ms) for _ in range(LEAVES_PER_BLOCK)])
+        check_bodies(
+            replicas, *[replicas.pay(valid_until_ms=until_ms) for _ in range(LEAVES_PER_BLOCK)]
+        )
         for _ in range(3)
     ]
     late_ms = window_start(until_ms, WINDOW_MS) + WINDOW_MS
-    times = [*[lab.now_ms] * 3, *[late_ms] * 5]
+    times = [*[replicas.now_ms] * 3, *[late_ms] * 5]
 
     def run_chain(final_after: int) -> list[bytes]:
         """Return the block hashes of a run that keeps `final_after` blocks pending above the
         certified state.
         """
-        ledger, block_hashes = copy_ledger(lab), []
+        ledger, block_hashes = copy_ledger(replicas), []
         parent = ledger.link
         for time_ms, bodies in zip(times, [*blocks, *[[]] * 5], strict=True):
             layer = ledger.execute(parent, time_ms, NodeId(0), bodies)
@@ -258,13 +268,13 @@ def test_uncommitted_blocks_compute_same_window_root(lab: ReplicaNetwork) -> Non
     assert run_chain(0) == run_chain(1) == run_chain(2) == run_chain(4) == run_chain(8)
 
 
-def test_each_branch_hashes_own_window_entries(lab: ReplicaNetwork) -> None:
-    until_ms = lab.now_ms + 2_000
+def test_each_branch_hashes_own_window_entries(replicas: ReplicaNetwork) -> None:
+    until_ms = replicas.now_ms + 2_000
     first_bodies, second_bodies = (
-        check_bodies(lab, lab.pay(valid_until_ms=until_ms)) for _ in range(2)
+        check_bodies(replicas, replicas.pay(valid_until_ms=until_ms)) for _ in range(2)
     )
     late_ms = window_start(until_ms, WINDOW_MS) + WINDOW_MS
-    ledger, key = copy_ledger(lab), window_key(window_start(until_ms, WINDOW_MS))
+    ledger, key = copy_ledger(replicas), window_key(window_start(until_ms, WINDOW_MS))
 
     def close_branch_window(bodies: list[CheckedBody]) -> bytes:
         parent = ledger.link
@@ -285,16 +295,16 @@ def test_each_branch_hashes_own_window_entries(lab: ReplicaNetwork) -> None:
     assert close_branch_window(first_bodies) == close_branch_window(first_bodies)
 
 
-def test_corrupt_consumed_transaction_row_raises_invariant_error(lab: ReplicaNetwork) -> None:
-    until_ms = lab.now_ms + 2_000
+def test_corrupt_consumed_transaction_row_raises_invariant_error(replicas: ReplicaNetwork) -> None:
+    until_ms = replicas.now_ms + 2_000
     start_ms = window_start(until_ms, WINDOW_MS)
-    lab.submit(0, *[lab.pay(valid_until_ms=until_ms) for _ in range(2)])
-    lab.run_until_idle()
-    rows = lab.get_node(0).store.snapshot()
+    replicas.submit(0, *[replicas.pay(valid_until_ms=until_ms) for _ in range(2)])
+    replicas.run_until_idle()
+    rows = replicas.get_node(0).store.snapshot()
     key = window_row_key(start_ms, 0)
     blocks = OPEN_WINDOW.decode(rows[schema.RECORD + window_key(start_ms)]).blocks
     rows[key] = rows[key][:-1] + bytes([rows[key][-1] ^ 1])
-    ledger = Ledger(lab.genesis, MemoryStore(rows))
+    ledger = Ledger(replicas.genesis, MemoryStore(rows))
     with pytest.raises(InvariantError, match="do not match its record"):
         close_due_windows(ledger, start_ms + 2 * WINDOW_MS)
     assert blocks >= 1

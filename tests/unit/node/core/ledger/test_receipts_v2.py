@@ -49,13 +49,16 @@ def build_level_2_ledger() -> FakeLedger:
     Heights 1 to 3 open and fund two accounts at level 1. Height 4 has a payment, and height 5 the
     upgrade. Height 6 has two payments, one of which an AML rule rejects.
     """
-    town = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.make_issue(alice, 30_000_00))
-    town.seal(town.make_transfer(alice, bob, 25_00))
-    town.raise_level()
-    town.seal(town.make_transfer(alice, bob, 10_00), town.make_transfer(alice, bob, CAP_MINOR + 1))
-    return town
+    fake_ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
+    alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
+    fake_ledger.seal(fake_ledger.make_issue(alice, 30_000_00))
+    fake_ledger.seal(fake_ledger.make_transfer(alice, bob, 25_00))
+    fake_ledger.raise_level()
+    fake_ledger.seal(
+        fake_ledger.make_transfer(alice, bob, 10_00),
+        fake_ledger.make_transfer(alice, bob, CAP_MINOR + 1),
+    )
+    return fake_ledger
 
 
 def read_receipt(height: int, index: int) -> Receipt:
@@ -129,17 +132,17 @@ def test_blocks_below_level_2_keep_storage_format() -> None:
 
 
 def test_statement_with_level_2_payments_verifies() -> None:
-    town = FakeLedger()
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.make_issue(alice, 30_000_00))
-    town.raise_level()
+    fake_ledger = FakeLedger()
+    alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
+    fake_ledger.seal(fake_ledger.make_issue(alice, 30_000_00))
+    fake_ledger.raise_level()
     key = ACCOUNT_KEY_PREFIX + alice.account
-    opening_proof = LedgerReader(town.ledger).prove_record(key)
-    (outcome,) = town.seal(town.make_transfer(alice, bob, 10_00))
-    reader = LedgerReader(town.ledger)
+    opening_proof = LedgerReader(fake_ledger.ledger).prove_record(key)
+    (outcome,) = fake_ledger.seal(fake_ledger.make_transfer(alice, bob, 10_00))
+    reader = LedgerReader(fake_ledger.ledger)
     receipts = [reader.receipt(outcome.height, outcome.index)]
     statement = build_statement(alice.account, [opening_proof, reader.prove_record(key)], receipts)
-    verification = verify_statement(statement, town.genesis)
+    verification = verify_statement(statement, fake_ledger.genesis)
     assert verification.ok, verification
 
 

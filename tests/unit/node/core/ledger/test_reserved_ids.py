@@ -9,17 +9,17 @@ from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import Transfer
 from tallystick.node.maintenance.verify.findings import Depth
-from tests.unit.node.core.lab import STEADY, ReplicaNetwork
-from tests.unit.node.maintenance.stage import read_stored_rows, verify_rows
+from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
+from tests.unit.node.maintenance.sample_ledgers import read_stored_rows, verify_rows
 
 SHORT = replace(STEADY, max_validity_ms=70_000)
 
 
-def submit_and_get_reason(lab: ReplicaNetwork, payment: Transfer) -> str:
+def submit_and_get_reason(replicas: ReplicaNetwork, payment: Transfer) -> str:
     """Submit the payment and return its reason code, or an empty string if it settles."""
-    answer = lab.submit_one(0, lab.sign(payment, 0))
+    answer = replicas.submit_one(0, replicas.sign(payment, 0))
     assert answer.state == "final"
-    record = lab.get_replica(0).ledger.block(answer.height)
+    record = replicas.get_replica(0).ledger.block(answer.height)
     assert record is not None
     reason = OUTCOME.decode(record.outcomes[answer.index]).reason
     return BY_NUMBER[reason].code if reason else ""

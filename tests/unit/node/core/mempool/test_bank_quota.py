@@ -5,7 +5,7 @@ transactions.
 from msgspec.structs import replace
 
 from tallystick.node.core.messages import Forward
-from tests.unit.node.core.lab import STEADY, ReplicaNetwork
+from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
 
 
 def test_forged_payments_do_not_consume_bank_quota() -> None:

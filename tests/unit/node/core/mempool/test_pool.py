@@ -21,23 +21,17 @@ from tallystick.node.core.mempool.pool import (
     Mempool,
     PendingTransaction,
 )
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.mempool.pending_transactions import (
+    ME,
+    PEER,
+    REPLICAS,
+    build_body,
+    build_pending,
+)
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
-ME, PEER = NodeId(0), NodeId(1)
-LAB = ReplicaNetwork(members=1)
-PAYMENT_COST = work_of(LAB.transfer()) + 10
+PAYMENT_COST = work_of(REPLICAS.transfer()) + 10
 """The execution cost of a payment with one signature."""
-
-
-def build_body(raw: bytes = b"", **changes: object) -> CheckedBody:
-    verdict = LAB.bodies.check(raw or LAB.sign(LAB.transfer(**changes), 0))  # type: ignore[arg-type]
-    if not isinstance(verdict, CheckedBody):
-        raise TypeError(verdict)
-    return verdict
-
-
-def build_pending(bank: int = 0, entry: NodeId = ME, **changes: object) -> PendingTransaction:
-    return PendingTransaction(build_body(b"", **changes), bank, entry, b"")
 
 
 def build_pool(*banks: int) -> Mempool:
@@ -114,9 +108,9 @@ def test_block_respects_cost_limit_but_includes_at_least_one_transaction() -> No
 
 
 def test_block_includes_one_transaction_per_digest() -> None:
-    draft = LAB.transfer()
+    draft = REPLICAS.transfer()
     pool = Mempool(ME)
-    genuine, forged = build_body(LAB.sign(draft, 0)), build_body(LAB.sign(draft, 99))
+    genuine, forged = build_body(REPLICAS.sign(draft, 0)), build_body(REPLICAS.sign(draft, 99))
     pool.add(PendingTransaction(genuine, 0, ME, b""))
     pool.add(PendingTransaction(forged, UNKNOWN_BANK, PEER, b""))
     assert len(pool.select_for_block(10, 10_000)) == 1
@@ -334,7 +328,10 @@ def test_bulk_add_matches_individual_adds() -> None:
 
 def test_early_transaction_is_forwarded_last() -> None:
     pool = Mempool(ME)
-    early, due = build_body(LAB.pay(payer=0)), [build_body(LAB.pay(payer=0)) for _ in range(3)]
+    early, due = (
+        build_body(REPLICAS.pay(payer=0)),
+        [build_body(REPLICAS.pay(payer=0)) for _ in range(3)],
+    )
     pool.add(PendingTransaction(early, 0, ME, b""), latest_deadline_ms=0)
     for transaction in due:
         pool.add(PendingTransaction(transaction, 0, ME, b""))

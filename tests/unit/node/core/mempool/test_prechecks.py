@@ -8,8 +8,8 @@ from tallystick.network.wire.transactions import OpenAccount, ReplaceKeys, Trans
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.pool import UNKNOWN_BANK, Mempool, PendingTransaction
 from tests.sim.crypto import derive_spend_public_key
-from tests.unit.node.core.lab import ReplicaNetwork
-from tests.unit.node.core.mempool.test_pool import ME, build_pending
+from tests.unit.node.core.mempool.pending_transactions import ME, build_pending
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 OLD, NEW, BANK = 1, 41, 1
 

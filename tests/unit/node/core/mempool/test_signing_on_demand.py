@@ -8,7 +8,7 @@ from tallystick.network.wire.vote_signing import Phase
 from tallystick.node.core.events import Wait
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.messages import Forward, Held
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 
 def count_batch_rows(network: ReplicaNetwork, node: int) -> int:

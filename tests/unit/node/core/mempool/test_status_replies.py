@@ -3,7 +3,7 @@
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.events import ClientGone, Wait
 from tallystick.node.core.ledger import schema
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 
 def count_batch_rows(network: ReplicaNetwork, node: int) -> int:

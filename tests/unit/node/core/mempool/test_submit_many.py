@@ -7,7 +7,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.events import Submit, SubmitMany, Wait
 from tallystick.node.core.mempool import pool
 from tallystick.node.core.messages import Forward
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 
 def submit_together(

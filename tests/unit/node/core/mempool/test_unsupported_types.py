@@ -4,7 +4,7 @@ ordering, with an explanation.
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Payment
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 
 def test_unsupported_type_is_refused_without_using_id() -> None:

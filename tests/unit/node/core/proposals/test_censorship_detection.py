@@ -19,7 +19,8 @@ from tallystick.node.core.proposals.censorship_detection import (
     UNFAIR_BLOCKS_MAX,
     CensorshipDetector,
 )
-from tests.unit.node.core.lab import STEADY, ReplicaNetwork
+from tests.unit.node.core.proposals.checked_bodies import make_checked_bodies
+from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
 
 BUSY = changed(STEADY, view_timeout_ms=600, idle_block_ms=200, block_transactions_max=20)
 
@@ -192,19 +193,6 @@ def test_censorship_is_not_counted_if_banks_exceed_block_capacity() -> None:
     assert {fairness.count_unfair_block({7: 99}) for _ in range(40)} == {None}
     _, fairness = make_overdue_pool(3, work_max=5 * work_of(make_checked_bodies(1)[0].transaction))
     assert {fairness.count_unfair_block({7: 99}) for _ in range(40)} == {None}
-
-
-_CLUSTER_CACHE: list[ReplicaNetwork] = []
-
-
-def make_checked_bodies(count: int) -> list[CheckedBody]:
-    """Return `count` valid, verified payments."""
-    if not _CLUSTER_CACHE:
-        _CLUSTER_CACHE.append(ReplicaNetwork(running=()))
-    cluster = _CLUSTER_CACHE[0]
-    checked = [cluster.bodies.check(cluster.pay()) for _ in range(count)]
-    assert all(isinstance(body, CheckedBody) for body in checked)
-    return checked  # type: ignore[return-value]
 
 
 _BODY_CACHE: list[CheckedBody] = []

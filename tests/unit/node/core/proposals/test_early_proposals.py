@@ -6,7 +6,7 @@ from collections import Counter
 
 from tallystick.consensus.pbft.messages import Proposal
 from tallystick.node.core.ledger.block_data import BLOCK_DATA
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 
 def proposals_by_slot(cluster: ReplicaNetwork, leader: int) -> dict[tuple[int, int], set[bytes]]:

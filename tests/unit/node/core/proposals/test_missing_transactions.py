@@ -16,7 +16,7 @@ from tallystick.node.core.proposals.validation import (
     REQUEST_RETRY_MS,
     ProposalValidator,
 )
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 LINK = Link(b"\x07" * 32)
 IDS = [BodyId(bytes([each]) * 32) for each in range(5)]

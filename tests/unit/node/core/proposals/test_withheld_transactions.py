@@ -8,7 +8,7 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.events import Wait
 from tallystick.node.core.mempool.batch_forwarder import RESEND_COUNT
 from tallystick.node.core.messages import Forward
-from tests.unit.node.core.lab import STEADY, ReplicaNetwork
+from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
 
 BUSY = replace(STEADY, view_timeout_ms=600, idle_block_ms=200, block_transactions_max=20)
 

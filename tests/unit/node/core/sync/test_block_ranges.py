@@ -18,8 +18,8 @@ from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import prune
 from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import STEADY, ReplicaNetwork
-from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows
+from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
+from tests.unit.node.maintenance.sample_ledgers import build_populated_cluster, read_stored_rows
 
 
 @pytest.fixture(scope="module")

@@ -20,7 +20,7 @@ from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.sync.block_server import serve_block_range
 from tallystick.node.core.sync.catch_up import CATCH_UP_TIMEOUT_MS, REQUEST_DELAY_MS, CatchUp
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 BLOCKS = 5
 

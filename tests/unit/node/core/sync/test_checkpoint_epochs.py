@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from tallystick.network.proofs.checkpoints import CheckpointDocument, verify_checkpoint
 from tallystick.network.wire.errors import Refused
-from tests.unit.node.core.lab import STEADY
+from tests.unit.node.core.epoch_network import NEW_NODE, SPARE, EpochNetwork, settle_transaction
+from tests.unit.node.core.replica_network import STEADY
 from tests.unit.node.core.sync.checkpointing import KEYS
-from tests.unit.node.core.test_epoch_change import NEW_NODE, SPARE, EpochNetwork, settle_transaction
 
 PARAMETERS = replace(STEADY, checkpoint_blocks=10, checkpoint_ms=1_000, idle_block_ms=200)
 

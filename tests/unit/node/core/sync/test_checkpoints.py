@@ -24,7 +24,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.replica import Replica
 from tallystick.node.core.sync.checkpoints import ROUNDS_MAX, SHARE, Share
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import STEADY, ReplicaNetwork
+from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
 from tests.unit.node.core.sync.checkpointing import KEYS, make_signing_replica, with_checkpoint_keys
 
 INTERVAL = 3

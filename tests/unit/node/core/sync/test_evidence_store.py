@@ -19,8 +19,8 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.sync.evidence_store import PER_MEMBER_MAX, EvidenceStore
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.sim.crypto import Signer
-from tests.unit.node.core.lab import ReplicaNetwork
-from tests.unit.node.core.test_epoch_change import SPARE, EpochNetwork, settle_transaction
+from tests.unit.node.core.epoch_network import SPARE, EpochNetwork, settle_transaction
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 
 def sign_commit_vote(cluster: ReplicaNetwork, signer: int, height: int, link: Link) -> Vote:

@@ -6,7 +6,7 @@ import pytest
 
 from tallystick.network.proofs.receipts import BUNDLE, build_receipt
 from tallystick.network.wire.errors import InvariantError
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 PAYMENTS = 21
 

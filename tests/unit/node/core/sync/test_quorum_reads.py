@@ -11,8 +11,8 @@ from tallystick.network.wire.ids import Height
 from tallystick.node.core.events import ClientGone, HandOver, ReadAtQuorum
 from tallystick.node.core.sync.quorum_reads import RETRY_MS, QuorumReads
 from tests.sim.workload import build_genesis
-from tests.unit.node.core import lab as bench
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core import replica_network
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 # -- rounds --
 
@@ -80,7 +80,7 @@ def make_cluster(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> Callable[[], ReplicaNetwork]:
     monkeypatch.setattr(
-        bench,
+        replica_network,
         "build_genesis",
         lambda plan, keys: replace(build_genesis(plan, keys), engine=request.param),
     )

@@ -22,7 +22,7 @@ from tallystick.node.core.sync.block_outlines import (
     LENGTH_PREFIX_BYTES,
     build_outlines_response,
 )
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 SHORT_RANGE_END = 9
 """The height of the last block before the long range."""

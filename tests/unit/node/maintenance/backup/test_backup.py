@@ -41,7 +41,6 @@ from tallystick.node.maintenance.backup.restore import (
     read_backup_file,
     read_backup_rows,
     restore_backup,
-    verify_restored_ledger,
 )
 from tallystick.node.maintenance.backup.writer import BackupWriter
 from tallystick.node.maintenance.backup_segments import (
@@ -51,26 +50,37 @@ from tallystick.node.maintenance.backup_segments import (
     encode_backup_stream,
 )
 from tallystick.node.maintenance.verify.findings import Depth
-from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
 from tests.sim.crypto import Signer, VoteKeys
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
+from tests.unit.node.maintenance.backup.backups import (
+    overwrite_bytes,
+    select_ledger_rows,
+    verify_backup,
+    write_backup,
+)
 from tests.unit.node.maintenance.disk import read_rows, write_database
-from tests.unit.node.maintenance.stage import build_populated_cluster, flip_byte, read_stored_rows
+from tests.unit.node.maintenance.sample_ledgers import (
+    build_populated_cluster,
+    flip_byte,
+    read_stored_rows,
+)
 
 
 @pytest.fixture(scope="module")
-def lab() -> ReplicaNetwork:
+def replicas() -> ReplicaNetwork:
     return build_populated_cluster()
 
 
 @pytest.fixture(scope="module")
-def backup(lab: ReplicaNetwork, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def backup(replicas: ReplicaNetwork, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return a backup of validator 0's ledger, in three segments."""
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr("tallystick.node.maintenance.backup.writer.SEGMENT_BYTES", 3_000)
-        return write_backup(lab, tmp_path_factory.mktemp("made") / "backup", read_stored_rows(lab))
+        return write_backup(
+            replicas, tmp_path_factory.mktemp("made") / "backup", read_stored_rows(replicas)
+        )
 
 
 @pytest.fixture(scope="module")
@@ -87,33 +97,6 @@ def tiny(tmp_path_factory: pytest.TempPathFactory) -> tuple[ReplicaNetwork, Path
         )
 
 
-def select_ledger_rows(rows: dict[bytes, bytes]) -> list[tuple[bytes, bytes]]:
-    return sorted(pair for pair in rows.items() if pair[0] in BACKED_UP or pair[0][:1] in BACKED_UP)
-
-
-def write_backup(
-    lab: ReplicaNetwork, folder: Path, rows: dict[bytes, bytes], key: KeyEncryptionKey | None = None
-) -> Path:
-    writer = BackupWriter(folder, lab.genesis, key=key)
-    writer.add(select_ledger_rows(rows))
-    writer.finish()
-    return folder
-
-
-def verify_backup(lab: ReplicaNetwork, backup: Path) -> None:
-    """Run all restore checks in memory. Raise `OperationalError` if one fails."""
-    manifest, store = read_manifest(backup), MemoryStore()
-    copy_backup_rows(store, backup, manifest, lab.genesis)
-    verify_restored_ledger(store, manifest, lab.genesis, Depth.MERKLE, check_vote=lab.keys.verify)
-
-
-def overwrite_bytes(path: Path, offset: int, data: bytes) -> None:
-    """Overwrite bytes in place, because rewriting the whole file takes milliseconds."""
-    with path.open("r+b") as file:
-        file.seek(offset)
-        file.write(data)
-
-
 def verify_backup_files(backup: Path) -> None:
     """Run only the file checks of `taken`, which are fast enough to repeat for every byte."""
     manifest = read_manifest(backup)
@@ -122,7 +105,9 @@ def verify_backup_files(backup: Path) -> None:
         pass
 
 
-def test_backup_contains_ledger_but_no_consensus_state(lab: ReplicaNetwork, backup: Path) -> None:
+def test_backup_contains_ledger_but_no_consensus_state(
+    replicas: ReplicaNetwork, backup: Path
+) -> None:
     manifest = read_manifest(backup)
     names = sorted(path.name for path in backup.iterdir())
     assert names == [
@@ -131,21 +116,21 @@ def test_backup_contains_ledger_but_no_consensus_state(lab: ReplicaNetwork, back
         *(f"rows-{number:06}.seg" for number in range(len(names) - 2)),
     ]
     assert len(names) > 4
-    ledger = lab.get_replica(0).ledger
+    ledger = replicas.get_replica(0).ledger
     assert (manifest.height, manifest.link) == (7, ledger.link.hex())
     assert manifest.state_root == ledger.state.root.hex()
     keys = [
         key for path in sorted(backup.glob("*.seg")) for key, _ in SEGMENT.decode(path.read_bytes())
     ]
-    assert keys == [key for key, _ in select_ledger_rows(read_stored_rows(lab))]
+    assert keys == [key for key, _ in select_ledger_rows(read_stored_rows(replicas))]
     assert not {schema.ENGINE, schema.GUARD} & set(keys)
-    verify_backup(lab, backup)
+    verify_backup(replicas, backup)
 
 
 def test_any_changed_byte_gives_error_that_names_file(
     tiny: tuple[ReplicaNetwork, Path], tmp_path: Path
 ) -> None:
-    lab, backup = tiny
+    replicas, backup = tiny
     backup_copy = tmp_path / "copy"
     shutil.copytree(backup, backup_copy)
     attempts = 0
@@ -159,15 +144,15 @@ def test_any_changed_byte_gives_error_that_names_file(
                 verify_backup_files(backup_copy)
             if offset % 101 == 0:
                 with pytest.raises(OperationalError, match=re.escape(path.name)):
-                    verify_backup(lab, backup_copy)
+                    verify_backup(replicas, backup_copy)
             overwrite_bytes(path, offset, original[offset : offset + 1])
             attempts += 1
     assert attempts == sum(path.stat().st_size for path in backup.iterdir())
-    verify_backup(lab, backup_copy)
+    verify_backup(replicas, backup_copy)
 
 
 def test_truncated_extended_or_missing_file_is_refused(
-    lab: ReplicaNetwork, backup: Path, tmp_path: Path
+    replicas: ReplicaNetwork, backup: Path, tmp_path: Path
 ) -> None:
     backup_copy = tmp_path / "copy"
     shutil.copytree(backup, backup_copy)
@@ -180,18 +165,18 @@ def test_truncated_extended_or_missing_file_is_refused(
         ]:
             path.write_bytes(content)
             with pytest.raises(OperationalError, match=re.escape(path.name)):
-                verify_backup(lab, backup_copy)
+                verify_backup(replicas, backup_copy)
         path.unlink()
         with pytest.raises(OperationalError, match=re.escape(path.name)):
-            verify_backup(lab, backup_copy)
+            verify_backup(replicas, backup_copy)
         path.write_bytes(original)
-    verify_backup(lab, backup_copy)
+    verify_backup(replicas, backup_copy)
 
 
 def test_swapped_bytes_and_files_are_refused(
     tiny: tuple[ReplicaNetwork, Path], tmp_path: Path
 ) -> None:
-    lab, backup = tiny
+    replicas, backup = tiny
     backup_copy = tmp_path / "copy"
     shutil.copytree(backup, backup_copy)
     for path in sorted(backup_copy.iterdir()):
@@ -209,17 +194,17 @@ def test_swapped_bytes_and_files_are_refused(
     first_path.write_bytes(second)
     second_path.write_bytes(first)
     with pytest.raises(OperationalError, match=r"rows-000000\.seg"):
-        verify_backup(lab, backup_copy)
+        verify_backup(replicas, backup_copy)
 
 
 # -- an attacker who can write the files can also write the manifest --
 
 
 def write_forged_backup(
-    lab: ReplicaNetwork, folder: Path, rows: dict[bytes, bytes], **claims: object
+    replicas: ReplicaNetwork, folder: Path, rows: dict[bytes, bytes], **claims: object
 ) -> Path:
     """Write a backup of uncertified rows with a matching manifest."""
-    write_backup(lab, folder, rows)
+    write_backup(replicas, folder, rows)
     manifest = add_digest(replace(read_manifest(folder), **claims)) if claims else None
     if manifest is not None:
         (folder / MANIFEST).write_bytes(encode_manifest(manifest))
@@ -252,20 +237,24 @@ def forge_state_root(rows: dict[bytes, bytes]) -> dict[bytes, bytes]:
 
 
 def test_forged_ledger_with_matching_manifest_is_refused(
-    lab: ReplicaNetwork, tmp_path: Path
+    replicas: ReplicaNetwork, tmp_path: Path
 ) -> None:
-    rows = read_stored_rows(lab)
+    rows = read_stored_rows(replicas)
     with pytest.raises(OperationalError, match="do not match the certified state root"):
-        verify_backup(lab, write_forged_backup(lab, tmp_path / "richer", inflate_balance(rows)))
+        verify_backup(
+            replicas, write_forged_backup(replicas, tmp_path / "richer", inflate_balance(rows))
+        )
     with pytest.raises(OperationalError, match="its certificate is for another block"):
-        verify_backup(lab, write_forged_backup(lab, tmp_path / "result", forge_state_root(rows)))
+        verify_backup(
+            replicas, write_forged_backup(replicas, tmp_path / "result", forge_state_root(rows))
+        )
     id_row = min(key for key in rows if key.startswith(schema.TAKEN))
     without_id = {key: rows[key] for key in rows if key != id_row}
     with pytest.raises(OperationalError, match="has no index row"):
-        verify_backup(lab, write_forged_backup(lab, tmp_path / "spent", without_id))
+        verify_backup(replicas, write_forged_backup(replicas, tmp_path / "spent", without_id))
     with_extra_id = {**rows, schema.TAKEN + bytes(52): rows[id_row]}
     with pytest.raises(OperationalError, match="1 more rows than there are transactions"):
-        verify_backup(lab, write_forged_backup(lab, tmp_path / "twice", with_extra_id))
+        verify_backup(replicas, write_forged_backup(replicas, tmp_path / "twice", with_extra_id))
 
 
 @pytest.mark.parametrize(
@@ -280,16 +269,19 @@ def test_forged_ledger_with_matching_manifest_is_refused(
     ids=lambda claims: str(next(iter(claims))),
 )
 def test_manifest_with_false_claims_is_refused(
-    lab: ReplicaNetwork, tmp_path: Path, claims: dict[str, object]
+    replicas: ReplicaNetwork, tmp_path: Path, claims: dict[str, object]
 ) -> None:
     with pytest.raises(OperationalError, match="manifest"):
         verify_backup(
-            lab, write_forged_backup(lab, tmp_path / "claims", read_stored_rows(lab), **claims)
+            replicas,
+            write_forged_backup(
+                replicas, tmp_path / "claims", read_stored_rows(replicas), **claims
+            ),
         )
 
 
-def test_manifest_path_traversal_is_refused(lab: ReplicaNetwork, tmp_path: Path) -> None:
-    folder = write_backup(lab, tmp_path / "backup", read_stored_rows(lab))
+def test_manifest_path_traversal_is_refused(replicas: ReplicaNetwork, tmp_path: Path) -> None:
+    folder = write_backup(replicas, tmp_path / "backup", read_stored_rows(replicas))
     manifest = read_manifest(folder)
     outside = replace(manifest.files[1], name="../../rows-000000.seg")
     tampered = add_digest(replace(manifest, files=(manifest.files[0], outside)))
@@ -298,70 +290,70 @@ def test_manifest_path_traversal_is_refused(lab: ReplicaNetwork, tmp_path: Path)
         read_manifest(folder)
 
 
-def test_backup_of_other_network_is_refused(lab: ReplicaNetwork, backup: Path) -> None:
-    other_genesis = replace(lab.genesis, name="another")
+def test_backup_of_other_network_is_refused(replicas: ReplicaNetwork, backup: Path) -> None:
+    other_genesis = replace(replicas.genesis, name="another")
     with pytest.raises(OperationalError, match="a backup of another network"):
         copy_backup_rows(MemoryStore(), backup, read_manifest(backup), other_genesis)
 
 
-def test_backup_with_consensus_state_is_refused(lab: ReplicaNetwork, tmp_path: Path) -> None:
+def test_backup_with_consensus_state_is_refused(replicas: ReplicaNetwork, tmp_path: Path) -> None:
     folder = tmp_path / "backup"
-    writer = BackupWriter(folder, lab.genesis)
-    rows = read_stored_rows(lab)
+    writer = BackupWriter(folder, replicas.genesis)
+    rows = read_stored_rows(replicas)
     writer.add(sorted(pair for pair in rows.items() if pair[0] != schema.ENGINE))
     writer.finish()
     with pytest.raises(OperationalError, match="not allowed in a backup"):
-        verify_backup(lab, folder)
+        verify_backup(replicas, folder)
 
 
 # -- creating a backup --
 
 
 def test_folder_is_reusable_only_after_interrupted_backup(
-    lab: ReplicaNetwork, tmp_path: Path
+    replicas: ReplicaNetwork, tmp_path: Path
 ) -> None:
-    rows = select_ledger_rows(read_stored_rows(lab))
-    writer = BackupWriter(tmp_path / "b", lab.genesis)
+    rows = select_ledger_rows(read_stored_rows(replicas))
+    writer = BackupWriter(tmp_path / "b", replicas.genesis)
     writer.add(rows[:3])
     with pytest.raises(OperationalError, match="may have been interrupted"):
         read_manifest(tmp_path / "b")
-    verify_backup(lab, write_backup(lab, tmp_path / "b", read_stored_rows(lab)))
+    verify_backup(replicas, write_backup(replicas, tmp_path / "b", read_stored_rows(replicas)))
     with pytest.raises(OperationalError, match="already contains a backup"):
-        BackupWriter(tmp_path / "b", lab.genesis)
+        BackupWriter(tmp_path / "b", replicas.genesis)
     (tmp_path / "c").mkdir()
     (tmp_path / "c" / "letter.txt").write_text("dear all")
     with pytest.raises(OperationalError, match="is not empty"):
-        BackupWriter(tmp_path / "c", lab.genesis)
+        BackupWriter(tmp_path / "c", replicas.genesis)
     assert (tmp_path / "c" / "letter.txt").exists()
 
 
-def test_backup_can_be_written_to_mount_point(lab: ReplicaNetwork, tmp_path: Path) -> None:
+def test_backup_can_be_written_to_mount_point(replicas: ReplicaNetwork, tmp_path: Path) -> None:
     recovered = tmp_path / "volume" / "lost+found" / "#12"
     recovered.parent.mkdir(parents=True)
     recovered.touch()
-    verify_backup(lab, write_backup(lab, tmp_path / "volume", read_stored_rows(lab)))
+    verify_backup(replicas, write_backup(replicas, tmp_path / "volume", read_stored_rows(replicas)))
     assert recovered.exists()
 
 
-def test_backup_without_last_block_cannot_finish(lab: ReplicaNetwork, tmp_path: Path) -> None:
-    writer = BackupWriter(tmp_path / "b", lab.genesis)
+def test_backup_without_last_block_cannot_finish(replicas: ReplicaNetwork, tmp_path: Path) -> None:
+    writer = BackupWriter(tmp_path / "b", replicas.genesis)
     last_block_key = schema.height_key(schema.BLOCK, 7)
     writer.add(
-        pair for pair in select_ledger_rows(read_stored_rows(lab)) if pair[0] != last_block_key
+        pair for pair in select_ledger_rows(read_stored_rows(replicas)) if pair[0] != last_block_key
     )
     with pytest.raises(OperationalError, match="ledger verify` first"):
         writer.finish()
     assert not (tmp_path / "b" / MANIFEST).exists()
 
 
-def test_store_export_is_consistent_during_writes(lab: ReplicaNetwork, tmp_path: Path) -> None:
-    store = LevelStore(write_database(tmp_path, read_stored_rows(lab)))
-    ledger = dict(select_ledger_rows(read_stored_rows(lab)))
+def test_store_export_is_consistent_during_writes(replicas: ReplicaNetwork, tmp_path: Path) -> None:
+    store = LevelStore(write_database(tmp_path, read_stored_rows(replicas)))
+    ledger = dict(select_ledger_rows(read_stored_rows(replicas)))
     rows: list[tuple[bytes, bytes]] = []
     for number, chunk in enumerate(store.export(BACKED_UP, 500)):
         store.write([{schema.TAKEN + bytes([number]) * 52: b"later" * 9}])
         rows += chunk
-    assert rows == sorted(pair for pair in read_stored_rows(lab).items() if pair[0] in ledger)
+    assert rows == sorted(pair for pair in read_stored_rows(replicas).items() if pair[0] in ledger)
     open_export = store.export(BACKED_UP, 500)
     next(open_export)
     store.close()
@@ -372,8 +364,8 @@ def test_store_export_is_consistent_during_writes(lab: ReplicaNetwork, tmp_path:
 # -- streaming a backup --
 
 
-def pieces(lab: ReplicaNetwork) -> bytes:
-    rows = select_ledger_rows(read_stored_rows(lab))
+def pieces(replicas: ReplicaNetwork) -> bytes:
+    rows = select_ledger_rows(read_stored_rows(replicas))
     return b"".join(encode_backup_stream([rows[:10], rows[10:20], rows[20:]]))
 
 
@@ -384,15 +376,15 @@ def decode_backup_stream(data: bytes, size: int = 97) -> Iterator[tuple[bytes, b
     decoder.finish()
 
 
-def test_stream_decodes_with_any_chunk_size(lab: ReplicaNetwork) -> None:
+def test_stream_decodes_with_any_chunk_size(replicas: ReplicaNetwork) -> None:
     for size in (1, 7, 4096, 10**6):
-        assert list(decode_backup_stream(pieces(lab), size)) == select_ledger_rows(
-            read_stored_rows(lab)
+        assert list(decode_backup_stream(pieces(replicas), size)) == select_ledger_rows(
+            read_stored_rows(replicas)
         )
 
 
-def test_truncated_or_corrupt_stream_is_refused(lab: ReplicaNetwork) -> None:
-    stream = pieces(lab)
+def test_truncated_or_corrupt_stream_is_refused(replicas: ReplicaNetwork) -> None:
+    stream = pieces(replicas)
     for offset in range(0, len(stream), 5):
         with pytest.raises(OperationalError):
             list(decode_backup_stream(stream[:offset], 4096))
@@ -405,52 +397,67 @@ def test_truncated_or_corrupt_stream_is_refused(lab: ReplicaNetwork) -> None:
 # -- restoring --
 
 
-def put_back(lab: ReplicaNetwork, backup: Path, folder: Path, level: Depth = Depth.MERKLE) -> None:
-    result = restore_backup(backup, folder, lab.genesis, level, check_vote=lab.keys.verify)
+def put_back(
+    replicas: ReplicaNetwork, backup: Path, folder: Path, level: Depth = Depth.MERKLE
+) -> None:
+    result = restore_backup(
+        backup, folder, replicas.genesis, level, check_vote=replicas.keys.verify
+    )
     assert result.report.state_root.hex() == result.manifest.state_root
 
 
 @pytest.mark.parametrize("level", [Depth.MERKLE, Depth.EXECUTE])
 def test_restored_rows_match_ledger(
-    lab: ReplicaNetwork, backup: Path, tmp_path: Path, level: Depth
+    replicas: ReplicaNetwork, backup: Path, tmp_path: Path, level: Depth
 ) -> None:
-    put_back(lab, backup, tmp_path / "data", level)
-    assert sorted(read_rows(tmp_path / "data").items()) == select_ledger_rows(read_stored_rows(lab))
+    put_back(replicas, backup, tmp_path / "data", level)
+    assert sorted(read_rows(tmp_path / "data").items()) == select_ledger_rows(
+        read_stored_rows(replicas)
+    )
     assert find_unfinished_operation(tmp_path / "data") is None
     with pytest.raises(OperationalError, match="has a ledger"):
-        put_back(lab, backup, tmp_path / "data")
+        put_back(replicas, backup, tmp_path / "data")
 
 
-def test_refused_restore_leaves_no_data(lab: ReplicaNetwork, tmp_path: Path) -> None:
+def test_refused_restore_leaves_no_data(replicas: ReplicaNetwork, tmp_path: Path) -> None:
     forged_backup = write_forged_backup(
-        lab, tmp_path / "bad", inflate_balance(read_stored_rows(lab))
+        replicas, tmp_path / "bad", inflate_balance(read_stored_rows(replicas))
     )
     with pytest.raises(OperationalError, match="failed verification"):
-        put_back(lab, forged_backup, tmp_path / "data")
+        put_back(replicas, forged_backup, tmp_path / "data")
     assert [path.name for path in (tmp_path / "data").iterdir()] == ["in-use"]
 
 
 def test_restored_validator_starts_only_if_it_never_signed(
-    lab: ReplicaNetwork, backup: Path, tmp_path: Path
+    replicas: ReplicaNetwork, backup: Path, tmp_path: Path
 ) -> None:
-    put_back(lab, backup, tmp_path / "data")
+    put_back(replicas, backup, tmp_path / "data")
     rows = read_rows(tmp_path / "data")
 
     def start_replica(guard: MemoryGuard, node: int = 0) -> Replica:
         signer = Signer(NodeId(node), VoteKeys(node + 1, real=False))
-        return Replica(lab.genesis, MemoryStore(rows), signer, guard, lab.now_ms, lab.keys.verify)
+        return Replica(
+            replicas.genesis,
+            MemoryStore(rows),
+            signer,
+            guard,
+            replicas.now_ms,
+            replicas.keys.verify,
+        )
 
     with pytest.raises(OperationalError, match=r"guard is ahead of the database.*spare id"):
-        start_replica(MemoryGuard(lab.get_node(0).guard.read()))
+        start_replica(MemoryGuard(replicas.get_node(0).guard.read()))
     with pytest.raises(OperationalError, match="guard is blank, but this validator voted"):
         start_replica(MemoryGuard())
     assert start_replica(MemoryGuard(), node=7).ledger.height == 7
 
 
-def test_restored_observer_catches_up(lab: ReplicaNetwork, backup: Path, tmp_path: Path) -> None:
+def test_restored_observer_catches_up(
+    replicas: ReplicaNetwork, backup: Path, tmp_path: Path
+) -> None:
     network = build_populated_cluster()
-    assert network.genesis == lab.genesis
-    put_back(lab, backup, tmp_path / "data")
+    assert network.genesis == replicas.genesis
+    put_back(replicas, backup, tmp_path / "data")
     for _ in range(3):
         network.submit_one(0, network.pay())
     assert network.get_replica(1).ledger.block(7) is not None
@@ -474,12 +481,12 @@ def test_restored_observer_catches_up(lab: ReplicaNetwork, backup: Path, tmp_pat
     assert observer.ledger.height == 10
 
 
-def serve_blocks_request(lab: ReplicaNetwork, frame: bytes) -> bytes:
+def serve_blocks_request(replicas: ReplicaNetwork, frame: bytes) -> bytes:
     request = CATCH_UP_MESSAGE.decode(frame[1:])
     assert isinstance(request, BlocksRequest)
     return pack(
         Channel.CATCH_UP,
-        CATCH_UP_MESSAGE.encode(serve_block_range(lab.get_replica(1).ledger, request.height)),
+        CATCH_UP_MESSAGE.encode(serve_block_range(replicas.get_replica(1).ledger, request.height)),
     )
 
 
@@ -488,7 +495,7 @@ class PowerLost(Exception):
 
 
 def test_restore_can_be_retried_after_power_loss(
-    lab: ReplicaNetwork, backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    replicas: ReplicaNetwork, backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real_write, real_rename, real_sync = LevelStore.write, Path.rename, sync_folder
     thread_id = threading.get_ident()  # count only this thread's writes
@@ -519,7 +526,7 @@ def test_restore_can_be_retried_after_power_loss(
             patched.setattr(Path, "rename", rename)
             patched.setattr(folder_module, "sync_folder", sync)
             try:
-                put_back(lab, backup, folder)
+                put_back(replicas, backup, folder)
             except PowerLost:
                 crashed = True
             else:
@@ -527,8 +534,8 @@ def test_restore_can_be_retried_after_power_loss(
         if not crashed:
             break
         if find_unfinished_operation(folder) is not None:
-            put_back(lab, backup, folder)
-        assert sorted(read_rows(folder).items()) == select_ledger_rows(read_stored_rows(lab))
+            put_back(replicas, backup, folder)
+        assert sorted(read_rows(folder).items()) == select_ledger_rows(read_stored_rows(replicas))
     assert stop_at > 5
     assert not crashed
 

@@ -20,8 +20,8 @@ from tallystick.node.maintenance.disaster.plan import Plan, build_plan
 from tallystick.node.maintenance.disaster.report import SignedReport
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
 from tests.sim.crypto import CachingBodyChecker, Signer, TransactionSigner
-from tests.unit.node.core.lab import FakeNode
-from tests.unit.node.core.test_epoch_change import EpochNetwork
+from tests.unit.node.core.epoch_network import EpochNetwork
+from tests.unit.node.core.replica_network import FakeNode
 
 ENGINES = ("pbft", "raft")
 Disk = tuple[dict[bytes, bytes], bytes | None]

@@ -6,7 +6,7 @@ import pytest
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core import signing_history
-from tests.unit.node.core.test_epoch_change import NEW_NODE
+from tests.unit.node.core.epoch_network import NEW_NODE
 from tests.unit.node.maintenance.disaster.disaster_network import ENGINES, DisasterNetwork
 
 pytestmark = pytest.mark.parametrize("engine", ENGINES)

@@ -13,7 +13,7 @@ from tallystick.node.maintenance.disaster.report import Report, sign_report
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.procedure import verify
 from tests.sim.crypto import Signer
-from tests.unit.node.core.test_epoch_change import NEW_NODE, SPARE
+from tests.unit.node.core.epoch_network import NEW_NODE, SPARE
 from tests.unit.node.maintenance.disaster.disaster_network import ENGINES, DisasterNetwork
 
 

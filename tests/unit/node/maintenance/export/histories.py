@@ -27,7 +27,7 @@ from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.maintenance.export.exporter import Exporter
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.ledger_actions import limit_row
-from tests.vectors.levels.play import (
+from tests.vectors.levels.history_builder import (
     ALDER,
     BIRCH,
     GOVERNOR,

@@ -12,7 +12,7 @@ from tests.unit.node.maintenance.export.histories import (
     run_export,
     upgrade_to,
 )
-from tests.vectors.levels.play import HistoryBuilder
+from tests.vectors.levels.history_builder import HistoryBuilder
 from tests.vectors.levels.queues import LARGE, QueueScenario
 from tests.vectors.levels.scenario import DAY_MS
 from tests.vectors.levels.settlement import make_short_day

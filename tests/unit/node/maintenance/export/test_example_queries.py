@@ -26,7 +26,7 @@ from tests.unit.node.maintenance.export.histories import (
     run_export,
     upgrade_to,
 )
-from tests.vectors.levels.play import HOUR_MS, START_MS, HistoryBuilder, genesis
+from tests.vectors.levels.history_builder import HOUR_MS, START_MS, HistoryBuilder, genesis
 from tests.vectors.levels.queues import TIMED, QueueScenario
 
 DOCS = Path(__file__).parents[5] / "docs"

@@ -27,10 +27,10 @@ from tests.unit.node.maintenance.export.histories import (
     run_export,
     upgrade_to,
 )
-from tests.unit.node.maintenance.stage import flip_byte
+from tests.unit.node.maintenance.sample_ledgers import flip_byte
 from tests.vectors.levels.banks import BankScenario
-from tests.vectors.levels.play import HistoryBuilder, genesis
-from tests.vectors.levels.playing import SCENARIOS
+from tests.vectors.levels.generate import SCENARIOS
+from tests.vectors.levels.history_builder import HistoryBuilder, genesis
 
 
 def read_export_files(folder: Path) -> dict[Path, bytes]:

@@ -27,7 +27,7 @@ from tests.unit.node.maintenance.export.histories import (
     forge_manifest,
     run_export,
 )
-from tests.vectors.levels.play import genesis
+from tests.vectors.levels.history_builder import genesis
 
 
 def verify_and_list_formats(folder: Path) -> list[str]:

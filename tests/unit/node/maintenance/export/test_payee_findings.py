@@ -13,7 +13,7 @@ from tests.unit.node.maintenance.export.histories import (
     run_export,
     upgrade_to,
 )
-from tests.vectors.levels.play import HistoryBuilder
+from tests.vectors.levels.history_builder import HistoryBuilder
 from tests.vectors.levels.scenario import DAY_MS, Scenario
 
 

@@ -28,8 +28,8 @@ from tests.unit.node.maintenance.export.histories import (
     forge_manifest,
     forge_table,
 )
-from tests.unit.node.maintenance.stage import flip_byte
-from tests.vectors.levels.play import genesis
+from tests.unit.node.maintenance.sample_ledgers import flip_byte
+from tests.vectors.levels.history_builder import genesis
 
 EDITED_COLUMNS = {
     "blocks": "proposer",

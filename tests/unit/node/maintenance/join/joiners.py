@@ -19,7 +19,7 @@ from tallystick.node.core.sync.block_server import CatchUpServer
 from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher
 from tallystick.node.maintenance.peer_client import is_response_to
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 
 IDENTICAL_TABLES = (
     schema.ACCOUNT,
@@ -46,12 +46,15 @@ class FakeSnapshotSources:
     """
 
     def __init__(
-        self, lab: ReplicaNetwork, nodes: tuple[int, ...] = (0, 1, 2), **tamperers: ResponseTamperer
+        self,
+        replicas: ReplicaNetwork,
+        nodes: tuple[int, ...] = (0, 1, 2),
+        **tamperers: ResponseTamperer,
     ) -> None:
-        self.lab = lab
+        self.replicas = replicas
         self.servers = {NodeId(node): CatchUpServer() for node in nodes}
         self.tamperers = {NodeId(int(name[1:])): tamperer for name, tamperer in tamperers.items()}
-        self.now_ms = lab.now_ms
+        self.now_ms = replicas.now_ms
         self.requests: list[tuple[NodeId, CatchUpMessage]] = []
         self.waited = 0
 
@@ -63,7 +66,7 @@ class FakeSnapshotSources:
         self.now_ms += 150  # longer than any rate limit delay in these tests
         if peer not in self.servers:
             return None
-        ledger, step = self.lab.get_replica(peer).ledger, Step()
+        ledger, step = self.replicas.get_replica(peer).ledger, Step()
         validator = ProposalValidator(ledger, Mempool(peer))
         self.servers[peer].handle_request(
             request, NodeId(1000), ledger, validator, self.now_ms, step
@@ -79,18 +82,20 @@ class FakeSnapshotSources:
 
 
 def build_fetcher(
-    lab: ReplicaNetwork, store: MemoryStore, sources: FakeSnapshotSources
+    replicas: ReplicaNetwork, store: MemoryStore, sources: FakeSnapshotSources
 ) -> SnapshotFetcher:
-    return SnapshotFetcher(lab.genesis, store, sources, verify=lab.keys.verify, sleep=sources.sleep)
+    return SnapshotFetcher(
+        replicas.genesis, store, sources, verify=replicas.keys.verify, sleep=sources.sleep
+    )
 
 
 def run_join(
-    lab: ReplicaNetwork, sources: FakeSnapshotSources, turn: int = 0
+    replicas: ReplicaNetwork, sources: FakeSnapshotSources, turn: int = 0
 ) -> tuple[MemoryStore, SnapshotFetcher]:
     store = MemoryStore()
-    fetcher = build_fetcher(lab, store, sources)
+    fetcher = build_fetcher(replicas, store, sources)
     fetcher._turn = turn
-    assert asyncio.run(fetcher.run()) == lab.get_replica(0).ledger.height
+    assert asyncio.run(fetcher.run()) == replicas.get_replica(0).ledger.height
     return store, fetcher
 
 
@@ -98,13 +103,13 @@ def select_table(rows: dict[bytes, bytes], prefix: bytes) -> dict[bytes, bytes]:
     return {key: value for key, value in rows.items() if key.startswith(prefix)}
 
 
-def assert_matches_executed_ledger(lab: ReplicaNetwork, store: MemoryStore) -> None:
-    rows, executed = store.snapshot(), lab.get_node(0).store.snapshot()
+def assert_matches_executed_ledger(replicas: ReplicaNetwork, store: MemoryStore) -> None:
+    rows, executed = store.snapshot(), replicas.get_node(0).store.snapshot()
     for prefix in IDENTICAL_TABLES:
         assert select_table(rows, prefix) == select_table(executed, prefix), prefix
     assert rows[schema.FINAL] == executed[schema.FINAL]
     assert schema.JOINING not in rows
-    assert Ledger(lab.genesis, store).state.root == lab.get_replica(0).ledger.state.root
+    assert Ledger(replicas.genesis, store).state.root == replicas.get_replica(0).ledger.state.root
 
 
 class FailingStore(MemoryStore):

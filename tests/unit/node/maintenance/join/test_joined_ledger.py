@@ -17,9 +17,9 @@ from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.ledger_diff import StoredLedger, compare
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import ReplicaNetwork
-from tests.unit.node.core.test_epoch_change import SPARE, EpochNetwork, settle_transaction
-from tests.unit.node.maintenance.backup.test_backup import verify_backup, write_backup
+from tests.unit.node.core.epoch_network import SPARE, EpochNetwork, settle_transaction
+from tests.unit.node.core.replica_network import ReplicaNetwork
+from tests.unit.node.maintenance.backup.backups import verify_backup, write_backup
 from tests.unit.node.maintenance.disk import read_rows, write_database
 from tests.unit.node.maintenance.join.joiners import (
     IDENTICAL_TABLES,
@@ -28,8 +28,8 @@ from tests.unit.node.maintenance.join.joiners import (
     run_join,
     select_table,
 )
-from tests.unit.node.maintenance.repair.test_raft_repair import make_raft_network
-from tests.unit.node.maintenance.stage import (
+from tests.unit.node.maintenance.repair.raft_network import make_raft_network
+from tests.unit.node.maintenance.sample_ledgers import (
     FakePeer,
     build_populated_cluster,
     flip_byte,
@@ -39,41 +39,41 @@ from tests.unit.node.maintenance.stage import (
 
 
 @pytest.fixture(scope="module")
-def lab() -> ReplicaNetwork:
+def replicas() -> ReplicaNetwork:
     return build_populated_cluster()
 
 
 @pytest.fixture(scope="module")
-def rows(lab: ReplicaNetwork) -> dict[bytes, bytes]:
-    return run_join(lab, FakeSnapshotSources(lab))[0].snapshot()
+def rows(replicas: ReplicaNetwork) -> dict[bytes, bytes]:
+    return run_join(replicas, FakeSnapshotSources(replicas))[0].snapshot()
 
 
 def test_joined_backup_verifies_only_with_snapshot_marker(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
-    verify_backup(lab, write_backup(lab, tmp_path / "backup", rows))
+    verify_backup(replicas, write_backup(replicas, tmp_path / "backup", rows))
     incomplete_rows = {key: value for key, value in rows.items() if key != schema.COMPLETE_FROM}
     with pytest.raises(OperationalError, match="some of its transactions are missing"):
-        verify_backup(lab, write_backup(lab, tmp_path / "without", incomplete_rows))
+        verify_backup(replicas, write_backup(replicas, tmp_path / "without", incomplete_rows))
 
 
 def test_missing_transactions_are_not_attributed_to_snapshot_join(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes]
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
     """A row records the height from which blocks are complete. Below it, only transactions that
     used no id must be present.
     """
     stripped_rows = {
-        **read_stored_rows(lab),
+        **read_stored_rows(replicas),
         **{key: rows[key] for key in select_table(rows, schema.BLOCK)},
     }
-    findings = verify_rows(lab, stripped_rows, Depth.MERKLE).findings
+    findings = verify_rows(replicas, stripped_rows, Depth.MERKLE).findings
     assert {finding.message for finding in findings} == {"some of its transactions are missing"}
     for key, value in select_table(rows, schema.BLOCK).items():
         record = BLOCK_RECORD.decode(value)
         if any(record.bodies):
             blank = replace(record, bodies=(b"",) * len(record.bodies))
-            findings = verify_rows(lab, {**rows, key: _encode(blank)}, Depth.MERKLE).findings
+            findings = verify_rows(replicas, {**rows, key: _encode(blank)}, Depth.MERKLE).findings
             assert [finding.message for finding in findings] == [
                 "a transaction that used no id is missing"
             ]
@@ -84,40 +84,42 @@ def test_missing_transactions_are_not_attributed_to_snapshot_join(
 
 @pytest.mark.parametrize("name", [*IDENTICAL_TABLES, schema.BLOCK], ids=lambda name: name.decode())
 def test_changed_row_in_any_table_is_detected(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], name: bytes
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], name: bytes
 ) -> None:
     for key, value in select_table(rows, name).items():
         offset = len(value) - 1 - (8 if name == schema.REJECTED else 0)
-        report = verify_rows(lab, {**rows, key: flip_byte(value, offset)}, Depth.MERKLE)
+        report = verify_rows(replicas, {**rows, key: flip_byte(value, offset)}, Depth.MERKLE)
         assert report.findings, key.hex()
 
 
 def test_corrupt_joined_ledger_is_repaired_from_peers(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     key = max(select_table(rows, schema.BLOCK))
     folder = write_database(tmp_path, {**rows, key: flip_byte(rows[key], 40)})
-    node = RepairTarget(folder, lab.genesis, is_validator=False)
+    node = RepairTarget(folder, replicas.genesis, is_validator=False)
     with pytest.raises(OperationalError, match=r"BELOW_SNAPSHOT.*--from-snapshot"):
-        asyncio.run(repair(node, None, check_vote=lab.keys.verify))
-    result = asyncio.run(repair(node, FakePeer(lab).request_blocks, check_vote=lab.keys.verify))
+        asyncio.run(repair(node, None, check_vote=replicas.keys.verify))
+    result = asyncio.run(
+        repair(node, FakePeer(replicas).request_blocks, check_vote=replicas.keys.verify)
+    )
     assert result.fetched_heights == tuple(range(1, result.height + 1))
     repaired_rows = read_rows(folder)
     assert schema.COMPLETE_FROM not in repaired_rows
-    assert verify_rows(lab, repaired_rows, Depth.EXECUTE).findings == ()
+    assert verify_rows(replicas, repaired_rows, Depth.EXECUTE).findings == ()
 
 
 def test_joined_ledger_equals_fully_executed_ledger(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes]
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
     joined_ledger, executed_ledger = (
         StoredLedger("joined", MemoryStore(rows)),
-        StoredLedger("whole", MemoryStore(read_stored_rows(lab))),
+        StoredLedger("whole", MemoryStore(read_stored_rows(replicas))),
     )
-    assert compare(joined_ledger, executed_ledger, lab.genesis).kind == "same"
+    assert compare(joined_ledger, executed_ledger, replicas.genesis).kind == "same"
     key = max(select_table(rows, schema.ACCOUNT))
     corrupt_ledger = StoredLedger("joined", MemoryStore({**rows, key: flip_byte(rows[key], 30)}))
-    assert compare(corrupt_ledger, executed_ledger, lab.genesis).kind == "rows"
+    assert compare(corrupt_ledger, executed_ledger, replicas.genesis).kind == "rows"
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])

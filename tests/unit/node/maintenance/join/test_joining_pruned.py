@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.core.events import PruneRows
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.pruning_boundary import PruningBoundary, first_stored_height
@@ -20,13 +19,11 @@ from tallystick.node.core.messages import (
     HorizonResponse,
     OutlinesRequest,
 )
-from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.online_pruner import make_archiver
 from tallystick.node.maintenance.verify.checked_reads import CorruptRowError
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
-from tests.unit.node.core.lab import FakeNode, ReplicaNetwork
-from tests.unit.node.core.test_epoch_change import EpochNetwork, settle_transaction
+from tests.unit.node.core.epoch_network import EpochNetwork, settle_transaction
+from tests.unit.node.core.replica_network import FakeNode, ReplicaNetwork
 from tests.unit.node.maintenance.join.joiners import (
     IDENTICAL_TABLES,
     FailingStore,
@@ -37,24 +34,17 @@ from tests.unit.node.maintenance.join.joiners import (
     run_join,
     select_table,
 )
-from tests.unit.node.maintenance.prune.test_pruner import SHORT
-from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows, verify_rows
-
-
-def prune_node(network: ReplicaNetwork, node: int, folder: Path) -> None:
-    """Prune all eligible blocks on `node`."""
-    box = network.get_node(node)
-    next_deletions = make_archiver(
-        box.store, network.genesis, lambda: Archive(folder / str(node)), 0
-    )
-    while (deletions := next_deletions()) is not None:
-        for pairs in deletions.steps:
-            network.deliver_event(node, PruneRows(pairs, deletions.read_at_height))
+from tests.unit.node.maintenance.pruning import SHORT_VALIDITY, prune_node
+from tests.unit.node.maintenance.sample_ledgers import (
+    build_populated_cluster,
+    read_stored_rows,
+    verify_rows,
+)
 
 
 @pytest.fixture(scope="module")
-def lab(tmp_path_factory: pytest.TempPathFactory) -> ReplicaNetwork:
-    network = build_populated_cluster(SHORT)
+def replicas(tmp_path_factory: pytest.TempPathFactory) -> ReplicaNetwork:
+    network = build_populated_cluster(SHORT_VALIDITY)
     network.advance_time(430_000)
     assert (
         network.submit_one(0, network.pay(valid_until_ms=network.now_ms + 5_000)).state == "final"
@@ -66,23 +56,23 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> ReplicaNetwork:
 
 
 def test_joined_ledger_matches_validator_ledger_except_for_transactions(
-    lab: ReplicaNetwork,
+    replicas: ReplicaNetwork,
 ) -> None:
-    store, _ = run_join(lab, FakeSnapshotSources(lab))
-    rows, validator_rows = store.snapshot(), read_stored_rows(lab)
+    store, _ = run_join(replicas, FakeSnapshotSources(replicas))
+    rows, validator_rows = store.snapshot(), read_stored_rows(replicas)
     for prefix in IDENTICAL_TABLES:
         assert select_table(rows, prefix) == select_table(validator_rows, prefix), prefix
     for key in (schema.HORIZON, schema.WINDOWS_FROM, schema.FINAL):
         assert rows[key] == validator_rows[key]
-    assert verify_rows(lab, rows, Depth.MERKLE).findings == ()
+    assert verify_rows(replicas, rows, Depth.MERKLE).findings == ()
     assert (
-        Ledger(lab.genesis, store).blocks.history.root()
-        == lab.get_replica(0).ledger.blocks.history.root()
+        Ledger(replicas.genesis, store).blocks.history.root()
+        == replicas.get_replica(0).ledger.blocks.history.root()
     )
 
 
-def test_source_that_sends_forged_pruning_boundary_is_dropped(lab: ReplicaNetwork) -> None:
-    honest = lab.get_replica(0).ledger.blocks.pruning_boundary
+def test_source_that_sends_forged_pruning_boundary_is_dropped(replicas: ReplicaNetwork) -> None:
+    honest = replicas.get_replica(0).ledger.blocks.pruning_boundary
     assert honest is not None
     forgeries = (
         replace(honest, peaks=bytes(len(honest.peaks))),
@@ -102,17 +92,17 @@ def test_source_that_sends_forged_pruning_boundary_is_dropped(lab: ReplicaNetwor
                 else response
             )
 
-        sources = FakeSnapshotSources(lab, (0, 1, 2), _1=send_forged_boundary)
-        store, attempt = run_join(lab, sources)
+        sources = FakeSnapshotSources(replicas, (0, 1, 2), _1=send_forged_boundary)
+        store, attempt = run_join(replicas, sources)
         assert set(attempt.dropped_peers) == {1}
-        assert verify_rows(lab, store.snapshot(), Depth.MERKLE).findings == ()
+        assert verify_rows(replicas, store.snapshot(), Depth.MERKLE).findings == ()
 
 
-def test_single_source_cannot_force_late_pruning_boundary(lab: ReplicaNetwork) -> None:
+def test_single_source_cannot_force_late_pruning_boundary(replicas: ReplicaNetwork) -> None:
     """The malicious validator's pruning boundary is a real block, but no honest validator has
     pruned that far.
     """
-    ledger = lab.get_replica(0).ledger
+    ledger = replicas.get_replica(0).ledger
     last_block = ledger.block(ledger.height - 1)
     assert last_block is not None
     late_boundary = PruningBoundary(
@@ -126,10 +116,10 @@ def test_single_source_cannot_force_late_pruning_boundary(lab: ReplicaNetwork) -
             else response
         )
 
-    store, _ = run_join(lab, FakeSnapshotSources(lab, (0, 1, 2), _1=send_late_boundary))
+    store, _ = run_join(replicas, FakeSnapshotSources(replicas, (0, 1, 2), _1=send_late_boundary))
     assert first_stored_height(store) == ledger.first < late_boundary.first
     with pytest.raises(OperationalError, match=r"validator 1: the snapshot starts .* too late"):
-        run_join(lab, FakeSnapshotSources(lab, (1,), _1=send_late_boundary))
+        run_join(replicas, FakeSnapshotSources(replicas, (1,), _1=send_late_boundary))
 
 
 # -- a network that has grown --
@@ -138,7 +128,7 @@ def test_single_source_cannot_force_late_pruning_boundary(lab: ReplicaNetwork) -
 @pytest.fixture(scope="module")
 def grown_network() -> ReplicaNetwork:
     """Return a network that has grown from four validators (f = 1) to seven (f = 2)."""
-    network = EpochNetwork(parameters=SHORT)
+    network = EpochNetwork(parameters=SHORT_VALIDITY)
     joining = (4, 5, 6)
     for node in joining:
         network.nodes[NodeId(node)] = FakeNode(NodeId(node), MemoryStore(), MemoryGuard())
@@ -223,7 +213,7 @@ def test_late_pruning_boundary_is_discarded_despite_power_failure(
 
 
 def test_false_pruning_claim_does_not_block_join_from_genesis() -> None:
-    network = build_populated_cluster(SHORT)
+    network = build_populated_cluster(SHORT_VALIDITY)
 
     def claim_pruned(request: CatchUpMessage, response: CatchUpMessage) -> CatchUpMessage:
         wants_first_block = isinstance(request, OutlinesRequest) and request.height == 1
@@ -238,7 +228,7 @@ def test_join_restarts_when_sources_prune_needed_blocks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallystick.node.core.sync.block_outlines.RANGE_BLOCKS_MAX", 2)
-    network = build_populated_cluster(SHORT)
+    network = build_populated_cluster(SHORT_VALIDITY)
     network.advance_time(430_000)
 
     def prune_during_join(request: CatchUpMessage, response: CatchUpMessage) -> CatchUpMessage:

@@ -29,7 +29,7 @@ from tallystick.node.maintenance.join.snapshot_download import PAUSE_MS_MIN, RET
 from tallystick.node.maintenance.join.snapshot_import import SnapshotBuilder
 from tallystick.node.maintenance.peer_client import is_response_to
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 from tests.unit.node.maintenance.disk import read_rows
 from tests.unit.node.maintenance.join.joiners import (
     FakeSnapshotSources,
@@ -38,11 +38,11 @@ from tests.unit.node.maintenance.join.joiners import (
     run_join,
     select_table,
 )
-from tests.unit.node.maintenance.stage import build_populated_cluster
+from tests.unit.node.maintenance.sample_ledgers import build_populated_cluster
 
 
 @pytest.fixture(scope="module")
-def lab() -> ReplicaNetwork:
+def replicas() -> ReplicaNetwork:
     return build_populated_cluster()
 
 
@@ -121,11 +121,11 @@ TAMPERERS: dict[str, ResponseTamperer] = {
 
 
 @pytest.mark.parametrize("lie", TAMPERERS)
-def test_malicious_source_is_dropped_and_join_succeeds(lab: ReplicaNetwork, lie: str) -> None:
+def test_malicious_source_is_dropped_and_join_succeeds(replicas: ReplicaNetwork, lie: str) -> None:
     dropped: dict[NodeId, str] = {}
     for turn in range(3):  # vary which validator is tried first
-        store, fetcher = run_join(lab, FakeSnapshotSources(lab, m0=TAMPERERS[lie]), turn)
-        assert_matches_executed_ledger(lab, store)
+        store, fetcher = run_join(replicas, FakeSnapshotSources(replicas, m0=TAMPERERS[lie]), turn)
+        assert_matches_executed_ledger(replicas, store)
         dropped |= fetcher.dropped_peers
     assert set(dropped) == {NodeId(0)}
     assert dropped[NodeId(0)].split(":")[0] in RejectReason.__members__
@@ -133,26 +133,36 @@ def test_malicious_source_is_dropped_and_join_succeeds(lab: ReplicaNetwork, lie:
 
 @pytest.mark.parametrize("lie", TAMPERERS)
 def test_join_installs_nothing_from_only_malicious_sources(
-    lab: ReplicaNetwork, lie: str, tmp_path: Path
+    replicas: ReplicaNetwork, lie: str, tmp_path: Path
 ) -> None:
-    sources = FakeSnapshotSources(lab, (0,), m0=TAMPERERS[lie])
+    sources = FakeSnapshotSources(replicas, (0,), m0=TAMPERERS[lie])
     with pytest.raises(
         OperationalError, match="no validator can currently supply the rest of the snapshot"
     ):
-        asyncio.run(join(tmp_path, lab.genesis, sources, check_vote=lab.keys.verify))
+        asyncio.run(join(tmp_path, replicas.genesis, sources, check_vote=replicas.keys.verify))
     assert not (tmp_path / "ledger").exists()
     assert "`--join`" in (find_unfinished_operation(tmp_path) or "")
     result = asyncio.run(
-        join(tmp_path, lab.genesis, FakeSnapshotSources(lab), check_vote=lab.keys.verify)
+        join(
+            tmp_path,
+            replicas.genesis,
+            FakeSnapshotSources(replicas),
+            check_vote=replicas.keys.verify,
+        )
     )
     assert result is not None
-    assert result.state_root == lab.get_replica(0).ledger.state.root
+    assert result.state_root == replicas.get_replica(0).ledger.state.root
     assert find_unfinished_operation(tmp_path) is None
     assert select_table(read_rows(tmp_path), schema.TAKEN) == select_table(
-        lab.get_node(0).store.snapshot(), schema.TAKEN
+        replicas.get_node(0).store.snapshot(), schema.TAKEN
     )
     repeated = asyncio.run(
-        join(tmp_path, lab.genesis, FakeSnapshotSources(lab), check_vote=lab.keys.verify)
+        join(
+            tmp_path,
+            replicas.genesis,
+            FakeSnapshotSources(replicas),
+            check_vote=replicas.keys.verify,
+        )
     )
     assert repeated is None
 
@@ -165,25 +175,27 @@ UNRESPONSIVE_MODES: dict[str, ResponseTamperer] = {
 
 
 @pytest.mark.parametrize("silence", UNRESPONSIVE_MODES)
-def test_silent_validator_does_not_block_join(lab: ReplicaNetwork, silence: str) -> None:
+def test_silent_validator_does_not_block_join(replicas: ReplicaNetwork, silence: str) -> None:
     """A connected but unresponsive validator costs one request timeout, regardless of which
     validator is tried first.
     """
     for turn in range(3):
-        sources = FakeSnapshotSources(lab, m0=UNRESPONSIVE_MODES[silence])
-        store, fetcher = run_join(lab, sources, turn)
-        assert_matches_executed_ledger(lab, store)
+        sources = FakeSnapshotSources(replicas, m0=UNRESPONSIVE_MODES[silence])
+        store, fetcher = run_join(replicas, sources, turn)
+        assert_matches_executed_ledger(replicas, store)
         assert fetcher.dropped_peers == {}
         requests = [request for peer, request in sources.requests if peer == 0]
         assert len(requests) <= RETRY_WAIT_MS_MAX // PAUSE_MS_MIN + 3
 
 
-def test_unresponsive_sources_are_not_treated_as_empty_ledger(lab: ReplicaNetwork) -> None:
+def test_unresponsive_sources_are_not_treated_as_empty_ledger(replicas: ReplicaNetwork) -> None:
     """If the other validators are unreachable, one validator's silence must not make the node start
     from genesis.
     """
     with pytest.raises(OperationalError, match="no validator can currently supply"):
-        run_join(lab, FakeSnapshotSources(lab, (0,), m0=UNRESPONSIVE_MODES["it says nothing"]))
+        run_join(
+            replicas, FakeSnapshotSources(replicas, (0,), m0=UNRESPONSIVE_MODES["it says nothing"])
+        )
 
 
 def corrupt_variants(data: bytes) -> list[bytes]:
@@ -208,9 +220,9 @@ def is_refused(encoded: bytes, apply: Callable[[CatchUpMessage], object]) -> boo
     return False
 
 
-def test_any_corruption_of_block_outlines_is_refused(lab: ReplicaNetwork) -> None:
-    ledger = lab.get_replica(0).ledger
-    sources = FakeSnapshotSources(lab, (0,))
+def test_any_corruption_of_block_outlines_is_refused(replicas: ReplicaNetwork) -> None:
+    ledger = replicas.get_replica(0).ledger
+    sources = FakeSnapshotSources(replicas, (0,))
     response = asyncio.run(sources.ask(NodeId(0), OutlinesRequest(1, 2**62)))
     assert isinstance(response, Outlines)
     encoded = CATCH_UP_MESSAGE.encode(response)
@@ -228,7 +240,7 @@ def test_any_corruption_of_block_outlines_is_refused(lab: ReplicaNetwork) -> Non
                     RejectReason.BAD_FIELD,
                     "only the sender's claim of its height, which nothing rests on",
                 )
-            builder = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
+            builder = SnapshotBuilder(replicas.genesis, MemoryStore(), replicas.keys.verify)
             if not builder.import_outlines(message):
                 raise Refused(RejectReason.NOT_FOUND, "no blocks")
 
@@ -237,23 +249,25 @@ def test_any_corruption_of_block_outlines_is_refused(lab: ReplicaNetwork) -> Non
     assert attempts > 2 * ledger.height
 
 
-def test_any_corruption_of_state_chunk_is_refused(lab: ReplicaNetwork) -> None:
-    joined_store, _ = run_join(lab, FakeSnapshotSources(lab))
+def test_any_corruption_of_state_chunk_is_refused(replicas: ReplicaNetwork) -> None:
+    joined_store, _ = run_join(replicas, FakeSnapshotSources(replicas))
     blocks = {
         key: value
         for key, value in joined_store.snapshot().items()
         if key[:1] not in (*STATE_TABLES, b"m")
     }
-    sources = FakeSnapshotSources(lab, (0,))
-    height = lab.get_replica(0).ledger.height
+    sources = FakeSnapshotSources(replicas, (0,))
+    height = replicas.get_replica(0).ledger.height
     first_chunk = asyncio.run(sources.ask(NodeId(0), StateRequest(0, 0)))
     sources.now_ms += 1_000
     chunk = asyncio.run(sources.ask(NodeId(0), StateRequest(height, 1)))
     assert isinstance(first_chunk, StateChunk)
     assert isinstance(chunk, StateChunk)
     assert chunk.last
-    initial_builder = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
-    response = asyncio.run(FakeSnapshotSources(lab, (0,)).ask(NodeId(0), OutlinesRequest(1, 2**62)))
+    initial_builder = SnapshotBuilder(replicas.genesis, MemoryStore(), replicas.keys.verify)
+    response = asyncio.run(
+        FakeSnapshotSources(replicas, (0,)).ask(NodeId(0), OutlinesRequest(1, 2**62))
+    )
     assert isinstance(response, Outlines)
     initial_builder.import_outlines(response)
     assert first_chunk.certificate is not None
@@ -266,7 +280,7 @@ def test_any_corruption_of_state_chunk_is_refused(lab: ReplicaNetwork) -> None:
             message, StateChunk
         ):
             raise Refused(RejectReason.MALFORMED, "not an answer to that question")
-        builder = SnapshotBuilder(lab.genesis, MemoryStore(rows), lab.keys.verify)
+        builder = SnapshotBuilder(replicas.genesis, MemoryStore(rows), replicas.keys.verify)
         if message.certificate is not None or not builder.import_state_chunk(message):
             raise Refused(RejectReason.MALFORMED, "another chunk would have to follow")
         builder.finish()
@@ -277,9 +291,13 @@ def test_any_corruption_of_state_chunk_is_refused(lab: ReplicaNetwork) -> None:
         assert is_refused(variant, apply_chunk)
 
 
-def test_any_corruption_of_certificate_is_refused(lab: ReplicaNetwork) -> None:
-    outlines = asyncio.run(FakeSnapshotSources(lab, (0,)).ask(NodeId(0), OutlinesRequest(1, 2**62)))
-    first_chunk = asyncio.run(FakeSnapshotSources(lab, (0,)).ask(NodeId(0), StateRequest(0, 0)))
+def test_any_corruption_of_certificate_is_refused(replicas: ReplicaNetwork) -> None:
+    outlines = asyncio.run(
+        FakeSnapshotSources(replicas, (0,)).ask(NodeId(0), OutlinesRequest(1, 2**62))
+    )
+    first_chunk = asyncio.run(
+        FakeSnapshotSources(replicas, (0,)).ask(NodeId(0), StateRequest(0, 0))
+    )
     assert isinstance(outlines, Outlines)
 
     def apply_certificate(message: CatchUpMessage) -> None:
@@ -292,7 +310,7 @@ def test_any_corruption_of_certificate_is_refused(lab: ReplicaNetwork) -> None:
             or message.height != message.certificate.height
         ):
             raise Refused(RejectReason.MALFORMED, "not a state's beginning")
-        builder = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
+        builder = SnapshotBuilder(replicas.genesis, MemoryStore(), replicas.keys.verify)
         builder.import_outlines(outlines)
         builder.verify_certificate(message.certificate)
         builder.begin_state_download(message.certificate, 0)

@@ -47,7 +47,7 @@ from tallystick.node.maintenance.repair.rebuild import LedgerRebuilder
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 from tests.unit.node.maintenance.disk import write_database
 from tests.unit.node.maintenance.join.joiners import (
     FailingStore,
@@ -57,27 +57,33 @@ from tests.unit.node.maintenance.join.joiners import (
     run_join,
     select_table,
 )
-from tests.unit.node.maintenance.stage import FakePeer, build_populated_cluster, verify_rows
+from tests.unit.node.maintenance.sample_ledgers import (
+    FakePeer,
+    build_populated_cluster,
+    verify_rows,
+)
 
 
 @pytest.fixture(scope="module")
-def lab() -> ReplicaNetwork:
+def replicas() -> ReplicaNetwork:
     return build_populated_cluster()
 
 
-def test_joined_ledger_matches_executed_ledger_except_for_transactions(lab: ReplicaNetwork) -> None:
-    sources = FakeSnapshotSources(lab)
-    store, attempt = run_join(lab, sources)
-    assert_matches_executed_ledger(lab, store)
+def test_joined_ledger_matches_executed_ledger_except_for_transactions(
+    replicas: ReplicaNetwork,
+) -> None:
+    sources = FakeSnapshotSources(replicas)
+    store, attempt = run_join(replicas, sources)
+    assert_matches_executed_ledger(replicas, store)
     assert attempt.dropped_peers == {}
     assert (
         len({peer for peer, request in sources.requests if isinstance(request, OutlinesRequest)})
         == 3
     )
-    report = verify_rows(lab, store.snapshot(), Depth.MERKLE)
+    report = verify_rows(replicas, store.snapshot(), Depth.MERKLE)
     assert report.findings == ()
     assert report.whole_from == report.height + 1
-    height = lab.get_replica(0).ledger.height
+    height = replicas.get_replica(0).ledger.height
     records = [
         BLOCK_RECORD.decode(store.get(schema.height_key(schema.BLOCK, block_height)) or b"")
         for block_height in range(1, height + 1)
@@ -86,9 +92,9 @@ def test_joined_ledger_matches_executed_ledger_except_for_transactions(lab: Repl
     assert len(stored_bodies) == len(select_table(store.snapshot(), schema.REJECTED)) == 1
 
 
-def test_joined_node_serves_same_block_outlines(lab: ReplicaNetwork) -> None:
-    store, _ = run_join(lab, FakeSnapshotSources(lab))
-    joined_ledger, executed = Ledger(lab.genesis, store), lab.get_replica(0).ledger
+def test_joined_node_serves_same_block_outlines(replicas: ReplicaNetwork) -> None:
+    store, _ = run_join(replicas, FakeSnapshotSources(replicas))
+    joined_ledger, executed = Ledger(replicas.genesis, store), replicas.get_replica(0).ledger
     for height in range(1, executed.height + 1):
         executed_block, joined_block = executed.block(height), joined_ledger.block(height)
         assert executed_block is not None
@@ -125,15 +131,15 @@ def test_joined_node_catches_up_to_same_state() -> None:
 
 
 def test_join_resumes_after_power_failure_at_any_write(
-    lab: ReplicaNetwork, monkeypatch: pytest.MonkeyPatch
+    replicas: ReplicaNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallystick.network.wire.bounds.STATE_CHUNK_BYTES", 200)
     writes = 0
     while True:
-        sources = FakeSnapshotSources(lab)
+        sources = FakeSnapshotSources(replicas)
         crashing_store = FailingStore({}, writes)
         try:
-            asyncio.run(build_fetcher(lab, crashing_store, sources).run())
+            asyncio.run(build_fetcher(replicas, crashing_store, sources).run())
             break
         except KeyboardInterrupt:
             durable_rows = crashing_store.snapshot()
@@ -141,10 +147,10 @@ def test_join_resumes_after_power_failure_at_any_write(
                 schema.JOINING not in durable_rows
             ) or not durable_rows
             store = MemoryStore(durable_rows)
-            height = SnapshotBuilder(lab.genesis, store, lab.keys.verify).height
+            height = SnapshotBuilder(replicas.genesis, store, replicas.keys.verify).height
             request_count = len(sources.requests)
-            asyncio.run(build_fetcher(lab, store, sources).run())
-            assert_matches_executed_ledger(lab, store)
+            asyncio.run(build_fetcher(replicas, store, sources).run())
+            assert_matches_executed_ledger(replicas, store)
             repeated_requests = [
                 request
                 for _, request in sources.requests[request_count:]
@@ -158,8 +164,8 @@ def test_join_resumes_after_power_failure_at_any_write(
     assert writes > 8
 
 
-def test_snapshot_is_requested_again_after_source_discards_it(lab: ReplicaNetwork) -> None:
-    sources = FakeSnapshotSources(lab, (0,))
+def test_snapshot_is_requested_again_after_source_discards_it(replicas: ReplicaNetwork) -> None:
+    sources = FakeSnapshotSources(replicas, (0,))
     released_count = 0
 
     def release_state(request: CatchUpMessage, response: CatchUpMessage) -> CatchUpMessage:
@@ -170,58 +176,60 @@ def test_snapshot_is_requested_again_after_source_discards_it(lab: ReplicaNetwor
         return response
 
     sources.tamperers[NodeId(0)] = release_state
-    store, attempt = run_join(lab, sources)
-    assert_matches_executed_ledger(lab, store)
+    store, attempt = run_join(replicas, sources)
+    assert_matches_executed_ledger(replicas, store)
     assert attempt.dropped_peers == {}
     assert released_count == 3
 
 
 @pytest.mark.parametrize("source", [0, 1])
 def test_state_download_resumes_where_it_stopped(
-    lab: ReplicaNetwork, source: int, monkeypatch: pytest.MonkeyPatch
+    replicas: ReplicaNetwork, source: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallystick.network.wire.bounds.STATE_CHUNK_BYTES", 200)
-    sources = FakeSnapshotSources(lab, (source,))
+    sources = FakeSnapshotSources(replicas, (source,))
     crashing_store = FailingStore({}, 6)
     with pytest.raises(KeyboardInterrupt):
-        asyncio.run(build_fetcher(lab, crashing_store, sources).run())
+        asyncio.run(build_fetcher(replicas, crashing_store, sources).run())
     store = MemoryStore(crashing_store.snapshot())
-    download = SnapshotBuilder(lab.genesis, store, lab.keys.verify).state_download_progress
+    download = SnapshotBuilder(
+        replicas.genesis, store, replicas.keys.verify
+    ).state_download_progress
     assert download is not None
     request_count = len(sources.requests)
-    asyncio.run(build_fetcher(lab, store, sources).run())
+    asyncio.run(build_fetcher(replicas, store, sources).run())
     assert sources.requests[request_count] == (NodeId(source), StateRequest(*download[1:]))
-    assert_matches_executed_ledger(lab, store)
+    assert_matches_executed_ledger(replicas, store)
 
 
 def test_power_failure_while_discarding_state_does_not_penalize_source(
-    lab: ReplicaNetwork, monkeypatch: pytest.MonkeyPatch
+    replicas: ReplicaNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Some rows of the discarded state are already deleted. Resuming with the rest would wrongly
     blame the source.
     """
     monkeypatch.setattr("tallystick.network.wire.bounds.STATE_CHUNK_BYTES", 200)
     monkeypatch.setattr("tallystick.node.maintenance.join.snapshot_import.DELETE_BATCH_ROWS", 2)
-    sources = FakeSnapshotSources(lab, (0,))
+    sources = FakeSnapshotSources(replicas, (0,))
     partial_store = FailingStore({}, 8)
     with pytest.raises(KeyboardInterrupt):
-        asyncio.run(build_fetcher(lab, partial_store, sources).run())
+        asyncio.run(build_fetcher(replicas, partial_store, sources).run())
     for writes in range(1, 5):
         crashing_store = FailingStore(partial_store.snapshot(), writes)
         with pytest.raises(KeyboardInterrupt):
-            SnapshotBuilder(lab.genesis, crashing_store, lab.keys.verify).discard_state()
+            SnapshotBuilder(replicas.genesis, crashing_store, replicas.keys.verify).discard_state()
         store = MemoryStore(crashing_store.snapshot())
-        attempt = build_fetcher(lab, store, sources)
+        attempt = build_fetcher(replicas, store, sources)
         asyncio.run(attempt.run())
         assert attempt.dropped_peers == {}
-        assert_matches_executed_ledger(lab, store)
+        assert_matches_executed_ledger(replicas, store)
 
 
 # -- serving --
 
 
-def test_joining_nodes_share_one_read_budget(lab: ReplicaNetwork) -> None:
-    ledger, snapshots, at_ms = lab.get_replica(0).ledger, SnapshotServer(), lab.now_ms
+def test_joining_nodes_share_one_read_budget(replicas: ReplicaNetwork) -> None:
+    ledger, snapshots, at_ms = replicas.get_replica(0).ledger, SnapshotServer(), replicas.now_ms
     request = OutlinesRequest(1, 2**62)
     assert isinstance(snapshots.handle_request(request, NodeId(1), ledger, at_ms, 2**20), Outlines)
     retry = snapshots.handle_request(request, NodeId(2), ledger, at_ms, 2**20)
@@ -234,19 +242,19 @@ def test_joining_nodes_share_one_read_budget(lab: ReplicaNetwork) -> None:
 
 
 def test_frequent_requester_gets_no_larger_share_of_read_budget(
-    lab: ReplicaNetwork, monkeypatch: pytest.MonkeyPatch
+    replicas: ReplicaNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One peer sends a request every 1 ms and the other every 20 ms. They get equal shares, and
     together no more than a single peer would.
     """
     monkeypatch.setattr("tallystick.node.core.sync.snapshot_server.READ_BYTES_PER_MS", 16)
     ledger, snapshots, request = (
-        lab.get_replica(0).ledger,
+        replicas.get_replica(0).ledger,
         SnapshotServer(),
         OutlinesRequest(1, 2**62),
     )
     served = {NodeId(1): 0, NodeId(2): 0}
-    for at_ms in range(lab.now_ms, lab.now_ms + 20_000):
+    for at_ms in range(replicas.now_ms, replicas.now_ms + 20_000):
         for peer, every_ms in ((NodeId(1), 1), (NodeId(2), 20)):
             if at_ms % every_ms == 0:
                 response = snapshots.handle_request(request, peer, ledger, at_ms, 2**20)
@@ -255,19 +263,23 @@ def test_frequent_requester_gets_no_larger_share_of_read_budget(
     assert max(served.values()) <= 1.5 * min(served.values())
 
 
-def test_large_rows_cost_less_budget_than_small_rows(lab: ReplicaNetwork) -> None:
+def test_large_rows_cost_less_budget_than_small_rows(replicas: ReplicaNetwork) -> None:
     """Read cost depends mostly on the row count. A window with many payments is served four times
     as fast as the same number of bytes of accounts.
     """
     waits = []
     for row_bytes in (100, 22_000):
         store = MemoryStore()
-        store.write([dict(lab.get_replica(0).ledger.store.scan(b""))])
+        store.write([dict(replicas.get_replica(0).ledger.store.scan(b""))])
         rows = 400_000 // row_bytes
         store.write(
             [{schema.window_row_key(2**40, index): bytes(row_bytes) for index in range(rows)}]
         )
-        ledger, snapshots, at_ms = Ledger(lab.genesis, store), SnapshotServer(), lab.now_ms
+        ledger, snapshots, at_ms = (
+            Ledger(replicas.genesis, store),
+            SnapshotServer(),
+            replicas.now_ms,
+        )
         for number in range(4):
             height = ledger.height if number else 0
             at_ms += 1_000
@@ -283,26 +295,32 @@ def test_large_rows_cost_less_budget_than_small_rows(lab: ReplicaNetwork) -> Non
     assert waits[0] > 3 * waits[1]
 
 
-def test_peer_that_ignores_retry_delay_gets_no_response(lab: ReplicaNetwork) -> None:
-    ledger, snapshots, request = lab.get_replica(0).ledger, SnapshotServer(), StateRequest(0, 0)
+def test_peer_that_ignores_retry_delay_gets_no_response(replicas: ReplicaNetwork) -> None:
+    ledger, snapshots, request = (
+        replicas.get_replica(0).ledger,
+        SnapshotServer(),
+        StateRequest(0, 0),
+    )
     responses = [
-        snapshots.handle_request(request, NodeId(1), ledger, lab.now_ms, 0)
+        snapshots.handle_request(request, NodeId(1), ledger, replicas.now_ms, 0)
         for _ in range(EARLY_MAX + 9)
     ]
     assert isinstance(responses[0], StateChunk)
     assert all(isinstance(retry, RetryLater) for retry in responses[1 : EARLY_MAX + 1])
     assert responses[EARLY_MAX + 1 :] == [None] * 8
-    later_response = snapshots.handle_request(request, NodeId(1), ledger, lab.now_ms + 1_000, 0)
+    later_response = snapshots.handle_request(
+        request, NodeId(1), ledger, replicas.now_ms + 1_000, 0
+    )
     assert isinstance(later_response, StateChunk)
     step = Step()
     server, validator = CatchUpServer(), ProposalValidator(ledger, Mempool(NodeId(0)))
     for _ in range(EARLY_MAX + 2):
-        server.handle_request(request, NodeId(1), ledger, validator, lab.now_ms, step)
+        server.handle_request(request, NodeId(1), ledger, validator, replicas.now_ms, step)
     assert [event.name for event in step.trace_events] == ["peer-asks-too-much"]
 
 
-def test_served_snapshots_are_limited_and_expire(lab: ReplicaNetwork) -> None:
-    ledger, snapshots, at_ms = lab.get_replica(0).ledger, SnapshotServer(), lab.now_ms
+def test_served_snapshots_are_limited_and_expire(replicas: ReplicaNetwork) -> None:
+    ledger, snapshots, at_ms = replicas.get_replica(0).ledger, SnapshotServer(), replicas.now_ms
 
     def request_state(height: int, number: int, peer: int) -> CatchUpMessage | None:
         nonlocal at_ms
@@ -360,9 +378,11 @@ def test_snapshot_excludes_non_final_blocks() -> None:
 # -- data below the snapshot --
 
 
-def test_reading_blocks_before_snapshot_gives_below_snapshot_error(lab: ReplicaNetwork) -> None:
-    store, _ = run_join(lab, FakeSnapshotSources(lab))
-    ledger, executed = Ledger(lab.genesis, store), lab.get_replica(0).reader
+def test_reading_blocks_before_snapshot_gives_below_snapshot_error(
+    replicas: ReplicaNetwork,
+) -> None:
+    store, _ = run_join(replicas, FakeSnapshotSources(replicas))
+    ledger, executed = Ledger(replicas.genesis, store), replicas.get_replica(0).reader
     reader = LedgerReader(ledger)
     for height in range(1, ledger.height + 1):
         view = reader.block(height)
@@ -389,13 +409,18 @@ def test_reading_blocks_before_snapshot_gives_below_snapshot_error(lab: ReplicaN
     assert response == BelowSnapshot(1, ledger.height + 1)
     assert is_response_to(BlocksRequest(1), response)
     with pytest.raises(OperationalError, match=r"BELOW_SNAPSHOT.*Use --depth merkle"):
-        verify(store, lab.genesis, Depth.EXECUTE, check_vote=lab.keys.verify)
+        verify(store, replicas.genesis, Depth.EXECUTE, check_vote=replicas.keys.verify)
 
 
-def test_follower_skips_peer_that_joined_from_snapshot(lab: ReplicaNetwork) -> None:
-    store, _ = run_join(lab, FakeSnapshotSources(lab))
-    ledgers = {NodeId(0): Ledger(lab.genesis, store), NodeId(1): lab.get_replica(1).ledger}
-    follower = ObserverReplica(NodeId(1000), lab.genesis, MemoryStore(), 0, lab.keys.verify)
+def test_follower_skips_peer_that_joined_from_snapshot(replicas: ReplicaNetwork) -> None:
+    store, _ = run_join(replicas, FakeSnapshotSources(replicas))
+    ledgers = {
+        NodeId(0): Ledger(replicas.genesis, store),
+        NodeId(1): replicas.get_replica(1).ledger,
+    }
+    follower = ObserverReplica(
+        NodeId(1000), replicas.genesis, MemoryStore(), 0, replicas.keys.verify
+    )
     events: list[Event] = [PeerUp(peer) for peer in ledgers]
     queried_peers, now_ms = set(), 0
     while follower.ledger.height < ledgers[NodeId(1)].height:
@@ -403,7 +428,7 @@ def test_follower_skips_peer_that_joined_from_snapshot(lab: ReplicaNetwork) -> N
         assert now_ms < 20_000
         for effect in follower.handle(events.pop(0) if events else Tick(), now_ms).immediate:
             if isinstance(effect, CheckBodies):
-                verdicts = tuple([lab.bodies.check(raw) for raw in effect.bodies])
+                verdicts = tuple([replicas.bodies.check(raw) for raw in effect.bodies])
                 events.append(BodiesChecked(effect.token, verdicts))
             elif isinstance(effect, SendNow) and effect.to is not None:
                 request = CATCH_UP_MESSAGE.decode(effect.frame[1:])
@@ -416,21 +441,23 @@ def test_follower_skips_peer_that_joined_from_snapshot(lab: ReplicaNetwork) -> N
     assert queried_peers == set(ledgers)
 
 
-def test_validator_that_has_signed_cannot_join(lab: ReplicaNetwork, tmp_path: Path) -> None:
+def test_validator_that_has_signed_cannot_join(replicas: ReplicaNetwork, tmp_path: Path) -> None:
     with pytest.raises(OperationalError, match="spare id"):
-        asyncio.run(join(tmp_path, lab.genesis, FakeSnapshotSources(lab), signed=True))
+        asyncio.run(join(tmp_path, replicas.genesis, FakeSnapshotSources(replicas), signed=True))
 
 
-def test_damaged_partial_join_is_discarded(lab: ReplicaNetwork, tmp_path: Path) -> None:
+def test_damaged_partial_join_is_discarded(replicas: ReplicaNetwork, tmp_path: Path) -> None:
     for rows in ({schema.JOINING: b"\x90"}, {schema.JOINING: b""}):
         folder = tmp_path / str(len(list(tmp_path.iterdir())))
         write_database(folder / "join", rows)
-        sources = FakeSnapshotSources(lab)
+        sources = FakeSnapshotSources(replicas)
         with pytest.raises(OperationalError, match="discarded: run the command again"):
-            asyncio.run(join(folder, lab.genesis, sources, check_vote=lab.keys.verify))
-        result = asyncio.run(join(folder, lab.genesis, sources, check_vote=lab.keys.verify))
+            asyncio.run(join(folder, replicas.genesis, sources, check_vote=replicas.keys.verify))
+        result = asyncio.run(
+            join(folder, replicas.genesis, sources, check_vote=replicas.keys.verify)
+        )
         assert result is not None
-        assert result.height == lab.get_replica(0).ledger.height
+        assert result.height == replicas.get_replica(0).ledger.height
 
 
 def test_join_of_empty_network_starts_at_genesis(tmp_path: Path) -> None:
@@ -440,8 +467,8 @@ def test_join_of_empty_network_starts_at_genesis(tmp_path: Path) -> None:
     assert find_unfinished_operation(tmp_path) is None
 
 
-def test_join_without_sources_fails_and_saves_progress(lab: ReplicaNetwork) -> None:
-    no_sources = FakeSnapshotSources(lab, ())
+def test_join_without_sources_fails_and_saves_progress(replicas: ReplicaNetwork) -> None:
+    no_sources = FakeSnapshotSources(replicas, ())
     with pytest.raises(OperationalError, match="Progress has been saved"):
-        asyncio.run(build_fetcher(lab, MemoryStore(), no_sources).run())
+        asyncio.run(build_fetcher(replicas, MemoryStore(), no_sources).run())
     assert FAILURES_MAX > 1

@@ -31,8 +31,12 @@ from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.security.real_node import RealNetwork
-from tests.unit.node.core.lab import STEADY, ReplicaNetwork
-from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows, verify_rows
+from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
+from tests.unit.node.maintenance.sample_ledgers import (
+    build_populated_cluster,
+    read_stored_rows,
+    verify_rows,
+)
 
 SHORT = replace(STEADY, max_validity_ms=70_000)
 
@@ -44,7 +48,7 @@ def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def lab() -> ReplicaNetwork:
+def replicas() -> ReplicaNetwork:
     """Return a network with payments whose ids have become reusable."""
     network = build_populated_cluster(SHORT)
     network.advance_time(430_000)
@@ -78,78 +82,82 @@ def pay(network: ReplicaNetwork, node: int) -> Answer:
 
 
 def test_online_pruning_matches_offline_pruning_while_payments_settle(
-    lab: ReplicaNetwork, tmp_path: Path
+    replicas: ReplicaNetwork, tmp_path: Path
 ) -> None:
-    offline = MemoryStore(read_stored_rows(lab))
-    prune(offline, lab.genesis, Archive(tmp_path / "offline"))
+    offline = MemoryStore(read_stored_rows(replicas))
+    prune(offline, replicas.genesis, Archive(tmp_path / "offline"))
     online = Archive(tmp_path / "online")
     range_count = 0
-    while prune_once(lab, 0, online):
+    while prune_once(replicas, 0, online):
         range_count += 1
         if range_count == 2:
-            assert pay(lab, 1).state == "final"
+            assert pay(replicas, 1).state == "final"
     assert range_count > 2
-    assert lab.get_replica(0).ledger.first >= first_stored_height(offline) > 7
-    assert pay(lab, 0).state == "final"
-    assert len(set(lab.heights())) == 1
-    assert verify_rows(lab, read_stored_rows(lab), Depth.MERKLE).findings == ()
-    restore_blocks(lab.get_node(0).store, lab.genesis, online, check_vote=lab.keys.verify)
-    assert read_stored_rows(lab).keys() >= read_stored_rows(lab, 1).keys() - {
+    assert replicas.get_replica(0).ledger.first >= first_stored_height(offline) > 7
+    assert pay(replicas, 0).state == "final"
+    assert len(set(replicas.heights())) == 1
+    assert verify_rows(replicas, read_stored_rows(replicas), Depth.MERKLE).findings == ()
+    restore_blocks(
+        replicas.get_node(0).store, replicas.genesis, online, check_vote=replicas.keys.verify
+    )
+    assert read_stored_rows(replicas).keys() >= read_stored_rows(replicas, 1).keys() - {
         schema.ENGINE,
         schema.GUARD,
     }
-    assert verify_rows(lab, read_stored_rows(lab), Depth.EXECUTE).findings == ()
+    assert verify_rows(replicas, read_stored_rows(replicas), Depth.EXECUTE).findings == ()
 
 
 def test_resubmitting_pruned_payment_gives_below_snapshot_error(
-    lab: ReplicaNetwork, tmp_path: Path
+    replicas: ReplicaNetwork, tmp_path: Path
 ) -> None:
     """The id is reusable, so a client that is told "past its deadline" might sign the payment again
     and pay twice.
     """
-    old_payment = lab.get_replica(1).reader.receipt(2, 0).transaction
-    while prune_once(lab, 0, Archive(tmp_path)):
+    old_payment = replicas.get_replica(1).reader.receipt(2, 0).transaction
+    while prune_once(replicas, 0, Archive(tmp_path)):
         pass
-    assert lab.submit_one(0, old_payment).reason is RejectReason.BELOW_SNAPSHOT
-    assert lab.submit_one(1, old_payment).state == "final"
-    never_sent = lab.pay(valid_until_ms=lab.now_ms - 1)
-    assert lab.submit_one(0, never_sent).reason is RejectReason.PAST_DEADLINE
+    assert replicas.submit_one(0, old_payment).reason is RejectReason.BELOW_SNAPSHOT
+    assert replicas.submit_one(1, old_payment).state == "final"
+    never_sent = replicas.pay(valid_until_ms=replicas.now_ms - 1)
+    assert replicas.submit_one(0, never_sent).reason is RejectReason.PAST_DEADLINE
 
 
-def test_pruning_repeats_range_after_power_failure(lab: ReplicaNetwork, tmp_path: Path) -> None:
-    archive, box = Archive(tmp_path), lab.get_node(3)
+def test_pruning_repeats_range_after_power_failure(
+    replicas: ReplicaNetwork, tmp_path: Path
+) -> None:
+    archive, box = Archive(tmp_path), replicas.get_node(3)
     rows_before = box.store.snapshot()
     box.held = []
-    assert prune_once(lab, 3, archive)
+    assert prune_once(replicas, 3, archive)
     assert first_stored_height(box.store) > first_stored_height(MemoryStore(rows_before)) == 1
-    lab.crash(3)
+    replicas.crash(3)
     assert box.store.snapshot() == rows_before
     box.held = None
-    lab.start(3)
-    lab.run_until_idle()
-    while prune_once(lab, 3, archive):
+    replicas.start(3)
+    replicas.run_until_idle()
+    while prune_once(replicas, 3, archive):
         pass
-    assert pay(lab, 0).state == "final"
-    assert len(set(lab.heights())) == 1
-    restore_blocks(box.store, lab.genesis, archive, check_vote=lab.keys.verify)
-    assert verify_rows(lab, read_stored_rows(lab, 3), Depth.EXECUTE).findings == ()
+    assert pay(replicas, 0).state == "final"
+    assert len(set(replicas.heights())) == 1
+    restore_blocks(box.store, replicas.genesis, archive, check_vote=replicas.keys.verify)
+    assert verify_rows(replicas, read_stored_rows(replicas, 3), Depth.EXECUTE).findings == ()
 
 
-def test_id_lookup_is_skipped_unless_reuse_is_possible(lab: ReplicaNetwork) -> None:
+def test_id_lookup_is_skipped_unless_reuse_is_possible(replicas: ReplicaNetwork) -> None:
     """A process that has seen every block since the ids became reusable can skip one disk read per
     payment.
     """
-    ledger, store = lab.get_replica(0).ledger, MemoryStore(read_stored_rows(lab))
+    ledger, store = replicas.get_replica(0).ledger, MemoryStore(read_stored_rows(replicas))
     block = ledger.block(1)
     assert block is not None
     assert not ledger.state.ids.may_be_reused(block.header.time_ms)
-    fast_range = find_prunable_range(store, lab.genesis, 0, ledger.state.ids.may_be_reused)
+    fast_range = find_prunable_range(store, replicas.genesis, 0, ledger.state.ids.may_be_reused)
     assert fast_range is not None
     assert any(key.startswith(schema.TAKEN) for pairs in fast_range.steps for key in pairs)
-    assert fast_range == find_prunable_range(store, lab.genesis)
-    lab.crash(0)
-    lab.start(0)
-    assert lab.get_replica(0).ledger.state.ids.may_be_reused(block.header.time_ms)
+    assert fast_range == find_prunable_range(store, replicas.genesis)
+    replicas.crash(0)
+    replicas.start(0)
+    assert replicas.get_replica(0).ledger.state.ids.may_be_reused(block.header.time_ms)
 
 
 def test_id_reused_during_pruning_stays_reserved(tmp_path: Path) -> None:

@@ -35,12 +35,15 @@ from tallystick.node.maintenance.repair.procedure import RepairResult, RepairTar
 from tallystick.node.maintenance.repair.safety_state import VoteRecordLost
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 from tests.unit.node.maintenance.disk import flip_bits, read_rows, write_database
 from tests.unit.node.maintenance.join.joiners import FailingStore, FakeSnapshotSources, run_join
-from tests.unit.node.maintenance.join.test_joining_pruned import prune_node
-from tests.unit.node.maintenance.prune.test_pruner import SHORT
-from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows, verify_rows
+from tests.unit.node.maintenance.pruning import SHORT_VALIDITY, prune_node
+from tests.unit.node.maintenance.sample_ledgers import (
+    build_populated_cluster,
+    read_stored_rows,
+    verify_rows,
+)
 
 pytestmark = pytest.mark.usefixtures("small_archive_files")
 
@@ -48,7 +51,7 @@ pytestmark = pytest.mark.usefixtures("small_archive_files")
 @pytest.fixture(scope="module")
 def cluster() -> ReplicaNetwork:
     """Return a network in which all but the latest payments' ids are reusable."""
-    cluster = build_populated_cluster(SHORT)
+    cluster = build_populated_cluster(SHORT_VALIDITY)
     cluster.advance_time(430_000)
     for _ in range(3):
         assert (
@@ -189,7 +192,7 @@ def test_repair_without_peers_replays_archive(cluster: ReplicaNetwork, tmp_path:
 
 
 def test_unpruned_node_keeps_history_after_peers_prune(tmp_path: Path) -> None:
-    cluster = build_populated_cluster(SHORT)
+    cluster = build_populated_cluster(SHORT_VALIDITY)
     cluster.advance_time(430_000)
     full_rows = read_stored_rows(cluster)
     for node in range(1, 4):
@@ -374,7 +377,7 @@ def test_join_starts_after_archive_despite_pruned_peers(tmp_path: Path) -> None:
     """The node's archive ends early. Two validators have pruned beyond it, and one still has every
     block.
     """
-    cluster = build_populated_cluster(SHORT)
+    cluster = build_populated_cluster(SHORT_VALIDITY)
     cluster.advance_time(430_000)
     archive = Archive(tmp_path / "archive")
     early_store = MemoryStore(
@@ -396,7 +399,7 @@ def test_join_starts_after_archive_despite_pruned_peers(tmp_path: Path) -> None:
 
 
 def test_join_succeeds_despite_gap_after_archive(tmp_path: Path) -> None:
-    cluster = build_populated_cluster(SHORT)
+    cluster = build_populated_cluster(SHORT_VALIDITY)
     cluster.advance_time(430_000)
     archive = Archive(tmp_path / "archive")
     early_store = MemoryStore(
@@ -445,7 +448,7 @@ def test_repair_archives_blocks_that_new_ledger_cannot_hold(
     """The node was offline until the validators had pruned the blocks that follow its last
     block.
     """
-    cluster = build_populated_cluster(SHORT)
+    cluster = build_populated_cluster(SHORT_VALIDITY)
     rows, guard = (
         read_stored_rows(cluster),
         cluster.get_node(0).guard.read(),

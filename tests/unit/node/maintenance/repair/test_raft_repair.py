@@ -4,32 +4,16 @@ supplied more blocks than it had before.
 
 import asyncio
 from pathlib import Path
-from unittest.mock import patch
 
 import pytest
-from msgspec.structs import replace
 
-from tallystick.network.wire.genesis import Genesis
 from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.sim.crypto import VoteKeys
-from tests.sim.plan import Plan
-from tests.sim.workload import build_genesis
-from tests.unit.node.core import test_epoch_change as bench
-from tests.unit.node.core.test_epoch_change import SPARE, EpochNetwork, settle_transaction
+from tests.unit.node.core.epoch_network import settle_transaction
 from tests.unit.node.maintenance.disk import read_rows, write_database
-from tests.unit.node.maintenance.stage import FakePeer
-
-
-def make_raft_network() -> EpochNetwork:
-    def raft_genesis(plan: Plan, keys: VoteKeys) -> Genesis:
-        return replace(build_genesis(plan, keys), engine="raft")
-
-    with patch.object(bench, "build_genesis", raft_genesis):
-        network = EpochNetwork(running=(0, 1, 2, 3, SPARE))
-    network.advance_time(3_000)
-    return network
+from tests.unit.node.maintenance.repair.raft_network import make_raft_network
+from tests.unit.node.maintenance.sample_ledgers import FakePeer
 
 
 @pytest.mark.rotating

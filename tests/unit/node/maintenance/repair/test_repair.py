@@ -27,9 +27,9 @@ from tallystick.node.maintenance.repair.rebuild import FetchPeerBlocks, LedgerRe
 from tallystick.node.maintenance.repair.safety_state import VoteRecordLost, recover_commitments
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 from tests.unit.node.maintenance.disk import corrupt_value, flip_bits, read_rows, write_database
-from tests.unit.node.maintenance.stage import (
+from tests.unit.node.maintenance.sample_ledgers import (
     DERIVED_TABLES,
     FakePeer,
     build_populated_cluster,
@@ -39,13 +39,13 @@ from tests.unit.node.maintenance.stage import (
 
 
 @pytest.fixture(scope="module")
-def lab() -> ReplicaNetwork:
+def replicas() -> ReplicaNetwork:
     return build_populated_cluster()
 
 
 @pytest.fixture
-def rows(lab: ReplicaNetwork) -> dict[bytes, bytes]:
-    return read_stored_rows(lab)
+def rows(replicas: ReplicaNetwork) -> dict[bytes, bytes]:
+    return read_stored_rows(replicas)
 
 
 def run_repair(
@@ -89,17 +89,17 @@ def strip_certificate(key: bytes, value: bytes) -> object:
 
 
 def test_intact_ledger_is_not_rebuilt(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     folder = write_database(tmp_path, rows)
-    result = run_repair(lab, folder, None)
+    result = run_repair(replicas, folder, None)
     assert (result.rebuilt, result.findings, result.old_ledger_folder) == (False, (), None)
-    assert_same_ledger(lab, folder, rows)
+    assert_same_ledger(replicas, folder, rows)
 
 
 @pytest.mark.parametrize("table", DERIVED_TABLES, ids=lambda table: table.decode())
 def test_flipped_bit_in_any_table_is_repaired(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, table: bytes
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, table: bytes
 ) -> None:
     """LevelDB's checksum detects the flip. The affected LevelDB block is lost, but it contains none
     of this node's consensus records.
@@ -112,63 +112,63 @@ def test_flipped_bit_in_any_table_is_repaired(
     ledger.write([{key: rows[key] for key in log_keys}])
     ledger.close()
     corrupt_value(folder, rows[max(key for key in rows if key.startswith(table))])
-    peer = FakePeer(lab)
-    result = run_repair(lab, folder, peer.request_blocks)
+    peer = FakePeer(replicas)
+    result = run_repair(replicas, folder, peer.request_blocks)
     assert result.rebuilt
     assert result.findings
-    assert result.state_root == lab.get_replica(0).ledger.state.root
+    assert result.state_root == replicas.get_replica(0).ledger.state.root
     assert result.old_ledger_folder is not None
     assert result.old_ledger_folder.is_dir()
-    assert_same_ledger(lab, folder, rows)
+    assert_same_ledger(replicas, folder, rows)
 
 
 @pytest.mark.parametrize("table", [*DERIVED_TABLES, schema.FINAL], ids=lambda table: table.decode())
 def test_repair_needs_peer_only_for_damaged_blocks(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, table: bytes
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, table: bytes
 ) -> None:
     key = max(key for key in rows if key.startswith(table))
     folder = write_database(tmp_path, {**rows, key: flip_byte(rows[key], len(rows[key]) // 2)})
-    peer = FakePeer(lab)
-    result = run_repair(lab, folder, peer.request_blocks)
+    peer = FakePeer(replicas)
+    result = run_repair(replicas, folder, peer.request_blocks)
     assert result.rebuilt
     assert bool(peer.requested_heights) == (table == schema.BLOCK)
-    assert_same_ledger(lab, folder, rows)
+    assert_same_ledger(replicas, folder, rows)
 
 
 def test_damaged_final_height_does_not_shorten_ledger(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     for height in (3, 2**60):
         folder = write_database(
             tmp_path / str(height), {**rows, schema.FINAL: height.to_bytes(8, "big") + bytes(32)}
         )
-        assert run_repair(lab, folder, None).height == 7
-        assert_same_ledger(lab, folder, rows)
+        assert run_repair(replicas, folder, None).height == 7
+        assert_same_ledger(replicas, folder, rows)
 
 
 def test_repair_stops_at_missing_block_and_resumes(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     folder = write_database(tmp_path, {key: rows[key] for key in rows if key != block_key(4)})
     with pytest.raises(
         OperationalError,
         match="block 4, or a later block needed for its certificate, is damaged or missing",
     ):
-        run_repair(lab, folder, None)
+        run_repair(replicas, folder, None)
     assert block_key(5) in read_rows(folder)
     assert "run `tallystick ledger repair` again" in str(find_unfinished_operation(folder))
-    peer = FakePeer(lab)
-    result = run_repair(lab, folder, peer.request_blocks)
+    peer = FakePeer(replicas)
+    result = run_repair(replicas, folder, peer.request_blocks)
     assert peer.requested_heights == [4]  # the first attempt already rebuilt blocks 1 to 3
     assert result.fetched_heights == (4, 5, 6, 7)
-    assert_same_ledger(lab, folder, rows)
+    assert_same_ledger(replicas, folder, rows)
 
 
 def test_peer_blocks_require_valid_certificate(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     folder = write_database(tmp_path, {key: rows[key] for key in rows if key != block_key(4)})
-    peer = FakePeer(lab)
+    peer = FakePeer(replicas)
     response_count = 0
 
     async def fetch_forged_first(height: int) -> Blocks | None:
@@ -189,13 +189,16 @@ def test_peer_blocks_require_valid_certificate(
         ]
         return forgeries[response_count - 1] if response_count <= len(forgeries) else honest
 
-    run_repair(lab, folder, fetch_forged_first)
+    run_repair(replicas, folder, fetch_forged_first)
     assert response_count == 6
-    assert_same_ledger(lab, folder, rows)
+    assert_same_ledger(replicas, folder, rows)
 
 
 def test_execution_mismatch_aborts_repair(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    replicas: ReplicaNetwork,
+    rows: dict[bytes, bytes],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     from tallystick.contracts import outcomes, state_machine
 
@@ -204,7 +207,7 @@ def test_execution_mismatch_aborts_repair(
     monkeypatch.setitem(contracts, kind, lambda *_: outcomes.NOT_PERMITTED)
     folder = write_database(tmp_path, rows)
     with pytest.raises(InvariantError, match="differs from the one that a quorum certified"):
-        run_repair(lab, folder, None, rebuild=True)
+        run_repair(replicas, folder, None, rebuild=True)
     assert read_rows(folder) == rows
 
 
@@ -221,40 +224,40 @@ def make_pending_block_row(
 
 
 def test_repair_preserves_consensus_records(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
-    key, block = make_pending_block_row(lab, rows)
-    raw = lab.pay()
+    key, block = make_pending_block_row(replicas, rows)
+    raw = replicas.pay()
     batch = schema.BATCH + batch_digest([body_id(raw)])
     all_rows = {**rows, key: block, batch: _encode([raw])}
     folder = write_database(tmp_path, all_rows)
-    run_repair(lab, folder, None, rebuild=True)
-    assert_same_ledger(lab, folder, all_rows)
+    run_repair(replicas, folder, None, rebuild=True)
+    assert_same_ledger(replicas, folder, all_rows)
 
 
 @pytest.mark.parametrize("key", [schema.GUARD, schema.ENGINE])
 def test_damaged_vote_record_is_refused_with_remedy(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, key: bytes
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, key: bytes
 ) -> None:
     damaged = {**rows, key: rows[key][:-1], block_key(3): b"\xc0"}
     folder = write_database(tmp_path, damaged)
     with pytest.raises(VoteRecordLost, match="spare id"):
-        run_repair(lab, folder, FakePeer(lab).request_blocks)
+        run_repair(replicas, folder, FakePeer(replicas).request_blocks)
     assert read_rows(folder) == damaged
     assert find_unfinished_operation(folder) is None
 
 
 def test_damaged_pending_block_counts_as_lost_vote_record(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
-    key, block = make_pending_block_row(lab, rows)
+    key, block = make_pending_block_row(replicas, rows)
     folder = write_database(tmp_path, {**rows, key: flip_byte(block, 40)})
     with pytest.raises(VoteRecordLost, match="saved in order to vote on it, is damaged"):
-        run_repair(lab, folder, None, rebuild=True)
+        run_repair(replicas, folder, None, rebuild=True)
 
 
 def test_repair_refuses_double_sign_guard_that_is_ahead_of_database(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes]
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
     record = GUARD_RECORD.decode(rows[schema.GUARD])
     ahead_record = GUARD_RECORD.encode(replace(record, sequence=record.sequence + 1))
@@ -267,33 +270,33 @@ def test_repair_refuses_double_sign_guard_that_is_ahead_of_database(
 
 
 def test_wrong_genesis_is_detected_before_repair(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes]
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
-    other_genesis = replace(lab.genesis, name="another")
+    other_genesis = replace(replicas.genesis, name="another")
     with pytest.raises(OperationalError, match="belongs to a different network"):
         check_network(MemoryStore(rows), other_genesis)
     with pytest.raises(OperationalError, match="belongs to a different network"):
         Ledger(other_genesis, MemoryStore(rows))
-    check_network(MemoryStore(rows), lab.genesis)
+    check_network(MemoryStore(rows), replicas.genesis)
     newest_key = schema.height_key(schema.BLOCK, int.from_bytes(rows[schema.FINAL][:8], "big"))
     # a damaged block is not reported as a mismatch
     check_network(MemoryStore({**rows, newest_key: rows[newest_key][:9]}), other_genesis)
 
 
 def test_pending_batches_are_dropped_only_on_request(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     batch = schema.BATCH + bytes(32)
     folder = write_database(tmp_path, {**rows, batch: _encode([b"spoilt"])})
     with pytest.raises(OperationalError, match="--discard-pending"):
-        run_repair(lab, folder, None)
-    result = run_repair(lab, folder, None, give_up_held=True)
+        run_repair(replicas, folder, None)
+    result = run_repair(replicas, folder, None, give_up_held=True)
     assert len(result.lost_batches) == 1
-    assert_same_ledger(lab, folder, rows)
+    assert_same_ledger(replicas, folder, rows)
 
 
 def test_flipped_bit_in_log_is_reported_as_damage(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     """LevelDB would open the log and drop everything after the corruption, which the store
     prevents.
@@ -310,14 +313,16 @@ def test_flipped_bit_in_log_is_reported_as_damage(
     with pytest.raises(OperationalError, match="files are damaged"):
         LevelStore(tmp_path)
     with pytest.raises(VoteRecordLost, match="cannot open the database"):
-        run_repair(lab, tmp_path, FakePeer(lab).request_blocks)
-    observer = RepairTarget(tmp_path, lab.genesis, is_validator=False)
-    result = asyncio.run(repair(observer, FakePeer(lab).request_blocks, check_vote=lab.keys.verify))
+        run_repair(replicas, tmp_path, FakePeer(replicas).request_blocks)
+    observer = RepairTarget(tmp_path, replicas.genesis, is_validator=False)
+    result = asyncio.run(
+        repair(observer, FakePeer(replicas).request_blocks, check_vote=replicas.keys.verify)
+    )
     assert (result.rebuilt, result.height) == (True, 0)  # it resyncs from genesis
 
 
 def test_truncated_log_is_treated_as_crash(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     store = LevelStore(tmp_path)
     store.write([dict(rows)])
@@ -350,29 +355,36 @@ class FailingStore(MemoryStore):
 
 
 def test_rebuild_resumes_after_power_failure_at_any_write(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], monkeypatch: pytest.MonkeyPatch
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallystick.network.wire.bounds.CATCH_UP_BLOCKS_MAX", 1)
     source = MemoryStore(rows)
     for writes in range(9):
         target = FailingStore({}, writes)
-        rebuild = LedgerRebuilder(lab.genesis, source, target, None, lab.keys.verify).run(7)
+        rebuild = LedgerRebuilder(replicas.genesis, source, target, None, replicas.keys.verify).run(
+            7
+        )
         if writes < 8:
             with pytest.raises(PowerLost):
                 asyncio.run(rebuild)
         else:
             asyncio.run(rebuild)
         durable_store = MemoryStore(target.snapshot())
-        rebuilder = LedgerRebuilder(lab.genesis, source, durable_store, None, lab.keys.verify)
+        rebuilder = LedgerRebuilder(
+            replicas.genesis, source, durable_store, None, replicas.keys.verify
+        )
         ledger = asyncio.run(rebuilder.run(7))
-        assert ledger.link == lab.get_replica(0).ledger.link
+        assert ledger.link == replicas.get_replica(0).ledger.link
         own_rows = (schema.ENGINE, schema.GUARD, schema.PEER_STATEMENTS)
         derived = {key: rows[key] for key in rows if key not in own_rows}
         assert durable_store.snapshot() == derived
 
 
 def test_ledger_swap_completes_after_power_failure(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    replicas: ReplicaNetwork,
+    rows: dict[bytes, bytes],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     real_rename = Path.rename
     steps = 0
@@ -396,12 +408,12 @@ def test_ledger_swap_completes_after_power_failure(
         monkeypatch.setattr(Path, "rename", rename)
         monkeypatch.setattr(folder_module, "sync_folder", sync)
         with pytest.raises(PowerLost):
-            run_repair(lab, folder, FakePeer(lab).request_blocks)
+            run_repair(replicas, folder, FakePeer(replicas).request_blocks)
         monkeypatch.setattr(Path, "rename", real_rename)
         assert find_unfinished_operation(folder) is not None, stop_at
-        result = run_repair(lab, folder, None)
+        result = run_repair(replicas, folder, None)
         assert result.rebuilt
-        assert_same_ledger(lab, folder, rows)
+        assert_same_ledger(replicas, folder, rows)
 
 
 def test_unfinished_repair_is_detected(tmp_path: Path) -> None:
@@ -414,10 +426,10 @@ def test_unfinished_repair_is_detected(tmp_path: Path) -> None:
 
 
 def test_repair_refuses_folder_in_use(
-    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+    replicas: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     folder = write_database(tmp_path, rows)
     store = LevelStore(folder)
     with pytest.raises(OperationalError, match="is in use by process"):
-        run_repair(lab, folder, None, rebuild=True)
+        run_repair(replicas, folder, None, rebuild=True)
     store.close()

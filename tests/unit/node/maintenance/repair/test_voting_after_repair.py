@@ -11,12 +11,15 @@ from tallystick.consensus.stall_status import Phase
 from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.replica_network import ReplicaNetwork
 from tests.unit.node.maintenance.disk import read_rows, write_database
 from tests.unit.node.maintenance.join.joiners import FakeSnapshotSources, select_table
-from tests.unit.node.maintenance.join.test_joining_pruned import prune_node
-from tests.unit.node.maintenance.prune.test_pruner import SHORT
-from tests.unit.node.maintenance.stage import FakePeer, build_populated_cluster, read_stored_rows
+from tests.unit.node.maintenance.pruning import SHORT_VALIDITY, prune_node
+from tests.unit.node.maintenance.sample_ledgers import (
+    FakePeer,
+    build_populated_cluster,
+    read_stored_rows,
+)
 
 
 @pytest.mark.parametrize("height", [1, 4, 7])
@@ -65,7 +68,7 @@ def assert_votes_again(network: ReplicaNetwork, rows: dict[bytes, bytes]) -> Non
 
 @pytest.mark.parametrize("why", ["it was away for too long", "its disk is damaged"])
 def test_repair_from_snapshot_keeps_double_sign_guard(tmp_path: Path, why: str) -> None:
-    network = build_populated_cluster(SHORT)
+    network = build_populated_cluster(SHORT_VALIDITY)
     if why == "it was away for too long":
         network.crash(3)
     network.advance_time(430_000)

@@ -35,11 +35,11 @@ from tallystick.node.maintenance.replay.state_snapshots import (
 from tallystick.node.maintenance.verify.reexecution import ReexecutionError
 from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.controlled import ControlsNetwork
-from tests.unit.node.core.lab import ReplicaNetwork
-from tests.unit.node.core.test_epoch_change import EpochNetwork, settle_transaction
-from tests.unit.node.core.waiting import SHORT
-from tests.unit.node.maintenance.stage import flip_byte, read_stored_rows
+from tests.unit.node.core.controls_network import ControlsNetwork
+from tests.unit.node.core.epoch_network import EpochNetwork, settle_transaction
+from tests.unit.node.core.replica_network import ReplicaNetwork
+from tests.unit.node.core.review_network import SHORT
+from tests.unit.node.maintenance.sample_ledgers import flip_byte, read_stored_rows
 
 Rows = dict[bytes, bytes]
 encode = msgspec.msgpack.encode
@@ -76,7 +76,7 @@ class InlineTransport:
 class ReplaySources:
     """A ledger's rows and a snapshot folder, which tests may change."""
 
-    lab: ReplicaNetwork
+    replicas: ReplicaNetwork
     rows: Rows
     folder: Path
 
@@ -85,7 +85,7 @@ class ReplaySources:
         return list_snapshots(self.folder)
 
     def history(self) -> History:
-        history = History(self.lab.genesis)
+        history = History(self.replicas.genesis)
         history.add_ledger("ledger", MemoryStore(self.rows))
         history.add_snapshots(self.snapshots)
         return history
@@ -97,9 +97,9 @@ class ReplaySources:
         **options: Any,
     ) -> ReplayReport:
         def connect() -> InlineTransport:
-            genesis = GENESIS.encode(self.lab.genesis)
+            genesis = GENESIS.encode(self.replicas.genesis)
             return InlineTransport(
-                segment.SegmentExecutor(genesis, self.lab.keys.verify, None), dies
+                segment.SegmentExecutor(genesis, self.replicas.keys.verify, None), dies
             )
 
         return asyncio.run(ParallelReplay(history or self.history(), connect, 2, **options).run())
@@ -154,7 +154,7 @@ def original_sources(
 @pytest.fixture
 def sources(original_sources: ReplaySources, tmp_path: Path) -> ReplaySources:
     directory = shutil.copytree(original_sources.folder, tmp_path / "snapshots")
-    return ReplaySources(original_sources.lab, dict(original_sources.rows), directory)
+    return ReplaySources(original_sources.replicas, dict(original_sources.rows), directory)
 
 
 def read_snapshot_rows(snapshot: Snapshot) -> Rows:
@@ -231,7 +231,7 @@ def test_wrong_snapshot_balance_is_reported_without_failing_segments(
     sources: ReplaySources,
 ) -> None:
     snapshot = sources.snapshots[-2]
-    rows, message = inflate_balance(read_snapshot_rows(snapshot), sources.lab.root(0))
+    rows, message = inflate_balance(read_snapshot_rows(snapshot), sources.replicas.root(0))
     rewrite_snapshot(snapshot, rows)
     report = sources.replay()
     (problem,) = report.problems
@@ -241,7 +241,7 @@ def test_wrong_snapshot_balance_is_reported_without_failing_segments(
 
 
 def test_wrong_ledger_balance_is_reported(sources: ReplaySources) -> None:
-    sources.rows, message = inflate_balance(sources.rows, sources.lab.root(0))
+    sources.rows, message = inflate_balance(sources.rows, sources.replicas.root(0))
     (problem,) = sources.replay().problems
     assert (problem.source, problem.what.endswith(message)) == ("ledger", True)
 
@@ -285,7 +285,7 @@ def test_expired_duplicate_cannot_erase_used_id(sources: ReplaySources) -> None:
 
 def test_wrong_seed_or_history_tree_is_reported(sources: ReplaySources) -> None:
     bad_seed_snapshot, bad_peaks_snapshot = sources.snapshots[1], sources.snapshots[3]
-    rows, key = read_snapshot_rows(bad_seed_snapshot), schema.ACCOUNT + sources.lab.root(0)
+    rows, key = read_snapshot_rows(bad_seed_snapshot), schema.ACCOUNT + sources.replicas.root(0)
     row = decode_row(rows[key])
     rewrite_snapshot(
         bad_seed_snapshot, rows | {key: encode(replace(row, seed=flip_byte(row.seed, 0)))}
@@ -307,7 +307,7 @@ def test_wrong_seed_or_history_tree_is_reported(sources: ReplaySources) -> None:
 def test_snapshot_changed_between_reads_is_refused(sources: ReplaySources) -> None:
     snapshot = sources.snapshots[-1]
     rewrite_snapshot(
-        snapshot, inflate_balance(read_snapshot_rows(snapshot), sources.lab.root(0))[0]
+        snapshot, inflate_balance(read_snapshot_rows(snapshot), sources.replicas.root(0))[0]
     )
     with pytest.raises(OperationalError, match="changed during the replay"):
         read_snapshot_rows(snapshot)
@@ -387,7 +387,7 @@ def test_block_may_carry_certificate_from_next_segment(sources: ReplaySources) -
 
 def test_archive_ending_early_is_reported(sources: ReplaySources, tmp_path: Path) -> None:
     end_height, snapshot = sources.snapshots[-2].height, sources.snapshots[-1]
-    history = History(sources.lab.genesis)
+    history = History(sources.replicas.genesis)
     history.add_archive(sources.archive(tmp_path / "archive", 1, end_height))
     assert sources.replay(history).problems == ()  # nothing says that there is more
     assert (
@@ -405,7 +405,7 @@ def test_archive_ending_early_is_reported(sources: ReplaySources, tmp_path: Path
 
 
 def test_other_network_and_missing_key_are_refused(sources: ReplaySources, tmp_path: Path) -> None:
-    other_history = History(replace(sources.lab.genesis, created_ms=1))
+    other_history = History(replace(sources.replicas.genesis, created_ms=1))
     archive = sources.archive(tmp_path / "archive", 1, 3, InMemoryKey(bytes(32), "test"))
     for add_source in (
         lambda: other_history.add_ledger("ledger", MemoryStore(sources.rows)),

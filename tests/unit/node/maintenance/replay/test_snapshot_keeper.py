@@ -11,7 +11,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotPolicy, SnapshotService
 from tallystick.node.maintenance.replay.state_snapshots import SEGMENT, StoredState, list_snapshots
 from tallystick.node.storage.leveldb import LevelStore
-from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows
+from tests.unit.node.maintenance.sample_ledgers import build_populated_cluster, read_stored_rows
 
 
 @pytest.fixture(scope="module")

@@ -14,8 +14,12 @@ from tallystick.node.core.ledger.block_record import BLOCK_RECORD
 from tallystick.node.core.ledger.ledger import Ledger, _encode
 from tallystick.node.maintenance.verify.ledger_diff import Difference, StoredLedger, compare
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import ReplicaNetwork
-from tests.unit.node.maintenance.stage import build_populated_cluster, flip_byte, read_stored_rows
+from tests.unit.node.core.replica_network import ReplicaNetwork
+from tests.unit.node.maintenance.sample_ledgers import (
+    build_populated_cluster,
+    flip_byte,
+    read_stored_rows,
+)
 
 
 @pytest.fixture(scope="module")

@@ -24,8 +24,8 @@ from tallystick.node.maintenance.verify.findings import (
 )
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import ReplicaNetwork
-from tests.unit.node.maintenance.stage import (
+from tests.unit.node.core.replica_network import ReplicaNetwork
+from tests.unit.node.maintenance.sample_ledgers import (
     DERIVED_TABLES,
     build_populated_cluster,
     flip_byte,

@@ -14,8 +14,8 @@ from tallystick.network.proofs.expiry_windows import (
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.schema import window_row_key
 from tallystick.node.maintenance.verify.findings import Depth
-from tests.unit.node.core.lab import STEADY, ReplicaNetwork
-from tests.unit.node.maintenance.stage import flip_byte, read_stored_rows, verify_rows
+from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
+from tests.unit.node.maintenance.sample_ledgers import flip_byte, read_stored_rows, verify_rows
 
 WINDOW_MS = 5_000
 

@@ -16,9 +16,9 @@ from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.api import block_waiters, bounds, event_streams
 from tallystick.services.db.connections import SqliteDatabase
+from tests.books.event_stream_client import EventStreamClient
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger
-from tests.books.listener import EventStreamClient
-from tests.books.stage import BooksHarness
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -28,10 +28,10 @@ class StreamFixture:
     """A test ledger on which Alice (Alder) and Bob (Birch) pay each other while the server runs."""
 
     def __init__(self, folder: Path, url: str = "", **parts: Any) -> None:
-        self.town = FakeLedger()
-        self.alice, self.bob = self.town.open(ALDER), self.town.open(BIRCH)
-        self.town.seal(self.town.make_issue(self.alice, 1_000_00))
-        self.harness = BooksHarness(folder, self.town, url, **parts)
+        self.fake_ledger = FakeLedger()
+        self.alice, self.bob = self.fake_ledger.open(ALDER), self.fake_ledger.open(BIRCH)
+        self.fake_ledger.seal(self.fake_ledger.make_issue(self.alice, 1_000_00))
+        self.harness = BooksHarness(folder, self.fake_ledger, url, **parts)
 
     def pay(self, *amounts: int, payer: AccountHolder | None = None) -> int:
         """Pay from Alice to Bob, or the reverse, in one block. Index the block and return its
@@ -39,9 +39,11 @@ class StreamFixture:
         """
         payer = payer or self.alice
         payee = self.bob if payer is self.alice else self.alice
-        self.town.seal(*(self.town.make_transfer(payer, payee, amount) for amount in amounts))
+        self.fake_ledger.seal(
+            *(self.fake_ledger.make_transfer(payer, payee, amount) for amount in amounts)
+        )
         self.harness.index_new_blocks()
-        return self.town.ledger.height
+        return self.fake_ledger.ledger.height
 
     def open_stream(
         self, holder: AccountHolder | None, token: str, query: str = "", last: str = ""
@@ -70,7 +72,10 @@ def test_stream_delivers_payments_with_running_balance(streams: StreamFixture) -
     with streams.open_stream(streams.bob, streams.harness.customer(streams.bob)) as listener:
         first = listener.next()
         assert first is not None
-        assert (first.id, first.kind) == (f"{streams.town.ledger.height}-1048575", "position")
+        assert (first.id, first.kind) == (
+            f"{streams.fake_ledger.ledger.height}-1048575",
+            "position",
+        )
         height = streams.pay(5_00, 7_00)
         event, second = listener.read_data_event(), listener.read_data_event()
         assert event is not None
@@ -115,10 +120,10 @@ def test_idle_stream_reports_advancing_position(tmp_path: Path) -> None:
         fixture.harness,
         fixture.open_stream(fixture.bob, fixture.harness.customer(fixture.bob)) as listener,
     ):
-        height = fixture.town.ledger.height
-        stranger = fixture.town.open(ALDER)
+        height = fixture.fake_ledger.ledger.height
+        stranger = fixture.fake_ledger.open(ALDER)
         fixture.harness.index_new_blocks()
-        fixture.town.seal(fixture.town.make_transfer(fixture.alice, stranger, 1))
+        fixture.fake_ledger.seal(fixture.fake_ledger.make_transfer(fixture.alice, stranger, 1))
         fixture.harness.index_new_blocks()
         event_ids = set()
         while (event := listener.next()) is not None and f"{height + 2}-1048575" not in event_ids:
@@ -149,7 +154,7 @@ def test_bank_sees_own_accounts_and_supervisor_both_sides(streams: StreamFixture
 
 def test_events_include_verifiable_receipts_on_request(streams: StreamFixture) -> None:
     token = streams.harness.bank(streams.bob)
-    verifier = Verifier(streams.town.genesis)
+    verifier = Verifier(streams.fake_ledger.genesis)
     with streams.open_stream(streams.bob, token, "?receipts=true") as listener:
         streams.pay(1, 2)
         for _ in range(2):
@@ -223,7 +228,7 @@ def test_client_ahead_of_server_waits_for_new_events(streams: StreamFixture) -> 
     """The client reconnects to a server that lags its previous one. An EventSource would not
     reconnect after a 503.
     """
-    future_id = f"{streams.town.ledger.height + 1}-1048575"
+    future_id = f"{streams.fake_ledger.ledger.height + 1}-1048575"
     with streams.open_stream(
         streams.bob, streams.harness.bank(streams.bob), "", future_id
     ) as listener:

@@ -8,8 +8,8 @@ import pytest
 from sqlalchemy import insert
 
 from tallystick.services.iso.store.tables import GATEWAY
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import build_everyday_scenario
-from tests.books.stage import BooksHarness
 
 IBAN = "DE89 3704 0044 0532 0130 00"
 
@@ -20,9 +20,9 @@ def day():
 
 
 @pytest.fixture
-def stage(tmp_path, day):
-    with BooksHarness(tmp_path, day.town) as stage:
-        yield stage
+def harness(tmp_path, day):
+    with BooksHarness(tmp_path, day.fake_ledger) as harness:
+        yield harness
 
 
 def clerk_token(harness, holder):
@@ -39,12 +39,12 @@ def post_payees(harness, token, *payees, **options):
     return call_payees_api(harness, "POST", "", token, {"payees": payees, **options}).document
 
 
-def test_added_payee_is_found_by_name_and_iban(stage, day):
+def test_added_payee_is_found_by_name_and_iban(harness, day):
     bob = {"name": "Bob & Söhne", "account": day.bob.account.hex().upper(), "iban": IBAN}
-    assert post_payees(stage, clerk_token(stage, day.alice), bob)["added"] == 1
+    assert post_payees(harness, clerk_token(harness, day.alice), bob)["added"] == 1
     query = {"texts": ["bob & söhne", "DE89370400440532013000", "DE89370400440532013001", "Eve"]}
     by_name, by_iban, bad_iban, unknown = call_payees_api(
-        stage, "POST", "/find", stage.bank(day.alice), query
+        harness, "POST", "/find", harness.bank(day.alice), query
     ).document["found"]
     assert by_name == by_iban
     (payee,) = by_name["payees"]
@@ -58,47 +58,51 @@ def test_added_payee_is_found_by_name_and_iban(stage, day):
     assert "check digits" in bad_iban["fault"]
 
 
-def test_only_owning_bank_can_access_directory(stage, day):
+def test_only_owning_bank_can_access_directory(harness, day):
     post_payees(
-        stage, clerk_token(stage, day.alice), {"name": "Bob", "account": day.bob.account.hex()}
+        harness, clerk_token(harness, day.alice), {"name": "Bob", "account": day.bob.account.hex()}
     )
-    (payee,) = call_payees_api(stage, "GET", "", stage.bank(day.alice)).document["payees"]
-    assert call_payees_api(stage, "GET", "", stage.bank(day.carol)).document["payees"] == []
+    (payee,) = call_payees_api(harness, "GET", "", harness.bank(day.alice)).document["payees"]
+    assert call_payees_api(harness, "GET", "", harness.bank(day.carol)).document["payees"] == []
     assert (
-        call_payees_api(stage, "DELETE", f"/{payee['id']}", clerk_token(stage, day.carol)).status
+        call_payees_api(
+            harness, "DELETE", f"/{payee['id']}", clerk_token(harness, day.carol)
+        ).status
         == 404
     )
     for token in (
-        stage.supervisor,
-        stage.customer(day.alice),
-        stage.token("submit", day.alice.bank),
+        harness.supervisor,
+        harness.customer(day.alice),
+        harness.token("submit", day.alice.bank),
     ):
-        assert call_payees_api(stage, "GET", "", token).status == 403
-    app_token = stage.token(
+        assert call_payees_api(harness, "GET", "", token).status == 403
+    app_token = harness.token(
         "submit read:own read:accounts", day.alice.bank, accounts=[day.alice.account.hex()]
     )
-    assert call_payees_api(stage, "GET", "", app_token).status == 403, (
+    assert call_payees_api(harness, "GET", "", app_token).status == 403, (
         "a customer's app, whatever else its token may"
     )
     assert (
-        call_payees_api(stage, "DELETE", f"/{payee['id']}", stage.bank(day.alice)).status == 403
+        call_payees_api(harness, "DELETE", f"/{payee['id']}", harness.bank(day.alice)).status == 403
     ), "it may not pay"
     assert (
-        call_payees_api(stage, "DELETE", f"/{payee['id']}", clerk_token(stage, day.alice)).status
+        call_payees_api(
+            harness, "DELETE", f"/{payee['id']}", clerk_token(harness, day.alice)
+        ).status
         == 200
     )
-    assert call_payees_api(stage, "GET", "", stage.bank(day.alice)).document["payees"] == []
-    (removed,) = call_payees_api(stage, "GET", "?ended=true", stage.bank(day.alice)).document[
+    assert call_payees_api(harness, "GET", "", harness.bank(day.alice)).document["payees"] == []
+    (removed,) = call_payees_api(harness, "GET", "?ended=true", harness.bank(day.alice)).document[
         "payees"
     ]
-    assert (removed["ended_by"], removed["ended_ms"]) == ("token:tester", stage.clock.ms)
+    assert (removed["ended_by"], removed["ended_ms"]) == ("token:tester", harness.clock.ms)
 
 
-def test_invalid_payee_rejects_batch_with_field_errors(stage, day):
+def test_invalid_payee_rejects_batch_with_field_errors(harness, day):
     bob = {"name": "Bob", "account": day.bob.account.hex()}
     response = post_payees(
-        stage,
-        clerk_token(stage, day.alice),
+        harness,
+        clerk_token(harness, day.alice),
         bob,
         {"name": "Typo", "account": "ab" * 20},
         {"name": "Short", "account": "d6627e"},
@@ -111,38 +115,38 @@ def test_invalid_payee_rejects_batch_with_field_errors(stage, day):
         (3, "iban"),
         (4, "bic"),
     ]
-    assert call_payees_api(stage, "GET", "", stage.bank(day.alice)).document["payees"] == []
-    root = day.town.get_root_holder(day.bob.bank).account.hex()
+    assert call_payees_api(harness, "GET", "", harness.bank(day.alice)).document["payees"] == []
+    root = day.fake_ledger.get_root_holder(day.bob.bank).account.hex()
     bank = {"name": "Birch", "account": root, "bic": "BIRCCHZZ"}
-    assert post_payees(stage, clerk_token(stage, day.alice), bob, bank)["added"] == 2
+    assert post_payees(harness, clerk_token(harness, day.alice), bob, bank)["added"] == 2
 
 
-def test_gateway_directory_requires_gateway_scope(stage, day):
+def test_gateway_directory_requires_gateway_scope(harness, day):
     app_token, staff_token = (
-        clerk_token(stage, day.alice),
-        stage.token("submit read:own gateway", day.alice.bank),
+        clerk_token(harness, day.alice),
+        harness.token("submit read:own gateway", day.alice.bank),
     )
     bob = {"name": "Bob", "account": day.bob.account.hex(), "iban": IBAN}
-    assert post_payees(stage, app_token, bob)["added"] == 1
+    assert post_payees(harness, app_token, bob)["added"] == 1
     row = {"number": 1, "bank": day.alice.bank, "account": b"", "holder": b"", "renewed_ms": 0}
-    stage.run(stage.database.write_durably(lambda store: store.execute(insert(GATEWAY), row)))
+    harness.run(harness.database.write_durably(lambda store: store.execute(insert(GATEWAY), row)))
     redirected = {"payees": [bob | {"account": day.carol.account.hex()}], "replace": True}
-    (entry,) = call_payees_api(stage, "GET", "", app_token).document["payees"]
-    assert call_payees_api(stage, "POST", "", app_token, redirected).status == 403
-    assert call_payees_api(stage, "DELETE", f"/{entry['id']}", app_token).status == 403
-    assert call_payees_api(stage, "GET", "", app_token).document["payees"] == [entry]
-    assert post_payees(stage, clerk_token(stage, day.carol), bob)["added"] == 1, (
+    (entry,) = call_payees_api(harness, "GET", "", app_token).document["payees"]
+    assert call_payees_api(harness, "POST", "", app_token, redirected).status == 403
+    assert call_payees_api(harness, "DELETE", f"/{entry['id']}", app_token).status == 403
+    assert call_payees_api(harness, "GET", "", app_token).document["payees"] == [entry]
+    assert post_payees(harness, clerk_token(harness, day.carol), bob)["added"] == 1, (
         "their bank has no gateway"
     )
-    assert call_payees_api(stage, "DELETE", f"/{entry['id']}", staff_token).status == 200
-    assert call_payees_api(stage, "POST", "", staff_token, redirected).document["added"] == 1
+    assert call_payees_api(harness, "DELETE", f"/{entry['id']}", staff_token).status == 200
+    assert call_payees_api(harness, "POST", "", staff_token, redirected).document["added"] == 1
 
 
-def test_details_and_additional_account_are_stored(stage, day):
-    token = clerk_token(stage, day.alice)
+def test_details_and_additional_account_are_stored(harness, day):
+    token = clerk_token(harness, day.alice)
     details = {"customer_type": "person", "birth_date": "1961-03-02", "country": "DE"}
     for holder in (day.alice, day.bob):
         payee = {"name": "Eva Varnok", "account": holder.account.hex(), **details}
-        assert post_payees(stage, token, payee, additional=True)["added"] == 1
-    newest = call_payees_api(stage, "GET", "", token).document["payees"][0]
+        assert post_payees(harness, token, payee, additional=True)["added"] == 1
+    newest = call_payees_api(harness, "GET", "", token).document["payees"][0]
     assert details.items() <= newest.items()

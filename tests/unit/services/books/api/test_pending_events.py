@@ -20,11 +20,11 @@ from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.history.pending_events import _verify_event
+from tests.books.event_stream_client import EventStreamClient
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import BIRCH
-from tests.books.listener import EventStreamClient
 from tests.books.settlement import DAY_MS, SettlementScenario, shared_settlement_scenario
-from tests.books.stage import BooksHarness
-from tests.unit.wallet.test_history import build_network_file
+from tests.unit.wallet.books_network import build_network_file
 
 ALL_KINDS = frozenset(EVENT_KINDS)
 SHOP_EVENTS = [
@@ -34,9 +34,11 @@ SHOP_EVENTS = [
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksHarness]:
-    with BooksHarness(tmp_path_factory.mktemp("books"), shared_settlement_scenario().town) as stage:
-        yield stage
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksHarness]:
+    with BooksHarness(
+        tmp_path_factory.mktemp("books"), shared_settlement_scenario().fake_ledger
+    ) as harness:
+        yield harness
 
 
 def collect_deliveries(
@@ -57,18 +59,18 @@ def collect_deliveries(
 
 
 @pytest.mark.parametrize("most", [1, 32])
-def test_webhook_gets_extra_events_only_if_selected(stage, most):
+def test_webhook_gets_extra_events_only_if_selected(harness, most):
     shop = Viewer("shop", accounts=frozenset({shared_settlement_scenario().shop.account}))
     for kinds in (ALL_KINDS, frozenset({"payment"})):
-        arguments = stage.vault, shop, "https://shop.example/", None, 0, 1, kinds
-        added = stage.run(stage.database.write(subscriptions.create_webhook, *arguments))
-    selective, default = stage.run(
-        stage.database.read(subscriptions.list_webhooks, stage.vault, shop)
+        arguments = harness.vault, shop, "https://shop.example/", None, 0, 1, kinds
+        added = harness.run(harness.database.write(subscriptions.create_webhook, *arguments))
+    selective, default = harness.run(
+        harness.database.read(subscriptions.list_webhooks, harness.vault, shop)
     )[-2:]
     assert default == added
     payments, all_events = (
-        collect_deliveries(stage, default, most),
-        collect_deliveries(stage, selective, most),
+        collect_deliveries(harness, default, most),
+        collect_deliveries(harness, selective, most),
     )
     assert {body["type"] for body in payments.values()} == {"payment"}
     assert payments.items() <= all_events.items()
@@ -83,10 +85,10 @@ def test_webhook_gets_extra_events_only_if_selected(stage, most):
     ]
 
 
-def test_kafka_publishes_extra_events_only_if_selected(stage):
+def test_kafka_publishes_extra_events_only_if_selected(harness):
     def published_types(selection: EventFilter) -> dict[bytes, str]:
-        batch = stage.run(
-            stage.books.run_query(read_events_after, selection, LedgerPosition(0, 0), 1_000)
+        batch = harness.run(
+            harness.books.run_query(read_events_after, selection, LedgerPosition(0, 0), 1_000)
         )
         headers = [dict(encode_event(event, common_headers("s")).headers) for event in batch.events]
         assert len({header["ce_id"] for header in headers}) == len(headers)
@@ -101,18 +103,18 @@ def test_kafka_publishes_extra_events_only_if_selected(stage):
     assert extra_types == [f"tallystick.{name}.v1" for name in SHOP_EVENTS]
 
 
-def test_stream_refuses_unknown_kind_and_foreign_account(stage):
+def test_stream_refuses_unknown_kind_and_foreign_account(harness):
     ledger = shared_settlement_scenario()
     path = f"/v1/accounts/{ledger.shop.account.hex()}/stream?from=0&events="
-    assert stage.get(f"{path}holds", stage.customer(ledger.shop)).status == 400
-    assert stage.get(f"{path}authorization", stage.customer(ledger.carol)).status == 403
+    assert harness.get(f"{path}holds", harness.customer(ledger.shop)).status == 400
+    assert harness.get(f"{path}authorization", harness.customer(ledger.carol)).status == 403
 
 
-async def test_wallet_resumes_after_each_verified_event(stage):
+async def test_wallet_resumes_after_each_verified_event(harness):
     ledger = shared_settlement_scenario()
     carol, types, after = ledger.carol, [], "0"
     async with Wallet(
-        build_network_file(stage), None, carol.account, stage.customer(carol)
+        build_network_file(harness), None, carol.account, harness.customer(carol)
     ) as wallet:
         for _ in range(3):
             async with aclosing(wallet.pending_events(after=after)) as events:
@@ -123,15 +125,17 @@ async def test_wallet_resumes_after_each_verified_event(stage):
         assert "deal.proposed  50.00 EUR from" in _format_pending_event(event, json=False)
         assert json.loads(_format_pending_event(event, json=True))["cursor"] == after
         for name in ("authorized", "wide", "differs"):
-            receipt = stage.get(f"/v1/receipts/{ledger.places[name]}", stage.supervisor).document
+            receipt = harness.get(
+                f"/v1/receipts/{ledger.places[name]}", harness.supervisor
+            ).document
             with pytest.raises(Untrusted, match="not that of one of this account's"):
                 _verify_event(wallet.checker, carol.account, {"receipt": receipt})
 
 
-def test_blocking_wallet_streams_events(stage):
+def test_blocking_wallet_streams_events(harness):
     shop = shared_settlement_scenario().shop
     with BlockingWallet(
-        Wallet(build_network_file(stage), None, shop.account, stage.customer(shop))
+        Wallet(build_network_file(harness), None, shop.account, harness.customer(shop))
     ) as wallet:
         events = wallet.pending_events(after="0")
         assert [next(events).type for _ in SHOP_EVENTS] == SHOP_EVENTS
@@ -140,21 +144,21 @@ def test_blocking_wallet_streams_events(stage):
 
 def test_open_stream_reports_cancellation_and_expiry(tmp_path):
     ledger = SettlementScenario()
-    town, alice, shop = ledger.town, ledger.alice, ledger.shop
+    fake_ledger, alice, shop = ledger.fake_ledger, ledger.alice, ledger.shop
     for level in range(2, 6):
-        town.raise_level(level)
-    town.seal(town.make_issue(alice, 100_00))
+        fake_ledger.raise_level(level)
+    fake_ledger.seal(fake_ledger.make_issue(alice, 100_00))
     legs = (alice, shop, "USD", 5_00), (shop, alice, "EUR", 4_00)
-    terms = {"settle_by_ms": town.now_ms + DAY_MS}
+    terms = {"settle_by_ms": fake_ledger.now_ms + DAY_MS}
     first, second = (
         ledger.make_instruction(alice, *legs, request=bytes([n]) * 32, **terms) for n in (1, 2)
     )
-    with BooksHarness(tmp_path, town) as harness:
+    with BooksHarness(tmp_path, fake_ledger) as harness:
         path = f"/v1/accounts/{shop.account.hex()}/stream?events=authorization,deal"
         with EventStreamClient(harness.edge, path, harness.customer(shop)) as listener:
 
             def seal_and_read_events(count: int, *transactions: bytes) -> list[str]:
-                town.seal(*transactions)
+                fake_ledger.seal(*transactions)
                 harness.index_new_blocks()
                 return sorted(listener.read_data_event().document["type"] for _ in range(count))
 
@@ -162,6 +166,6 @@ def test_open_stream_reports_cancellation_and_expiry(tmp_path):
             assert initial_events == ["authorization.created", "deal.proposed", "deal.proposed"]
             cancel = ledger.make_resolve(alice, first, ResolveAction.CANCEL, 5_00)
             assert seal_and_read_events(1, cancel) == ["deal.cancelled"]
-            town.now_ms += 2 * DAY_MS
-            town.seal()
+            fake_ledger.now_ms += 2 * DAY_MS
+            fake_ledger.seal()
             assert seal_and_read_events(2) == ["authorization.expired", "deal.expired"]

@@ -19,7 +19,7 @@ async def test_fast_serializers_match_model_output(
 ) -> None:
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
     books, viewer = (
-        await load_books(database, build_everyday_scenario().town),
+        await load_books(database, build_everyday_scenario().fake_ledger),
         Viewer("supervisor", everything=True),
     )
     lines = (await books.run_query(list_entries, viewer, PaymentQuery(limit=200))).lines

@@ -13,8 +13,8 @@ import pytest
 from tallystick.network.proofs.json_format import receipt_from_bytes
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.services.books.api import bounds, table_export
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
-from tests.books.stage import BooksHarness
 from tests.books.workbooks import read_sheets
 
 
@@ -24,11 +24,11 @@ def day() -> EverydayScenario:
 
 
 @pytest.fixture(scope="module")
-def stage(
+def harness(
     day: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[BooksHarness]:
     folder = tmp_path_factory.mktemp("books")
-    with BooksHarness(folder, day.town, zone="Europe/Zurich") as harness:
+    with BooksHarness(folder, day.fake_ledger, zone="Europe/Zurich") as harness:
         yield harness
 
 
@@ -37,18 +37,18 @@ def statement_path(day: EverydayScenario, query: str) -> str:
 
 
 def test_json_jsonl_and_csv_have_same_lines(
-    stage: BooksHarness, day: EverydayScenario, monkeypatch: pytest.MonkeyPatch
+    harness: BooksHarness, day: EverydayScenario, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallystick.services.books.queries.LIMIT_MAX", 3)  # many pages
-    token = stage.bank(day.bob)
-    json_reply = stage.get(statement_path(day, ""), token)
+    token = harness.bank(day.bob)
+    json_reply = harness.get(statement_path(day, ""), token)
     assert json_reply.headers["content-type"] == "application/json"
     lines = json_reply.document["lines"]
-    history = stage.get(f"/v1/accounts/{day.bob.account.hex()}/history?order=oldest", token)
+    history = harness.get(f"/v1/accounts/{day.bob.account.hex()}/history?order=oldest", token)
     assert lines == history.document["lines"]
-    text = stage.get(statement_path(day, "?format=jsonl"), token).body.decode()
+    text = harness.get(statement_path(day, "?format=jsonl"), token).body.decode()
     assert [json.loads(line) for line in text.splitlines()] == lines
-    csv_reply = stage.get(statement_path(day, ""), token, {"Accept": "text/csv"})
+    csv_reply = harness.get(statement_path(day, ""), token, {"Accept": "text/csv"})
     assert csv_reply.headers["content-type"] == "text/csv"
     rows = list(csv.DictReader(io.StringIO(csv_reply.body.decode(), newline="")))
     payments = [row for row in rows if row["entry"] == "payment"]
@@ -59,24 +59,26 @@ def test_json_jsonl_and_csv_have_same_lines(
 
 
 def test_csv_sums_match_opening_and_closing_balances(
-    stage: BooksHarness, day: EverydayScenario
+    harness: BooksHarness, day: EverydayScenario
 ) -> None:
-    body = stage.get(statement_path(day, "?format=csv&asset=usd"), stage.supervisor).body.decode()
+    body = harness.get(
+        statement_path(day, "?format=csv&asset=usd"), harness.supervisor
+    ).body.decode()
     assert body.count("\r\n") == body.count("\n")
     opening, *payments, closing = csv.DictReader(io.StringIO(body, newline=""))
     assert (opening["entry"], opening["balance"]) == ("opening balance", "0.00")
     total = sum(Decimal(row["amount"]) for row in payments)
     assert any(row["amount"].startswith("-") for row in payments)
-    assert closing["balance"] == str(total) == f"{day.town.balance(day.bob) / 100:.2f}"
+    assert closing["balance"] == str(total) == f"{day.fake_ledger.balance(day.bob) / 100:.2f}"
 
 
 def test_consecutive_days_have_continuous_balances(
-    stage: BooksHarness, day: EverydayScenario
+    harness: BooksHarness, day: EverydayScenario
 ) -> None:
-    token = stage.bank(day.alice)
+    token = harness.bank(day.alice)
     base = f"/v1/accounts/{day.alice.account.hex()}/statement?period="
     first, second, third = (
-        stage.get(f"{base}2026-01-{date:02}", token).document for date in (5, 6, 7)
+        harness.get(f"{base}2026-01-{date:02}", token).document for date in (5, 6, 7)
     )
     assert len(first["lines"]) == 6
     assert second["first_height"] == first["last_height"] + 1
@@ -84,15 +86,17 @@ def test_consecutive_days_have_continuous_balances(
         closing = [total["closing_minor"] for total in earlier["totals"]]
         assert closing == [total["opening_minor"] for total in later["totals"]]
     assert third["lines"] == []
-    month = stage.get(f"{base}2026-01", token).document
+    month = harness.get(f"{base}2026-01", token).document
     assert month["lines"] == first["lines"] + second["lines"]
 
 
-def test_download_filename_is_safe(stage: BooksHarness, day: EverydayScenario) -> None:
-    reply = stage.get(statement_path(day, "?format=csv&period=2026-01"), stage.supervisor)
+def test_download_filename_is_safe(harness: BooksHarness, day: EverydayScenario) -> None:
+    reply = harness.get(statement_path(day, "?format=csv&period=2026-01"), harness.supervisor)
     name = f"statement-{day.bob.account.hex()[:12]}-2026-01.csv"
     assert reply.headers["content-disposition"] == f'attachment; filename="{name}"'
-    injected = stage.get(statement_path(day, '?format=csv&period=2026"%0d%0aX:1'), stage.supervisor)
+    injected = harness.get(
+        statement_path(day, '?format=csv&period=2026"%0d%0aX:1'), harness.supervisor
+    )
     assert (injected.status, injected.code) == (400, "BAD_REQUEST")
 
 
@@ -107,31 +111,31 @@ def test_download_filename_is_safe(stage: BooksHarness, day: EverydayScenario) -
     ],
 )
 def test_invalid_query_gives_clear_error(
-    stage: BooksHarness, day: EverydayScenario, query: str, sentence: str
+    harness: BooksHarness, day: EverydayScenario, query: str, sentence: str
 ) -> None:
-    reply = stage.get(statement_path(day, query), stage.supervisor)
+    reply = harness.get(statement_path(day, query), harness.supervisor)
     assert (reply.status, reply.code) == (400, "BAD_REQUEST")
     assert sentence in reply.document["detail"]
 
 
 def test_rejected_payment_row_shows_requested_amount(
-    stage: BooksHarness, day: EverydayScenario
+    harness: BooksHarness, day: EverydayScenario
 ) -> None:
     path = f"/v1/accounts/{day.alice.account.hex()}/statement?format=csv"
-    body = stage.get(path, stage.bank(day.alice)).body.decode()
+    body = harness.get(path, harness.bank(day.alice)).body.decode()
     rows = list(csv.DictReader(io.StringIO(body, newline="")))
     position = "{}-{}".format(*day.places["CAP_PER_PAYMENT"])
     (rejected,) = [row for row in rows if f"{row['height']}-{row['index']}" == position]
     assert (rejected["amount"], rejected["payment_amount"]) == ("0.00", "5000.01")
 
 
-def test_xlsx_has_same_row_count_as_csv(stage: BooksHarness, day: EverydayScenario) -> None:
-    token = stage.bank(day.bob)
-    reply = stage.get(statement_path(day, "?format=xlsx"), token)
+def test_xlsx_has_same_row_count_as_csv(harness: BooksHarness, day: EverydayScenario) -> None:
+    token = harness.bank(day.bob)
+    reply = harness.get(statement_path(day, "?format=xlsx"), token)
     assert reply.headers["content-disposition"].endswith('.xlsx"')
     (sheet,) = read_sheets(reply.body)
     csv_rows = csv.reader(
-        io.StringIO(stage.get(statement_path(day, "?format=csv"), token).body.decode())
+        io.StringIO(harness.get(statement_path(day, "?format=csv"), token).body.decode())
     )
     header, *rows = sheet
     assert header[:2] == ["Entry", "Time"]
@@ -139,7 +143,7 @@ def test_xlsx_has_same_row_count_as_csv(stage: BooksHarness, day: EverydayScenar
 
 
 def test_concurrent_exports_are_limited_per_principal(
-    stage: BooksHarness, day: EverydayScenario, monkeypatch: pytest.MonkeyPatch
+    harness: BooksHarness, day: EverydayScenario, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bounds, "EXPORTS_PER_PRINCIPAL_MAX", 1)
     limiter = table_export.create_export_limiter()
@@ -151,14 +155,14 @@ def test_concurrent_exports_are_limited_per_principal(
 
 
 def test_receipts_fetched_by_position_and_by_id_match_and_verify(
-    stage: BooksHarness, day: EverydayScenario
+    harness: BooksHarness, day: EverydayScenario
 ) -> None:
     position = "{}-{}".format(*day.places["SETTLED"])
-    by_position = stage.get(f"/v1/receipts/{position}", stage.bank(day.alice))
+    by_position = harness.get(f"/v1/receipts/{position}", harness.bank(day.alice))
     assert by_position.status == 200, by_position.body
     receipt = receipt_from_bytes(by_position.body)
-    assert Verifier(day.town.genesis).receipt(receipt).ok
+    assert Verifier(day.fake_ledger.genesis).receipt(receipt).ok
     path = f"/v1/receipts/{receipt.outcome.account.hex()}/{receipt.outcome.id.hex()}"
-    assert stage.get(path, stage.bank(day.bob)).body == by_position.body
-    assert stage.get(path, stage.customer(day.bob)).code == "FORBIDDEN"
-    assert stage.get(path, stage.bank(day.carol)).code == "FOREIGN_ACCOUNT"
+    assert harness.get(path, harness.bank(day.bob)).body == by_position.body
+    assert harness.get(path, harness.customer(day.bob)).code == "FORBIDDEN"
+    assert harness.get(path, harness.bank(day.carol)).code == "FOREIGN_ACCOUNT"

@@ -20,6 +20,7 @@ from tallystick.services.books.queries.pending_events import EVENT_KINDS
 from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL
 from tests.books.settlement import (
     CUSTOMER,
@@ -28,7 +29,6 @@ from tests.books.settlement import (
     SCREENING_ROW,
     shared_settlement_scenario,
 )
-from tests.books.stage import BooksHarness
 
 CONFIDENTIAL = ("77777", "screening", "restriction", '"restrict"', "link_customer", CUSTOMER.hex())
 CONTROL_OUTCOMES = ("rows", "linked", "assessed", "ordered", "unendorsed", "flagged")
@@ -42,14 +42,14 @@ def scenario():
 
 
 @pytest.fixture(scope="module")
-def stage(scenario, tmp_path_factory) -> Iterator[BooksHarness]:
-    with BooksHarness(tmp_path_factory.mktemp("books"), scenario.town) as harness:
+def harness(scenario, tmp_path_factory) -> Iterator[BooksHarness]:
+    with BooksHarness(tmp_path_factory.mktemp("books"), scenario.fake_ledger) as harness:
         yield harness
 
 
 def collect_visible_text(harness, made, token, viewer, holder) -> str:
     """Return all that one caller can get about an account, from every interface."""
-    account_hex, last_height = holder.account.hex(), len(made.town.blocks)
+    account_hex, last_height = holder.account.hex(), len(made.fake_ledger.blocks)
     period = f"first_height=1&last_height={last_height}"
     paths = [
         f"/v1/accounts/{account_hex}/history?limit=200",
@@ -80,25 +80,25 @@ def collect_visible_text(harness, made, token, viewer, holder) -> str:
     return b"".join([*bodies, stream.text, *(item.body for item in events)]).decode()
 
 
-def test_account_controls_are_visible_only_to_its_bank(stage, scenario):
+def test_account_controls_are_visible_only_to_its_bank(harness, scenario):
     alice = scenario.alice
     own_bank_text = collect_visible_text(
-        stage, scenario, stage.bank(alice), Viewer("b", participant=ALDER), alice
+        harness, scenario, harness.bank(alice), Viewer("b", participant=ALDER), alice
     )
     assert [term for term in CONFIDENTIAL if term not in own_bank_text] == []
     for holder in (alice, scenario.seller):
         viewer = Viewer("app", accounts=frozenset({holder.account}))
         customer_text = collect_visible_text(
-            stage, scenario, stage.customer(holder), viewer, holder
+            harness, scenario, harness.customer(holder), viewer, holder
         )
         assert [term for term in CONFIDENTIAL if term in customer_text] == []
         assert not any(
             f'"{scenario.places[name]}"' in customer_text for name in (*CONTROL_OUTCOMES, "closed")
         )
     other_bank_text = collect_visible_text(
-        stage,
+        harness,
         scenario,
-        stage.bank(scenario.carol),
+        harness.bank(scenario.carol),
         Viewer("b", participant=scenario.carol.bank),
         alice,
     )
@@ -108,10 +108,10 @@ def test_account_controls_are_visible_only_to_its_bank(stage, scenario):
     assert f'"{scenario.places["hit"]}"' not in other_bank_text
 
 
-def test_kafka_topics_hide_confidential_data(stage):
+def test_kafka_topics_hide_confidential_data(harness):
     def read_topic(bank, for_bank):
-        batch = stage.run(
-            stage.books.run_query(read_events_after, EventFilter(bank, for_bank), START, 1_000)
+        batch = harness.run(
+            harness.books.run_query(read_events_after, EventFilter(bank, for_bank), START, 1_000)
         )
         return msgspec.json.encode([event.entry for event in batch.events]).decode()
 
@@ -120,12 +120,12 @@ def test_kafka_topics_hide_confidential_data(stage):
         assert [term for term in CONFIDENTIAL if term in text] == []
 
 
-def test_customer_sees_only_visible_limits_and_generic_reason(stage, scenario):
-    token = stage.customer(scenario.alice)
-    (limit_set,) = control_schemas.LimitSets(**stage.get("/v1/limits", token).document).sets
+def test_customer_sees_only_visible_limits_and_generic_reason(harness, scenario):
+    token = harness.customer(scenario.alice)
+    (limit_set,) = control_schemas.LimitSets(**harness.get("/v1/limits", token).document).sets
     assert ([row.threshold for row in limit_set.rows], limit_set.change) == (["444444"], None)
     declined = [
-        stage.get(f"/v1/payments/{scenario.places[name]}", token).document
+        harness.get(f"/v1/payments/{scenario.places[name]}", token).document
         for name in ("declined", "hit", "bounced")
     ]
     assert {
@@ -134,48 +134,48 @@ def test_customer_sees_only_visible_limits_and_generic_reason(stage, scenario):
     } == {json.dumps(["DECLINED", declined[0]["advice"], []])}
 
 
-def test_bank_hosting_authority_cannot_read_order_against_other_bank(stage, scenario):
+def test_bank_hosting_authority_cannot_read_order_against_other_bank(harness, scenario):
     path, host_bank_token = (
         f"/v1/receipts/{scenario.places['ordered']}",
-        stage.token("read:own", CENTRAL),
+        harness.token("read:own", CENTRAL),
     )
-    tokens = host_bank_token, stage.customer(scenario.alice), stage.customer(scenario.authority)
-    assert [stage.get(path, token).status for token in tokens] == [403, 404, 200]
+    tokens = host_bank_token, harness.customer(scenario.alice), harness.customer(scenario.authority)
+    assert [harness.get(path, token).status for token in tokens] == [403, 404, 200]
 
 
-def test_payee_sees_own_legs_and_authorizations(stage, scenario):
-    token, shop = stage.customer(scenario.shop), scenario.shop.account.hex()
+def test_payee_sees_own_legs_and_authorizations(harness, scenario):
+    token, shop = harness.customer(scenario.shop), scenario.shop.account.hex()
     split = schemas.OnePayment(
-        **stage.get(f"/v1/payments/{scenario.places['split']}", token).document
+        **harness.get(f"/v1/payments/{scenario.places['split']}", token).document
     )
     assert [(leg.leg, leg.amount_minor) for leg in split.legs] == [(1, "1000"), (2, "500")]
-    request = stage.get(f"/v1/accounts/{shop}/requests/{REQUEST.hex()}", token).document
+    request = harness.get(f"/v1/accounts/{shop}/requests/{REQUEST.hex()}", token).document
     assert (request["lines"], request["processing"], len(request["authorized"])) == ([], [], 1)
     (pending_payment,) = derive_model(pending.PendingPayments)(
-        **stage.get("/v1/pending", token).document
+        **harness.get("/v1/pending", token).document
     ).pending
     path = f"/v1/receipts/{pending_payment.payer.account}/{pending_payment.id}"
     assert [
-        stage.get(path, caller_token).status
-        for caller_token in (token, stage.customer(scenario.seller))
+        harness.get(path, caller_token).status
+        for caller_token in (token, harness.customer(scenario.seller))
     ] == [
         200,
         403,
     ]
 
 
-def test_documents_match_schemas(stage, scenario):
-    token = stage.bank(scenario.alice)
+def test_documents_match_schemas(harness, scenario):
+    token = harness.bank(scenario.alice)
     schemas.PageOfLines(
-        **stage.get(f"/v1/accounts/{scenario.alice.account.hex()}/history", token).document
+        **harness.get(f"/v1/accounts/{scenario.alice.account.hex()}/history", token).document
     )
-    schemas.Cases(**stage.get("/v1/waiting", token).document)
-    control_schemas.Restrictions(**stage.get("/v1/restrictions/changes", token).document)
-    control_schemas.LimitSets(**stage.get("/v1/limits/changes", token).document)
+    schemas.Cases(**harness.get("/v1/waiting", token).document)
+    control_schemas.Restrictions(**harness.get("/v1/restrictions/changes", token).document)
+    control_schemas.LimitSets(**harness.get("/v1/limits/changes", token).document)
     rows = (msgspec.structs.replace(HIDDEN_ROW, threshold=110_00), SCREENING_ROW)
     change = scenario.make_policy_change(ALDER, LimitSet("USD", 2, NO_ACCOUNT, rows, ZERO)).hex()
     replies = [
-        stage.edge.call(
+        harness.edge.call(
             "POST",
             "/v1/limits/replay",
             token=token,

@@ -12,8 +12,8 @@ from aiohttp import web
 
 from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.webhooks import delivery, subscriptions
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import build_everyday_scenario
-from tests.books.stage import BooksHarness
 
 GIVEN_UP_METRIC = "tallystick_books_webhook_events_given_up"
 
@@ -67,11 +67,11 @@ def day():
 
 
 @pytest.fixture
-def stage(tmp_path, day, webhook_receiver):
+def harness(tmp_path, day, webhook_receiver):
     with BooksHarness(
-        tmp_path, day.town, webhooks=(f"127.0.0.1:{webhook_receiver.port}",)
-    ) as stage:
-        yield stage
+        tmp_path, day.fake_ledger, webhooks=(f"127.0.0.1:{webhook_receiver.port}",)
+    ) as harness:
+        yield harness
 
 
 def call_api(harness, method, path, token, document=None):
@@ -79,72 +79,74 @@ def call_api(harness, method, path, token, document=None):
     return harness.edge.call(method, path, body=body, token=token)
 
 
-def test_reference_is_searchable_only_by_owning_bank(stage, day):
-    bank_token, other_token = stage.bank(day.alice), stage.bank(day.bob)
+def test_reference_is_searchable_only_by_owning_bank(harness, day):
+    bank_token, other_token = harness.bank(day.alice), harness.bank(day.bob)
     history = f"/v1/accounts/{day.alice.account.hex()}/history"
     line = next(
         entry
-        for entry in stage.get(history, bank_token).document["lines"]
+        for entry in harness.get(history, bank_token).document["lines"]
         if entry["moved_minor"].startswith("-")
     )
     reference = {"account": line["account"], "id": line["id"], "reference": "Invoice 77 / Müller"}
     assert (
-        call_api(stage, "PUT", "/v1/references", other_token, {"references": [reference]}).status
+        call_api(harness, "PUT", "/v1/references", other_token, {"references": [reference]}).status
         == 403
     )
-    reply = call_api(stage, "PUT", "/v1/references", bank_token, {"references": [reference]})
+    reply = call_api(harness, "PUT", "/v1/references", bank_token, {"references": [reference]})
     assert reply.document == {"noted": 1}
-    (payment,) = stage.get("/v1/payments?id=invoice%2077%20/%20m%C3%BCller", bank_token).document[
+    (payment,) = harness.get("/v1/payments?id=invoice%2077%20/%20m%C3%BCller", bank_token).document[
         "payments"
     ]
     assert (payment["id"], payment["reference"]) == (line["id"], "Invoice 77 / Müller")
-    other_view = stage.get(f"/v1/payments/{line['place']}", other_token).document
+    other_view = harness.get(f"/v1/payments/{line['place']}", other_token).document
     assert other_view["reference"] is None
 
 
 @pytest.mark.control("PCI 3.2.1", "references and notes that contain a card number are rejected")
-def test_card_numbers_in_notes_and_references_are_refused(stage, day):
-    bank_token, account = stage.bank(day.alice), day.alice.account
+def test_card_numbers_in_notes_and_references_are_refused(harness, day):
+    bank_token, account = harness.bank(day.alice), day.alice.account
     path = f"/v1/payments/{account.hex()}/{'ab' * 32}/notes"
     text = "He paid with 4111 1111 1111 1111"
     reference = {"account": account.hex(), "id": "ab" * 32, "reference": text}
     for reply in (
-        call_api(stage, "POST", path, bank_token, {"text": text}),
-        call_api(stage, "PUT", "/v1/references", bank_token, {"references": [reference]}),
+        call_api(harness, "POST", path, bank_token, {"text": text}),
+        call_api(harness, "PUT", "/v1/references", bank_token, {"references": [reference]}),
     ):
         assert (reply.status, "(…1111)" in reply.document["detail"]) == (400, True)
         assert "4111" not in reply.document["detail"]
-    assert stage.get(path, bank_token).document == {"notes": []}
+    assert harness.get(path, bank_token).document == {"notes": []}
 
 
-def test_notes_are_visible_only_to_author_bank(stage, day):
-    bank_token, other_token = stage.bank(day.alice), stage.bank(day.bob)
+def test_notes_are_visible_only_to_author_bank(harness, day):
+    bank_token, other_token = harness.bank(day.alice), harness.bank(day.bob)
     path = f"/v1/payments/{day.alice.account.hex()}/{'ab' * 32}/notes"
-    reply = call_api(stage, "POST", path, bank_token, {"text": "<b>called the customer</b>"})
+    reply = call_api(harness, "POST", path, bank_token, {"text": "<b>called the customer</b>"})
     assert reply.document["text"] == "<b>called the customer</b>"
-    assert [note["text"] for note in stage.get(path, bank_token).document["notes"]] == [
+    assert [note["text"] for note in harness.get(path, bank_token).document["notes"]] == [
         "<b>called the customer</b>"
     ]
-    assert stage.get(path, other_token).document == {"notes": []}
-    assert stage.get(path, stage.supervisor).document == {"notes": []}
-    assert stage.get(path, stage.customer(day.alice)).status == 403
+    assert harness.get(path, other_token).document == {"notes": []}
+    assert harness.get(path, harness.supervisor).document == {"notes": []}
+    assert harness.get(path, harness.customer(day.alice)).status == 403
 
 
-def test_webhook_receives_own_payments_until_removed(stage, day, webhook_receiver):
+def test_webhook_receives_own_payments_until_removed(harness, day, webhook_receiver):
     url = f"https://127.0.0.1:{webhook_receiver.port}/paid"
-    token = stage.bank(day.bob)
+    token = harness.bank(day.bob)
     created = call_api(
-        stage, "POST", "/v1/webhooks", token, {"url": url, "account": day.bob.account.hex()}
+        harness, "POST", "/v1/webhooks", token, {"url": url, "account": day.bob.account.hex()}
     )
     assert created.document["secret"].startswith("whsec_")
     webhook_number = created.document["number"]
-    assert call_api(stage, "POST", f"/v1/webhooks/{webhook_number}/test", token).document["arrived"]
+    assert call_api(harness, "POST", f"/v1/webhooks/{webhook_number}/test", token).document[
+        "arrived"
+    ]
     assert webhook_receiver.told.get(timeout=120)["type"] == "test"
-    day.town.seal(
-        day.town.make_transfer(day.alice, day.carol, 3_00),
-        day.town.make_transfer(day.alice, day.bob, 4_00),
+    day.fake_ledger.seal(
+        day.fake_ledger.make_transfer(day.alice, day.carol, 3_00),
+        day.fake_ledger.make_transfer(day.alice, day.bob, 4_00),
     )
-    stage.index_new_blocks()
+    harness.index_new_blocks()
     event = webhook_receiver.told.get(timeout=120)
     assert event["type"] == "payment"
     assert (event["data"]["moved_minor"], event["data"]["account"]) == (
@@ -152,79 +154,86 @@ def test_webhook_receives_own_payments_until_removed(stage, day, webhook_receive
         day.bob.account.hex(),
     )
     assert event["data"]["findings"] == []
-    webhooks = stage.get("/v1/webhooks", token).document["webhooks"]
+    webhooks = harness.get("/v1/webhooks", token).document["webhooks"]
     assert [webhook["url"] for webhook in webhooks] == [url]
     assert "secret" not in webhooks[0]
-    assert stage.get("/v1/webhooks", stage.bank(day.alice)).document == {"webhooks": []}
-    assert call_api(stage, "DELETE", f"/v1/webhooks/{webhook_number}", token).document == {
+    assert harness.get("/v1/webhooks", harness.bank(day.alice)).document == {"webhooks": []}
+    assert call_api(harness, "DELETE", f"/v1/webhooks/{webhook_number}", token).document == {
         "removed": True
     }
-    assert stage.get("/v1/webhooks", token).document == {"webhooks": []}
+    assert harness.get("/v1/webhooks", token).document == {"webhooks": []}
 
 
-def test_webhook_stores_selected_event_kinds(stage, day, webhook_receiver):
-    token, request = stage.bank(day.bob), {"url": f"https://127.0.0.1:{webhook_receiver.port}/paid"}
+def test_webhook_stores_selected_event_kinds(harness, day, webhook_receiver):
+    token, request = (
+        harness.bank(day.bob),
+        {"url": f"https://127.0.0.1:{webhook_receiver.port}/paid"},
+    )
     for extra in ({}, {"events": ["payment", "deal"]}):
-        assert call_api(stage, "POST", "/v1/webhooks", token, request | extra).status == 200
+        assert call_api(harness, "POST", "/v1/webhooks", token, request | extra).status == 200
     for events in ([], ["holds"]):
         assert (
-            call_api(stage, "POST", "/v1/webhooks", token, request | {"events": events}).status
+            call_api(harness, "POST", "/v1/webhooks", token, request | {"events": events}).status
             == 400
         )
-    webhooks = stage.get("/v1/webhooks", token).document["webhooks"]
+    webhooks = harness.get("/v1/webhooks", token).document["webhooks"]
     assert [webhook["events"] for webhook in webhooks] == [["payment"], ["deal", "payment"]]
 
 
-def test_undelivered_events_are_paginated(stage, day, webhook_receiver):
-    token = stage.bank(day.bob)
+def test_undelivered_events_are_paginated(harness, day, webhook_receiver):
+    token = harness.bank(day.bob)
     url = f"https://127.0.0.1:{webhook_receiver.port}/paid"
-    webhook_number = call_api(stage, "POST", "/v1/webhooks", token, {"url": url}).document["number"]
+    webhook_number = call_api(harness, "POST", "/v1/webhooks", token, {"url": url}).document[
+        "number"
+    ]
     failed = [
         subscriptions.Delivery(
             index // 2, index % 2, len(subscriptions.RETRY_DELAYS_S), None, "down"
         )
         for index in range(1, 203)
     ]
-    stage.run(
-        stage.database.write(
+    harness.run(
+        harness.database.write(
             subscriptions.record_delivery_results, webhook_number, None, [], failed, 1
         )
     )
     path = f"/v1/webhooks/{webhook_number}/undelivered"
-    first_page = stage.get(path, token).document
-    second_page = stage.get(f"{path}?after={first_page['next']}", token).document
+    first_page = harness.get(path, token).document
+    second_page = harness.get(f"{path}?after={first_page['next']}", token).document
     assert (len(first_page["events"]), first_page["next"], second_page["next"]) == (
         200,
         "0-100-0",
         None,
     )
     assert [event["id"] for event in second_page["events"]] == ["0-100-1", "0-101-0"]
-    assert stage.get(f"{path}?after=7-0", token).status == 400
-    call_api(stage, "DELETE", f"/v1/webhooks/{webhook_number}", token)
+    assert harness.get(f"{path}?after=7-0", token).status == 400
+    call_api(harness, "DELETE", f"/v1/webhooks/{webhook_number}", token)
 
 
-def test_abandoned_event_is_counted_and_can_be_redelivered(stage, day, webhook_receiver):
-    token = stage.bank(day.bob)
+def test_abandoned_event_is_counted_and_can_be_redelivered(harness, day, webhook_receiver):
+    token = harness.bank(day.bob)
     url = f"https://127.0.0.1:{webhook_receiver.port}/paid"
-    webhook_number = call_api(stage, "POST", "/v1/webhooks", token, {"url": url}).document["number"]
-    payment = stage.get("/v1/payments?limit=1", token).document["payments"][0]
+    webhook_number = call_api(harness, "POST", "/v1/webhooks", token, {"url": url}).document[
+        "number"
+    ]
+    payment = harness.get("/v1/payments?limit=1", token).document["payments"][0]
     position = parse_position(payment["place"]).position
     failed = subscriptions.Delivery(
         position, 0, len(subscriptions.RETRY_DELAYS_S), None, "it was down for days"
     )
-    stage.run(
-        stage.database.write(
+    harness.run(
+        harness.database.write(
             subscriptions.record_delivery_results, webhook_number, None, [], [failed], 1
         )
     )
 
     def read_given_up_metric():
-        lines = stage.get("/metrics", stage.supervisor).body.decode().splitlines()
+        lines = harness.get("/metrics", harness.supervisor).body.decode().splitlines()
         return [line.split()[1] for line in lines if line.startswith(GIVEN_UP_METRIC)]
 
     assert read_given_up_metric() == ["1.0"]
     assert (
-        call_api(stage, "POST", f"/v1/webhooks/{webhook_number}/undelivered", token).document[
+        call_api(harness, "POST", f"/v1/webhooks/{webhook_number}/undelivered", token).document[
             "events"
         ]
         == 1
@@ -244,5 +253,5 @@ def test_abandoned_event_is_counted_and_can_be_redelivered(stage, day, webhook_r
         ([], "BAD_REQUEST"),
     ],
 )
-def test_invalid_webhook_is_refused_with_code(stage, day, document, code):
-    assert call_api(stage, "POST", "/v1/webhooks", stage.bank(day.bob), document).code == code
+def test_invalid_webhook_is_refused_with_code(harness, day, document, code):
+    assert call_api(harness, "POST", "/v1/webhooks", harness.bank(day.bob), document).code == code

@@ -82,25 +82,30 @@ async def run_all_queries(books: Books, accounts: list[bytes], height: int) -> l
     return results
 
 
-async def index_in_steps(database: Database, town: FakeLedger, steps: int) -> Any:
+async def index_in_steps(database: Database, fake_ledger: FakeLedger, steps: int) -> Any:
     """Index the ledger in steps, and yield the height after each step."""
     await database.write(migrate)
-    await database.write(initialize_books, town.genesis)
+    await database.write(initialize_books, fake_ledger.genesis)
     writer, rng, height = BlockWriter(), Random(steps), 0
-    while height < len(town.blocks):
-        blocks = town.blocks[height : height + rng.randint(1, 2 * len(town.blocks) // steps)]
+    while height < len(fake_ledger.blocks):
+        blocks = fake_ledger.blocks[
+            height : height + rng.randint(1, 2 * len(fake_ledger.blocks) // steps)
+        ]
         await database.write(writer.write, blocks)
         height += len(blocks)
         yield height
 
 
 async def test_cached_results_match_uncached_at_every_height(database: Database) -> None:
-    town = build_random_ledger(1, blocks=24, payments=8, customer_count=6)
-    accounts = list(town.changed[-1])[:1]
-    accounts += [account_id(town.ledger.chain, bank, 1) for bank in (ALDER, BIRCH, CEDAR)]
+    fake_ledger = build_random_ledger(1, blocks=24, payments=8, customer_count=6)
+    accounts = list(fake_ledger.changed[-1])[:1]
+    accounts += [account_id(fake_ledger.ledger.chain, bank, 1) for bank in (ALDER, BIRCH, CEDAR)]
     cache = QueryCache()
-    uncached, cached = Books(database, town.genesis), Books(database, town.genesis, cache)
-    async for height in index_in_steps(database, town, 5):
+    uncached, cached = (
+        Books(database, fake_ledger.genesis),
+        Books(database, fake_ledger.genesis, cache),
+    )
+    async for height in index_in_steps(database, fake_ledger, 5):
         if height > 12:
             for _ in range(2):
                 assert await run_all_queries(cached, accounts, height) == await run_all_queries(
@@ -112,26 +117,26 @@ async def test_cache_reflects_late_account_opening_and_new_reference(
     database: Database,
     vault: Vault,
 ) -> None:
-    town = FakeLedger()
-    alice = town.open(ALDER)
-    future_holder = AccountHolder(account_id(town.ledger.chain, BIRCH, 1), BIRCH, 200)
-    town.seal(town.make_issue(alice, 100_00))
-    town.seal(
-        town.make_transfer(alice, future_holder, 1_00),
-        town.make_transfer(future_holder, alice, 2_00),
+    fake_ledger = FakeLedger()
+    alice = fake_ledger.open(ALDER)
+    future_holder = AccountHolder(account_id(fake_ledger.ledger.chain, BIRCH, 1), BIRCH, 200)
+    fake_ledger.seal(fake_ledger.make_issue(alice, 100_00))
+    fake_ledger.seal(
+        fake_ledger.make_transfer(alice, future_holder, 1_00),
+        fake_ledger.make_transfer(future_holder, alice, 2_00),
     )
-    known_height = len(town.blocks)
-    assert town.open(BIRCH).account == future_holder.account
+    known_height = len(fake_ledger.blocks)
+    assert fake_ledger.open(BIRCH).account == future_holder.account
     await database.write(migrate)
-    await database.write(initialize_books, town.genesis)
+    await database.write(initialize_books, fake_ledger.genesis)
     writer = BlockWriter()
-    uncached = Books(database, town.genesis, vault=vault)
-    cached = Books(database, town.genesis, QueryCache(), vault)
+    uncached = Books(database, fake_ledger.genesis, vault=vault)
+    cached = Books(database, fake_ledger.genesis, QueryCache(), vault)
 
     async def query_and_compare() -> list[Any]:
         closed_queries = (
             PaymentQuery(before=LedgerPosition(known_height, 9)),
-            PaymentQuery(to_ms=town.blocks[known_height - 1].header.time_ms),
+            PaymentQuery(to_ms=fake_ledger.blocks[known_height - 1].header.time_ms),
         )
         queries = [
             (list_payments, viewer, query)
@@ -143,9 +148,9 @@ async def test_cache_reflects_late_account_opening_and_new_reference(
         assert results == [await query_or_reason(uncached, *args) for args in queries]
         return results
 
-    await database.write(writer.write, town.blocks[:known_height])
+    await database.write(writer.write, fake_ledger.blocks[:known_height])
     before = await query_and_compare()
-    await database.write(writer.write, town.blocks[known_height:])
+    await database.write(writer.write, fake_ledger.blocks[known_height:])
     after = await query_and_compare()
     # Birch sees its customer's earlier payments
     assert len(after[6].lines) > len(before[6].lines) + 1
@@ -159,19 +164,19 @@ async def test_cache_reflects_late_account_opening_and_new_reference(
 async def test_newly_added_asset_appears_in_cached_earlier_periods(
     database: Database,
 ) -> None:
-    town = FakeLedger()
-    alice = town.open(ALDER)
-    town.seal(town.make_issue(alice, 100_00))
-    early_height = len(town.blocks)
-    town.seal(town.make_issue(alice, 1_00))
-    known_height = len(town.blocks)
-    town.seal(town.make_issue(alice, 5_00, "EUR"))
-    await database.write(initialize_books, town.genesis)
+    fake_ledger = FakeLedger()
+    alice = fake_ledger.open(ALDER)
+    fake_ledger.seal(fake_ledger.make_issue(alice, 100_00))
+    early_height = len(fake_ledger.blocks)
+    fake_ledger.seal(fake_ledger.make_issue(alice, 1_00))
+    known_height = len(fake_ledger.blocks)
+    fake_ledger.seal(fake_ledger.make_issue(alice, 5_00, "EUR"))
+    await database.write(initialize_books, fake_ledger.genesis)
     writer = BlockWriter()
-    cached = Books(database, town.genesis, QueryCache())
+    cached = Books(database, fake_ledger.genesis, QueryCache())
     for blocks, codes in (
-        (town.blocks[:known_height], ["USD"]),
-        (town.blocks[known_height:], ["EUR", "USD"]),
+        (fake_ledger.blocks[:known_height], ["USD"]),
+        (fake_ledger.blocks[known_height:], ["EUR", "USD"]),
     ):
         await database.write(writer.write, blocks)
         balance_rows = await cached.run_query(

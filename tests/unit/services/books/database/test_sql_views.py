@@ -22,17 +22,17 @@ def fetch_rows(connection: Connection, statement: str) -> list[tuple[object, ...
 
 
 @pytest.fixture(scope="module")
-def town() -> EverydayScenario:
+def scenario() -> EverydayScenario:
     return build_everyday_scenario()
 
 
 async def test_reference_lists_all_columns_and_example_runs(
-    database: Database, town: EverydayScenario
+    database: Database, scenario: EverydayScenario
 ) -> None:
     def list_columns(connection: Connection, view: str) -> list[str]:
         return list(connection.execute(text(f"SELECT * FROM {view} LIMIT 0")).keys())
 
-    await load_books(database, town.town)
+    await load_books(database, scenario.fake_ledger)
     page = PAGE.read_text("utf-8")
     sections = re.findall(r"^### `(v1_\w+)`\n([^#]*)", page, re.MULTILINE)
     assert len(sections) == 6
@@ -46,29 +46,29 @@ async def test_reference_lists_all_columns_and_example_runs(
     )
 
 
-async def test_balances_view_matches_ledger(database: Database, town: EverydayScenario) -> None:
-    await load_books(database, town.town)
+async def test_balances_view_matches_ledger(database: Database, scenario: EverydayScenario) -> None:
+    await load_books(database, scenario.fake_ledger)
     balance_rows = await database.read(
         fetch_rows, "SELECT account, asset, balance_minor FROM v1_balances"
     )
     assert balance_rows
     for account, code, balance_minor in balance_rows:
-        ledger_account = town.town.ledger.account(bytes.fromhex(str(account)))
+        ledger_account = scenario.fake_ledger.ledger.account(bytes.fromhex(str(account)))
         assert ledger_account is not None
         assert ledger_account.balance(str(code)) == balance_minor
 
 
 async def test_payments_view_has_one_readable_row_per_payment(
-    database: Database, town: EverydayScenario
+    database: Database, scenario: EverydayScenario
 ) -> None:
-    await load_books(database, town.town)
-    height, index = town.places["SETTLED"]
+    await load_books(database, scenario.fake_ledger)
+    height, index = scenario.places["SETTLED"]
     payment_rows = await database.read(
         fetch_rows,
         "SELECT time, kind, payer, payer_bank, payee, payee_bank, asset, amount_minor, exponent, status, reason"
         f" FROM v1_payments WHERE height = {height} AND index_in_block = {index}",
     )
-    bob, alice = (f"{holder.account.hex()}" for holder in (town.bob, town.alice))
+    bob, alice = (f"{holder.account.hex()}" for holder in (scenario.bob, scenario.alice))
     assert payment_rows == [
         (
             "2026-01-06T08:00:07.000Z",
@@ -86,12 +86,12 @@ async def test_payments_view_has_one_readable_row_per_payment(
     ]
     reasons_query = "SELECT DISTINCT reason FROM v1_payments WHERE status <> 'SETTLED'"
     codes = {str(code) for (code,) in await database.read(fetch_rows, reasons_query)}
-    assert codes == town.places.keys() - {"SETTLED"}
+    assert codes == scenario.places.keys() - {"SETTLED"}
 
 
-async def test_entries_sum_to_balance(database: Database, town: EverydayScenario) -> None:
-    await load_books(database, town.town)
-    account = town.alice.account.hex()
+async def test_entries_sum_to_balance(database: Database, scenario: EverydayScenario) -> None:
+    await load_books(database, scenario.fake_ledger)
+    account = scenario.alice.account.hex()
     total_minor, balance_minor = (
         await database.read(
             fetch_rows,
@@ -99,21 +99,23 @@ async def test_entries_sum_to_balance(database: Database, town: EverydayScenario
             f" FROM v1_entries e WHERE account = '{account}' AND asset = 'USD' GROUP BY account",
         )
     )[0]
-    assert total_minor == balance_minor == town.town.balance(town.alice)
+    assert total_minor == balance_minor == scenario.fake_ledger.balance(scenario.alice)
 
 
 async def test_analyst_can_read_only_views_even_after_rebuild(
-    server: Server, town: EverydayScenario
+    server: Server, scenario: EverydayScenario
 ) -> None:
     url = server.create_database()
     database = open_database(url)
-    await load_books(database, town.town)
+    await load_books(database, scenario.fake_ledger)
     server.sql("CREATE ROLE analyst LOGIN")
-    await database.write(initialize_books, town.town.genesis)  # simulate a restart
+    await database.write(initialize_books, scenario.fake_ledger.genesis)  # simulate a restart
     analyst = open_database(url.replace("postgres@", "analyst@"))
     count = await analyst.read(fetch_rows, "SELECT count(*) FROM v1_payments")
     assert count != [(0,)]
-    await rebuild_tables(database, town.town.genesis, lambda height, goal: None, grace_s=0)
+    await rebuild_tables(
+        database, scenario.fake_ledger.genesis, lambda height, goal: None, grace_s=0
+    )
     assert await analyst.read(fetch_rows, "SELECT count(*) FROM v1_payments") == count
     for table in ("payments_2", "records", "webhooks"):
         with pytest.raises(Exception, match="lacks the required privileges"):

@@ -9,9 +9,9 @@ from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.db.connections import Database
 from tests.books.ledgers import ALDER, load_books
-from tests.unit.services.books.queries.test_query_plans import SCENARIO, find_full_scans
+from tests.unit.services.books.queries.query_plans import SCENARIO, find_full_scans
 
-BLOCK = SCENARIO.town.blocks[-3]
+BLOCK = SCENARIO.fake_ledger.blocks[-3]
 ALICE = SCENARIO.alice.account
 QUERIES = {
     "block by link": ("block", BLOCK.link),
@@ -30,7 +30,7 @@ QUERIES = {
 
 @pytest.mark.parametrize("viewer", ["everybody's", "a bank's", "a customer's"])
 async def test_queries_never_scan_large_tables(database: Database, viewer: str) -> None:
-    books = await load_books(database, SCENARIO.town)
+    books = await load_books(database, SCENARIO.fake_ledger)
     selected_viewer = {
         "everybody's": Viewer("supervisor", everything=True),
         "a bank's": Viewer("a bank", participant=ALDER),

@@ -1,7 +1,5 @@
 """Ethereum JSON-RPC results match the ledger and include only what the caller may see."""
 
-from typing import Any
-
 import pytest
 
 from tallystick.network.ethereum.errors import RpcError
@@ -10,12 +8,11 @@ from tallystick.network.proofs.receipts import OUTCOME, Outcome
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum import ledger_reads as module
-from tallystick.services.books.ethereum.digest_cache import DigestCache
-from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.books.index.projection.address_index import derive_address
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.db.connections import Database
 from tallystick.wallet.verification.response_checks import Checker
+from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import (
     ALDER,
     BIRCH,
@@ -26,10 +23,8 @@ from tests.books.ledgers import (
     build_everyday_scenario,
     load_books,
 )
-from tests.books.waiting import build_held_payment_scenario
 from tests.sim.crypto import derive_spend_public_key
-
-EVERYTHING = Viewer("supervisor", everything=True)
+from tests.unit.services.books.ethereum.ledger_reads import EVERYTHING, read_ledger
 
 
 @pytest.fixture(scope="module")
@@ -39,18 +34,12 @@ def day() -> EverydayScenario:
 
 @pytest.fixture
 async def books(database: Database, day: EverydayScenario) -> Books:
-    return await load_books(database, day.town)
-
-
-async def read_ledger(books: Books, viewer: Viewer, method: str, *args: object) -> Any:
-    return await books.run_query(
-        lambda snapshot: getattr(LedgerReads(snapshot, viewer, DigestCache()), method)(*args)
-    )
+    return await load_books(database, day.fake_ledger)
 
 
 def find_outcome(day: EverydayScenario, code: str) -> Outcome:
     height, index = day.places[code]
-    return OUTCOME.decode(day.town.blocks[height - 1].outcomes[index])
+    return OUTCOME.decode(day.fake_ledger.blocks[height - 1].outcomes[index])
 
 
 async def test_payment_is_found_by_digest(books: Books, day: EverydayScenario) -> None:
@@ -59,7 +48,7 @@ async def test_payment_is_found_by_digest(books: Books, day: EverydayScenario) -
         payment = await read_ledger(books, EVERYTHING, "payment", outcome.digest)
         assert (payment.height, payment.index) == day.places[code]
         assert payment.settled is settled
-        assert payment.link == day.town.blocks[payment.height - 1].link
+        assert payment.link == day.fake_ledger.blocks[payment.height - 1].link
     assert await read_ledger(books, EVERYTHING, "payment", bytes(32)) is None
 
 
@@ -84,7 +73,7 @@ async def test_logs_are_filtered_by_account_asset_and_height(
     books: Books, day: EverydayScenario
 ) -> None:
     alice, bob = (holder_address(day, item) for item in (day.alice, day.bob))
-    height = day.town.blocks[-1].header.height
+    height = day.fake_ledger.blocks[-1].header.height
     all_logs = await read_ledger(books, EVERYTHING, "transfers", LogQuery(0, height))
     assert all_logs == sorted(all_logs, key=lambda item: (item.height, item.index))
     for query, matches in (
@@ -117,16 +106,16 @@ async def test_logs_are_filtered_by_account_asset_and_height(
 async def test_logs_are_found_by_account_id_or_new_key_address(
     database: Database,
 ) -> None:
-    town = FakeLedger()
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.make_issue(alice, 100_00))
-    town.seal(town.make_key_replacement(bob, key=900))
-    town.seal(town.make_transfer(alice, bob, 1_00))
-    books = await load_books(database, town)
+    fake_ledger = FakeLedger()
+    alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
+    fake_ledger.seal(fake_ledger.make_issue(alice, 100_00))
+    fake_ledger.seal(fake_ledger.make_key_replacement(bob, key=900))
+    fake_ledger.seal(fake_ledger.make_transfer(alice, bob, 1_00))
+    books = await load_books(database, fake_ledger)
     first_address, new_address = (
         derive_address(derive_spend_public_key(key)) for key in (bob.key, 900)
     )
-    height = town.blocks[-1].header.height
+    height = fake_ledger.blocks[-1].header.height
     results = [
         await read_ledger(
             books, EVERYTHING, "transfers", LogQuery(0, height, payees=frozenset({address}))
@@ -134,8 +123,10 @@ async def test_logs_are_found_by_account_id_or_new_key_address(
         for address in (first_address, new_address, bob.account)
     ]
     assert [[payment.payee for payment in logs] for logs in results] == [[first_address]] * 3
-    town.seal(town.make_key_replacement(alice, key=900))  # now this key has two accounts
-    await database.write(BlockWriter().write, town.blocks[-1:])
+    fake_ledger.seal(
+        fake_ledger.make_key_replacement(alice, key=900)
+    )  # now this key has two accounts
+    await database.write(BlockWriter().write, fake_ledger.blocks[-1:])
     with pytest.raises(RpcError, match="matches 2 accounts"):
         await read_ledger(
             books, EVERYTHING, "transfers", LogQuery(0, height, payees=frozenset({new_address}))
@@ -144,7 +135,7 @@ async def test_logs_are_found_by_account_id_or_new_key_address(
 
 async def test_held_payment_event_is_at_settlement_position(database: Database) -> None:
     scenario = build_held_payment_scenario()
-    books = await load_books(database, scenario.town)
+    books = await load_books(database, scenario.fake_ledger)
     held_outcome, final_outcome = scenario.began["released"], scenario.ended["released"]
     payment = await read_ledger(books, EVERYTHING, "payment", held_outcome.digest)
     assert (payment.height, payment.index, payment.settled) == (
@@ -152,7 +143,7 @@ async def test_held_payment_event_is_at_settlement_position(database: Database) 
         final_outcome.index,
         True,
     )
-    height = scenario.town.blocks[-1].header.height
+    height = scenario.fake_ledger.blocks[-1].header.height
     bob = frozenset({scenario.bob.account})
     assert await read_ledger(books, EVERYTHING, "transfers", LogQuery(0, height, payees=bob)) == [
         payment
@@ -160,7 +151,7 @@ async def test_held_payment_event_is_at_settlement_position(database: Database) 
     assert await read_ledger(books, EVERYTHING, "payment", scenario.began["waits"].digest) is None
     position = final_outcome.height, final_outcome.index
     proofs = await read_ledger(books, EVERYTHING, "proofs", [position], [held_outcome.height])
-    checker = Checker(scenario.town.genesis)
+    checker = Checker(scenario.fake_ledger.genesis)
     (outcome,) = checker.payments("the books", proofs)
     assert (outcome.reference.digest, outcome.height) == (held_outcome.digest, final_outcome.height)
     (block,) = checker.blocks("the books", proofs)
@@ -181,23 +172,23 @@ async def test_proofs_are_limited_to_authorized_viewers(
         (Viewer("bob", accounts=frozenset({day.bob.account})), 0),
     ):
         proofs = await read_ledger(books, viewer, "proofs", [settled, rejected], [])
-        assert len(Checker(day.town.genesis).payments("the books", proofs)) == expected_count
+        assert len(Checker(day.fake_ledger.genesis).payments("the books", proofs)) == expected_count
 
 
 async def test_balances_and_supply_match_ledger(books: Books, day: EverydayScenario) -> None:
-    height = day.town.blocks[-1].header.height
+    height = day.fake_ledger.blocks[-1].header.height
     for holder in (day.alice, day.bob, day.carol):
         resolved = await read_ledger(books, EVERYTHING, "find_address_holder", holder.account)
         assert resolved.address == holder_address(day, holder)
         for asset in ("USD", "EUR", "JPY"):
             balance = await read_ledger(books, EVERYTHING, "balance_minor", resolved, asset, height)
-            assert balance == day.town.balance(holder, asset)
+            assert balance == day.fake_ledger.balance(holder, asset)
     assert await read_ledger(books, EVERYTHING, "supply_minor", "USD", height) == 30_000_00
     assert await read_ledger(books, EVERYTHING, "supply_minor", "USD", 0) == 0
 
 
 async def test_viewer_sees_only_permitted_payments(books: Books, day: EverydayScenario) -> None:
-    height = day.town.blocks[-1].header.height
+    height = day.fake_ledger.blocks[-1].header.height
     settled, rejected = (
         find_outcome(day, code).digest for code in ("SETTLED", "INSUFFICIENT_FUNDS")
     )
@@ -218,7 +209,7 @@ async def test_viewer_sees_only_permitted_payments(books: Books, day: EverydaySc
 async def test_log_query_over_scan_limit_is_refused(
     books: Books, day: EverydayScenario, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    height = day.town.blocks[-1].header.height
+    height = day.fake_ledger.blocks[-1].header.height
     monkeypatch.setattr(module, "SCANNED_MAX", 5)
     with pytest.raises(RpcError, match="more than 5 payments"):
         await read_ledger(books, EVERYTHING, "transfers", LogQuery(0, height))
@@ -229,7 +220,7 @@ async def test_log_query_over_scan_limit_is_refused(
 
 
 async def test_block_is_found_by_height_and_hash(books: Books, day: EverydayScenario) -> None:
-    last_block = day.town.blocks[-1]
+    last_block = day.fake_ledger.blocks[-1]
     block = await read_ledger(books, EVERYTHING, "block", last_block.link)
     assert block == await read_ledger(books, EVERYTHING, "block", last_block.header.height)
     assert (block.parent_link, block.time_ms) == (

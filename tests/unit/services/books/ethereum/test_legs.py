@@ -22,15 +22,15 @@ from tallystick.wallet.verification.response_checks import Checker
 from tallystick.wallet.web3.verified_reads import VerifiedReads
 from tests.books.ledgers import BIRCH, load_books
 from tests.books.settlement import shared_settlement_scenario
-from tests.unit.network.proofs.test_instruction_proofs import get_offsetting_ledger
-from tests.unit.services.books.ethereum.test_ledger_reads import EVERYTHING, read_ledger
+from tests.unit.network.proofs.offsetting_ledger import get_offsetting_ledger
+from tests.unit.services.books.ethereum.ledger_reads import EVERYTHING, read_ledger
 
 FULL_RANGE = {"fromBlock": "0x0", "toBlock": "latest"}
 
 
 @pytest.fixture
 async def books(database: Database) -> Books:
-    return await load_books(database, shared_settlement_scenario().town)
+    return await load_books(database, shared_settlement_scenario().fake_ledger)
 
 
 def transaction_hash(name: str) -> str:
@@ -39,7 +39,7 @@ def transaction_hash(name: str) -> str:
     return (
         "0x"
         + OUTCOME.decode(
-            scenario.town.blocks[position.height - 1].outcomes[position.index]
+            scenario.fake_ledger.blocks[position.height - 1].outcomes[position.index]
         ).digest.hex()
     )
 
@@ -48,7 +48,7 @@ class RpcHarness:
     """The books service's JSON-RPC methods for one viewer, and a provider that verifies them."""
 
     def __init__(self, books: Books, viewer: Viewer) -> None:
-        genesis = shared_settlement_scenario().town.genesis
+        genesis = shared_settlement_scenario().fake_ledger.genesis
         self._books, self._viewer = books, viewer
         self._methods = MethodDispatcher(AssetRegistry(genesis), "test", bytes)
         self.forged: dict[str, Any] = {}
@@ -78,7 +78,7 @@ class RpcHarness:
 
 async def test_events_sum_to_balances_and_supply(books: Books, monkeypatch: Any) -> None:
     scenario = shared_settlement_scenario()
-    height = len(scenario.town.blocks)
+    height = len(scenario.fake_ledger.blocks)
     legs = await read_ledger(books, EVERYTHING, "transfers", LogQuery(0, height))
     positions = [(leg.height, leg.log_index) for leg in legs]
     assert positions == sorted(set(positions))
@@ -168,8 +168,8 @@ async def test_provider_verifies_results_and_refuses_forged_legs(books: Books) -
 
 
 async def test_netted_payments_each_have_one_gross_event(database: Database) -> None:
-    town = get_offsetting_ledger().scenario.town
-    books = await load_books(database, town)
+    fake_ledger = get_offsetting_ledger().scenario.fake_ledger
+    books = await load_books(database, fake_ledger)
     height = next(
         get_offsetting_ledger().iter_receipts(get_offsetting_ledger().holders["alder"])
     ).outcome.height

@@ -16,6 +16,7 @@ from tallystick.services.books.app.web3_server import make_app
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import (
     ALDER,
     CENTRAL,
@@ -23,8 +24,7 @@ from tests.books.ledgers import (
     FakeLedger,
     build_everyday_scenario,
 )
-from tests.books.stage import BooksHarness
-from tests.security.edge import RawHttpsClient, Reply
+from tests.security.raw_client import RawHttpsClient, Reply
 
 SUPERVISOR = Viewer("supervisor", everything=True)
 
@@ -38,7 +38,7 @@ def day() -> EverydayScenario:
 def harness(
     day: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[BooksHarness]:
-    with BooksHarness(tmp_path_factory.mktemp("door"), day.town) as books:
+    with BooksHarness(tmp_path_factory.mktemp("door"), day.fake_ledger) as books:
         yield books
 
 
@@ -80,7 +80,7 @@ def test_metrics_require_supervisor_token(harness: BooksHarness, door: RawHttpsC
 def test_token_is_accepted_in_path_or_header(
     harness: BooksHarness, day: EverydayScenario, door: RawHttpsClient
 ) -> None:
-    latest_height = hex(day.town.blocks[-1].header.height)
+    latest_height = hex(day.fake_ledger.blocks[-1].header.height)
     body = b'{"jsonrpc": "2.0", "id": 1, "method": "eth_blockNumber"}'
     for response in (
         call_rpc(door, "/" + harness.supervisor),
@@ -180,13 +180,13 @@ def test_customer_reads_only_own_balance(
 ) -> None:
     from tallystick.network.ethereum.erc20 import AssetRegistry, Function, pad_address
 
-    usd_contract = "0x" + AssetRegistry(day.town.genesis).contract_address("USD").hex()
+    usd_contract = "0x" + AssetRegistry(day.fake_ledger.genesis).contract_address("USD").hex()
     path = "/" + harness.customer(day.alice)
     for holder, is_visible in ((day.alice, True), (day.bob, False)):
         data = "0x" + (Function.BALANCE_OF.selector + pad_address(holder.account)).hex()
         response = call_rpc(door, path, "eth_call", {"to": usd_contract, "data": data}, "latest")
         if is_visible:
-            assert int(response.document["result"], 16) == day.town.balance(holder)
+            assert int(response.document["result"], 16) == day.fake_ledger.balance(holder)
         else:
             assert "does not belong" in rpc_error(response)["message"]
 

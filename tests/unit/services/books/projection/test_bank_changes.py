@@ -28,14 +28,14 @@ from tests.books.member_banks import (
 
 def check_against_ledger(snapshot: ReadSnapshot) -> None:
     scenario, tables = shared_bank_scenario(), snapshot.tables
-    town, execute = scenario.town, snapshot.connection.execute
-    entries = list_bank_entries(town.genesis, town.ledger.state.record(BANKS_KEY))
+    fake_ledger, execute = scenario.fake_ledger, snapshot.connection.execute
+    entries = list_bank_entries(fake_ledger.genesis, fake_ledger.ledger.state.record(BANKS_KEY))
     assert {tuple(row) for row in execute(select(tables.banks))} == {
         (entry.id, entry.name, entry.flags) for entry in entries
     }
     history = load_bank_history(snapshot)
     for entry in entries:
-        recovery = decode_recovery(town.ledger.state.record(recovery_key(entry.id)))
+        recovery = decode_recovery(fake_ledger.ledger.state.record(recovery_key(entry.id)))
         assert (history.banks[entry.id].entry, history.banks[entry.id].recovery) == (
             entry,
             recovery,
@@ -43,7 +43,7 @@ def check_against_ledger(snapshot: ReadSnapshot) -> None:
     assert history.assets["USD"] == (ELM, NEW_CAP_MINOR)
     assert execute(select(tables.assets.c.issuer).filter_by(code="USD")).scalar_one() == ELM
 
-    root, customer = town.get_root_holder(ELM), scenario.people[-1]
+    root, customer = fake_ledger.get_root_holder(ELM), scenario.people[-1]
     rows = execute(select(tables.accounts).filter_by(participant=ELM).order_by("serial")).all()
     assert [(row.account, row.serial) for row in rows] == [(root.account, 0), (customer.account, 1)]
     spenders = execute(select(tables.keys.c.address).filter_by(account=rows[0].number)).scalars()
@@ -53,26 +53,26 @@ def check_against_ledger(snapshot: ReadSnapshot) -> None:
         if snapshot.shard is None or holder.bank in snapshot.shard:
             viewer = Viewer("test", everything=True)
             (balance,) = read_balances(snapshot, viewer, holder.account, snapshot.as_of.height)
-            assert balance.balance_minor == town.balance(holder) > 0
+            assert balance.balance_minor == fake_ledger.balance(holder) > 0
     for name in ("admit-elm", "suspend-birch", "recover-elm", "asset"):
         receipt = build_receipt_at(snapshot.connection, scenario.places[name])
-        assert Verifier(town.genesis).receipt(receipt).exit_code == EXIT_VERIFIED
+        assert Verifier(fake_ledger.genesis).receipt(receipt).exit_code == EXIT_VERIFIED
 
 
 @pytest.mark.parametrize("shard", [(), (ALDER,), (ELM,)], ids=["full", "founder", "admitted"])
 async def test_tables_match_the_ledger_before_and_after_a_rebuild(
     database: Database, shard: tuple[int, ...]
 ) -> None:
-    town = shared_bank_scenario().town
-    books = await load_books(database, town, banks=shard)
+    fake_ledger = shared_bank_scenario().fake_ledger
+    books = await load_books(database, fake_ledger, banks=shard)
     await books.run_query(check_against_ledger)
-    await rebuild_tables(database, town.genesis, lambda *_: None, grace_s=0)
+    await rebuild_tables(database, fake_ledger.genesis, lambda *_: None, grace_s=0)
     await books.run_query(check_against_ledger)
 
 
 async def test_only_queue_of_suspended_bank_is_reported_as_stopped(database: Database) -> None:
     scenario = shared_bank_scenario()
-    books = await load_books(database, scenario.town)
+    books = await load_books(database, scenario.fake_ledger)
     accounts = [holder.account for holder in (scenario.alice, scenario.shop, scenario.carol)]
     funds = await books.run_query(load_funds, "USD", accounts)
     assert [funds[account].is_stopped for account in accounts] == [False, True, False]

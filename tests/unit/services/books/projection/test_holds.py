@@ -12,8 +12,8 @@ from tallystick.services.books.database.cursor import LedgerPosition, last_block
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
 from tallystick.services.db.connections import Database
+from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import load_books
-from tests.books.waiting import build_held_payment_scenario
 
 
 def query_balances(snapshot: ReadSnapshot, height: int) -> dict[bytes, int]:
@@ -31,7 +31,7 @@ def query_balances(snapshot: ReadSnapshot, height: int) -> dict[bytes, int]:
 async def test_balances_match_ledger_while_payments_are_held(
     database: Database,
 ) -> None:
-    ledger = build_held_payment_scenario().town
+    ledger = build_held_payment_scenario().fake_ledger
     books = await load_books(database, ledger)
     expected: dict[bytes, int] = {}
     for height, changed in enumerate(ledger.changed, start=1):
@@ -47,7 +47,7 @@ async def test_holds_table_records_open_and_ended_holds(
     database: Database,
 ) -> None:
     scenario = build_held_payment_scenario()
-    books = await load_books(database, scenario.town)
+    books = await load_books(database, scenario.fake_ledger)
 
     def query_holds(snapshot: ReadSnapshot) -> dict[bytes, int | None]:
         columns = snapshot.tables.waits.c
@@ -77,7 +77,7 @@ async def test_interim_and_final_receipts_verify(
     database: Database, name: str, status: Status, cause: Cause
 ) -> None:
     scenario = build_held_payment_scenario()
-    books = await load_books(database, scenario.town)
+    books = await load_books(database, scenario.fake_ledger)
     interim, final = [
         await books.run_query(
             lambda snapshot, position: build_receipt_at(snapshot.connection, position),
@@ -88,6 +88,6 @@ async def test_interim_and_final_receipts_verify(
     assert (interim.outcome.status, interim.outcome.final) == (Status.HELD, False)
     assert (final.outcome.status, final.outcome.final, final.outcome.cause) == (status, True, cause)
     assert interim.transaction == final.transaction
-    verifier = Verifier(scenario.town.genesis)
+    verifier = Verifier(scenario.fake_ledger.genesis)
     assert verifier.receipt(final).exit_code == EXIT_VERIFIED
     assert verifier.receipt(interim).exit_code == EXIT_INTERIM

@@ -136,7 +136,7 @@ async def test_each_entry_chunk_records_lowest_balance(database: Database) -> No
 
 
 async def test_concurrent_writers_never_write_block_twice(database: Database) -> None:
-    ledger = build_everyday_scenario().town
+    ledger = build_everyday_scenario().fake_ledger
     await database.write(initialize_books, ledger.genesis)
     first, second = BlockWriter(), BlockWriter()
     await database.write(first.write, ledger.blocks[:3])
@@ -152,7 +152,7 @@ async def test_concurrent_writers_never_write_block_twice(database: Database) ->
 async def test_writer_rewrites_blocks_after_lost_transaction(
     database: Database,
 ) -> None:
-    ledger = build_everyday_scenario().town
+    ledger = build_everyday_scenario().fake_ledger
     await database.write(initialize_books, ledger.genesis)
     writer = BlockWriter()
 

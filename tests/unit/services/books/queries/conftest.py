@@ -49,20 +49,20 @@ class PopulatedBooks:
     scope="module",
     params=["sqlite", pytest.param("postgresql", marks=pytest.mark.rotating(group="postgresql"))],
 )
-def filled(
+def populated_books(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[PopulatedBooks]:
-    """A books database populated from the test module's `town()`."""
+    """A books database populated from the test module's `fake_ledger()`."""
     folder: Path = tmp_path_factory.mktemp("books")
     url = f"sqlite:///{folder / 'books.sqlite'}"
     if request.param == "postgresql":
         url = request.getfixturevalue("server").create_database()
-    books = PopulatedBooks(request.module.town(), url, create_vault(folder))
+    books = PopulatedBooks(request.module.fake_ledger(), url, create_vault(folder))
     yield books
     books.close()
 
 
 @pytest.fixture(scope="module")
-def ask(filled: PopulatedBooks) -> RunQuery:
+def ask(populated_books: PopulatedBooks) -> RunQuery:
     """A function that queries the populated database."""
-    return filled.ask
+    return populated_books.ask

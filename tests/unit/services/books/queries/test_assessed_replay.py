@@ -26,7 +26,7 @@ from tests.ledger_actions import limit_row
 
 def make_assessed_scenario() -> SettlementScenario:
     scenario = SettlementScenario()
-    ledger = scenario.town
+    ledger = scenario.fake_ledger
     for level in range(2, 5):
         ledger.raise_level(level)
 
@@ -75,7 +75,7 @@ def make_assessed_scenario() -> SettlementScenario:
 async def test_replay_of_attested_rules_uses_only_recorded_results(database):
     scenario = make_assessed_scenario()
     books, names = (
-        await load_books(database, scenario.town),
+        await load_books(database, scenario.fake_ledger),
         {position: name for name, position in scenario.places.items()},
     )
 
@@ -102,7 +102,7 @@ async def test_replay_of_attested_rules_uses_only_recorded_results(database):
 
 async def test_basic_limits_and_tier_changes_are_replayed(database):
     scenario = SettlementScenario()
-    ledger, alice = scenario.town, scenario.alice
+    ledger, alice = scenario.fake_ledger, scenario.alice
     for level in range(2, 5):
         ledger.raise_level(level)
     ledger.seal(ledger.make_issue(alice, 90_000_00))

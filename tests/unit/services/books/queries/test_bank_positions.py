@@ -36,7 +36,7 @@ QUARTER_MS = 900_000
 
 
 @cache
-def town() -> FakeLedger:
+def fake_ledger() -> FakeLedger:
     return build_random_ledger(
         33, blocks=30, payments=25, customer_count=9, pause_ms=4 * QUARTER_MS
     )
@@ -55,7 +55,7 @@ def sample_times() -> list[int]:
     """Return several quarter-hour boundaries within the test ledger's history, and one time after
     it.
     """
-    last_ms = town().now_ms
+    last_ms = fake_ledger().now_ms
     return [
         *range(
             START_MS + QUARTER_MS, last_ms, (last_ms - START_MS) // 7 // QUARTER_MS * QUARTER_MS
@@ -106,7 +106,8 @@ def test_circulating_supply_excludes_issuer_balance(ask: RunQuery) -> None:
         assert supply.circulating_minor == total - holdings[CENTRAL, supply.asset.code]
         assert (supply.bank, supply.cap_minor) == ("Central Bank", SUPPLY_CAP_MINOR)
     assert {
-        supply.fresh_minor for supply in ask(list_asset_supplies, SUPERVISOR, town().now_ms + 1)
+        supply.fresh_minor
+        for supply in ask(list_asset_supplies, SUPERVISOR, fake_ledger().now_ms + 1)
     } == {0}
 
 

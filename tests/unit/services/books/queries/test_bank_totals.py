@@ -37,7 +37,7 @@ HOUR_MS = 3_600_000
 
 
 @cache
-def town() -> FakeLedger:
+def fake_ledger() -> FakeLedger:
     """Return two days of payments, after which one customer nears their limit and another pays with
     a deadline.
     """
@@ -57,12 +57,12 @@ def list_transfers() -> list[tuple[int, Transfer, int | None, int | None, int]]:
     order.
     """
     result = []
-    for block in town().blocks:
+    for block in fake_ledger().blocks:
         for raw, leaf in zip(block.bodies, block.outcomes, strict=True):
             transfer = decode(raw)
             if isinstance(transfer, Transfer):
                 sides = (
-                    town().ledger.account(account_id)
+                    fake_ledger().ledger.account(account_id)
                     for account_id in (transfer.account, transfer.creditor)
                 )
                 banks = [None if account is None else account.participant for account in sides]
@@ -72,7 +72,7 @@ def list_transfers() -> list[tuple[int, Transfer, int | None, int | None, int]]:
 
 def quarter_after(share: float) -> int:
     """Return the start of the quarter hour at the fraction `share` of the test ledger's history."""
-    return int(START_MS + share * (town().now_ms - START_MS)) // 900_000 * 900_000
+    return int(START_MS + share * (fake_ledger().now_ms - START_MS)) // 900_000 * 900_000
 
 
 @pytest.mark.parametrize("shares", [(0.0, 1.1), (0.3, 0.7), (0.5, 0.5)])
@@ -104,14 +104,14 @@ def test_bank_flows_and_liquidity_match_model(ask: RunQuery, shares: tuple[float
 def test_timed_obligations_count_as_met_or_missed(ask: RunQuery) -> None:
     birch = next(
         flow
-        for flow in ask(list_bank_flows, SUPERVISOR, quarter_after(0.99), town().now_ms + 1)
+        for flow in ask(list_bank_flows, SUPERVISOR, quarter_after(0.99), fake_ledger().now_ms + 1)
         if (flow.participant, flow.asset.code) == (BIRCH, "USD")
     )
     assert (birch.timed, birch.timed_minor, birch.missed) == (1, 7_00, 1)
 
 
 def test_throughput_equals_settled_total(ask: RunQuery) -> None:
-    quarters = ask(list_throughput, SUPERVISOR, "EUR", START_MS, town().now_ms + 1)
+    quarters = ask(list_throughput, SUPERVISOR, "EUR", START_MS, fake_ledger().now_ms + 1)
     amounts = [
         transfer.amount_minor
         for _, transfer, _, _, reason in list_transfers()
@@ -123,7 +123,7 @@ def test_throughput_equals_settled_total(ask: RunQuery) -> None:
         {quarter.time_ms for quarter in quarters}
     )
     birch_quarters = ask(
-        list_throughput, Viewer("b", participant=BIRCH), "EUR", START_MS, town().now_ms + 1
+        list_throughput, Viewer("b", participant=BIRCH), "EUR", START_MS, fake_ledger().now_ms + 1
     )
     assert 0 < sum(quarter.payments for quarter in birch_quarters) < len(amounts)
 
@@ -131,8 +131,8 @@ def test_throughput_equals_settled_total(ask: RunQuery) -> None:
 def test_rejection_counts_include_typical_day_baseline(ask: RunQuery) -> None:
     begin = quarter_after(0.5)
     expected, expected_usual = defaultdict(int), defaultdict(int)
-    window_ms = -(-(town().now_ms + 1) // 900_000) * 900_000 - begin
-    for block in town().blocks:
+    window_ms = -(-(fake_ledger().now_ms + 1) // 900_000) * 900_000 - begin
+    for block in fake_ledger().blocks:
         for leaf in block.outcomes:
             reason, time_ms = OUTCOME.decode(leaf).reason, block.header.time_ms
             if reason and time_ms >= begin:
@@ -140,7 +140,7 @@ def test_rejection_counts_include_typical_day_baseline(ask: RunQuery) -> None:
             elif reason and (time_ms - begin) % 86_400_000 < window_ms:
                 expected_usual[reason] += 1
     actual, usual = defaultdict(int), defaultdict(float)
-    for count in ask(count_rejections, SUPERVISOR, begin, town().now_ms + 1):
+    for count in ask(count_rejections, SUPERVISOR, begin, fake_ledger().now_ms + 1):
         actual[count.reason.number] += count.payments
         usual[count.reason.number] += count.usual * 7
     assert {key: value for key, value in actual.items() if value} == expected
@@ -154,14 +154,14 @@ def test_flows_period_is_limited_to_one_week(ask: RunQuery) -> None:
 
 
 def test_limit_usage_matches_ledger(ask: RunQuery) -> None:
-    rules = active_rules(encode_genesis_rules(town().genesis.rules), 1)
+    rules = active_rules(encode_genesis_rules(fake_ledger().genesis.rules), 1)
     for listed in ask(list_accounts, SUPERVISOR, None, None, 200):
-        account = town().ledger.account(listed.account)
+        account = fake_ledger().ledger.account(listed.account)
         assert account is not None
         for asset_usage in ask(get_limit_usage, SUPERVISOR, listed.account):
             code = asset_usage.asset.code
             expected = compute_headroom(
-                rules, account.tier, account.window(code), code, town().now_ms
+                rules, account.tier, account.window(code), code, fake_ledger().now_ms
             )
             actual = (
                 asset_usage.used_minor,

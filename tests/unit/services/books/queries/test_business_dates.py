@@ -40,8 +40,8 @@ BANK = Viewer("Alder Bank", participant=ALDER)
 MONDAY, TUESDAY, WEDNESDAY = (date(2026, 1, day) for day in (5, 6, 7))
 
 
-def town() -> FakeLedger:
-    return shared_queue_scenario().town
+def fake_ledger() -> FakeLedger:
+    return shared_queue_scenario().fake_ledger
 
 
 def test_calendar_matches_ledger_with_extension(ask):
@@ -57,7 +57,7 @@ def test_calendar_matches_ledger_with_extension(ask):
 
 def test_business_date_of_block_is_derived_from_parent_timestamp(ask):
     scenario = shared_queue_scenario()
-    blocks = scenario.town.blocks[scenario.places["calendar"].height - 1 :]
+    blocks = scenario.fake_ledger.blocks[scenario.places["calendar"].height - 1 :]
     for parent, block in pairwise(blocks):
         expected = date_from_number(scenario.calendar().day_at(parent.header.time_ms).date)
         assert ask(get_business_date, "USD", block.header.height, UTC) == expected
@@ -124,10 +124,10 @@ def make_changing_calendar_ledger() -> FakeLedger:
             scenario.wait(day, hour)
             days = changes.get((day, hour))
             if days is None:
-                scenario.town.seal()
+                scenario.fake_ledger.seal()
             else:
                 scenario.seal("set", scenario.make_set_calendar(*map(make_business_day, days)))
-    return scenario.town
+    return scenario.fake_ledger
 
 
 @pytest.mark.parametrize("zone", ["UTC", "Asia/Tokyo"])
@@ -165,7 +165,7 @@ def make_long_close_network() -> QueueScenario:
     Tuesday opens at Monday's close. One payment was queued before the calendar, and stays.
     """
     network = QueueScenario()
-    ledger, alder, birch, cedar = network.town, network.alder, network.birch, network.cedar
+    ledger, alder, birch, cedar = network.fake_ledger, network.alder, network.birch, network.cedar
     ledger.raise_level(7)
     network.seal("earlier", network.make_queued_payment("earlier", cedar, alder, 900))
     network.seal(
@@ -186,7 +186,7 @@ def make_long_close_network() -> QueueScenario:
 @pytest.mark.parametrize("batch", [1, 2, 100])
 async def test_business_day_lasts_until_final_netting_ends(database, batch):
     network, writer = make_long_close_network(), BlockWriter()
-    ledger, last_height = network.town, network.places["onward_netted"].height
+    ledger, last_height = network.fake_ledger, network.places["onward_netted"].height
     assert len(network.get_queue(CEDAR)) == 1
     await database.write(initialize_books, ledger.genesis)
 

@@ -35,8 +35,7 @@ from tallystick.services.books.database.visibility import (
     Viewer,
     ViewerSide,
 )
-from tests.books.ledgers import ALDER, BIRCH
-from tests.books.noticed import (
+from tests.books.fraud_alert_scenario import (
     AMOUNT,
     MANY_PAYERS,
     NEW_PAYEES,
@@ -44,10 +43,11 @@ from tests.books.noticed import (
     SCORES,
     build_fraud_alert_scenario,
 )
-from tests.unit.services.books.queries import test_query_plans
+from tests.books.ledgers import ALDER, BIRCH
+from tests.unit.services.books.queries import query_plans
 
 SCENARIO = build_fraud_alert_scenario()
-NOW_MS = SCENARIO.town.now_ms
+NOW_MS = SCENARIO.fake_ledger.now_ms
 MIDNIGHT_MS = NOW_MS - 3_600_000
 NAMES = {SCENARIO.get_position(name): name for name in SCENARIO.outcomes}
 SUPERVISOR_VIEWER = Viewer("token:sue", everything=True)
@@ -63,13 +63,13 @@ ALDER_ALERTS = ["waits", "let go", "of carol", "at home", "abroad", "yesterday"]
 """Alder's high-score alerts, newest first."""
 
 
-def town():
-    return SCENARIO.town
+def fake_ledger():
+    return SCENARIO.fake_ledger
 
 
 @pytest.fixture(autouse=True)
-def write_alerts(filled):
-    filled.write(SCENARIO.write_alerts)
+def write_alerts(populated_books):
+    populated_books.write(SCENARIO.write_alerts)
 
 
 def alert_names(alerts):
@@ -99,30 +99,30 @@ def test_alert_is_visible_to_payer_bank_and_supervisor(ask):
 
 
 @pytest.mark.parametrize("who", UNAUTHORIZED_VIEWERS)
-def test_customer_cannot_read_or_review_alerts(filled, ask, who):
+def test_customer_cannot_read_or_review_alerts(populated_books, ask, who):
     viewer = UNAUTHORIZED_VIEWERS[who]
-    filled.write(SCENARIO.write_health)
-    set_disposition(filled, ALDER_BANK, "abroad", True)
+    populated_books.write(SCENARIO.write_health)
+    set_disposition(populated_books, ALDER_BANK, "abroad", True)
     assert list_alert_names(ask, viewer) == []
     assert ask(load_fraud_alerts_at, viewer, NAMES) == {}
     assert ask(list_alerts_reviewed_between, viewer, 0, NOW_MS + 1, 10) == ()
     assert ask(get_fraud_service_status, viewer, NOW_MS) is None
     with pytest.raises(Refused) as exc_info:
-        set_disposition(filled, viewer, "abroad", False)
+        set_disposition(populated_books, viewer, "abroad", False)
     assert exc_info.value.reason is RejectReason.FORBIDDEN
 
 
-def test_payee_bank_cannot_tell_whether_alert_exists(filled):
+def test_payee_bank_cannot_tell_whether_alert_exists(populated_books):
     errors = set()
     for name in ("abroad", "settled later", "ordinary"):
         with pytest.raises(Refused) as exc_info:
-            set_disposition(filled, BIRCH_BANK, name, True)
+            set_disposition(populated_books, BIRCH_BANK, name, True)
         errors.add((exc_info.value.reason, exc_info.value.detail))
     assert [reason for reason, _ in errors] == [RejectReason.NOT_FOUND]
 
 
-def test_row_with_wrong_bank_is_not_disclosed(filled, ask):
-    filled.write(lambda connection: connection.execute(update(NOTICES).values(bank=BIRCH)))
+def test_row_with_wrong_bank_is_not_disclosed(populated_books, ask):
+    populated_books.write(lambda connection: connection.execute(update(NOTICES).values(bank=BIRCH)))
     assert list_alert_names(ask, BIRCH_BANK) == ["of bob"]
 
 
@@ -156,13 +156,13 @@ def test_fraud_score_is_converted_to_rarity(ask):
     assert rarities == [1, 10, 100, 1_000, 3_200, 10_000]
 
 
-def test_bank_and_supervisor_dispositions_are_independent(filled, ask):
-    set_disposition(filled, ALDER_BANK, "abroad", True, NOW_MS - 5)
-    set_disposition(filled, replace(ALDER_BANK, name="token:carl"), "abroad", False)
+def test_bank_and_supervisor_dispositions_are_independent(populated_books, ask):
+    set_disposition(populated_books, ALDER_BANK, "abroad", True, NOW_MS - 5)
+    set_disposition(populated_books, replace(ALDER_BANK, name="token:carl"), "abroad", False)
     assert list_alert_names(ask, ALDER_BANK, reviewed=True) == ["abroad"]
     assert "abroad" not in list_alert_names(ask, ALDER_BANK, reviewed=False)
     assert "abroad" in list_alert_names(ask, SUPERVISOR_VIEWER, reviewed=False)
-    set_disposition(filled, SUPERVISOR_VIEWER, "abroad", True)
+    set_disposition(populated_books, SUPERVISOR_VIEWER, "abroad", True)
     position = SCENARIO.get_position("abroad")
     bank_alert, supervisor_alert = (
         ask(require_fraud_alert, viewer, position) for viewer in (ALDER_BANK, SUPERVISOR_VIEWER)
@@ -172,23 +172,27 @@ def test_bank_and_supervisor_dispositions_are_independent(filled, ask):
         Verdict(True, "sue", NOW_MS),
         bank_alert.verdict,
     )
-    stored = filled.run(filled.books.database.read(list_dispositions))
+    stored = populated_books.run(populated_books.books.database.read(list_dispositions))
     assert stored == [(position.position, SUPERVISOR, True), (position.position, ALDER, False)]
 
 
 @pytest.mark.parametrize("viewer", [ALDER_BANK, SUPERVISOR_VIEWER])
-def test_disposition_requires_compliance_scope(filled, viewer):
+def test_disposition_requires_compliance_scope(populated_books, viewer):
     with pytest.raises(Refused, match="compliance"):
-        set_disposition(filled, viewer, "abroad", True, compliance=False)
+        set_disposition(populated_books, viewer, "abroad", True, compliance=False)
 
 
-def test_disposition_history_is_kept_and_scoped_to_bank(filled, ask, monkeypatch):
+def test_disposition_history_is_kept_and_scoped_to_bank(populated_books, ask, monkeypatch):
     for number, is_fraud in enumerate((True, False, True)):
         set_disposition(
-            filled, replace(ALDER_BANK, name=f"token:officer {number}"), "abroad", is_fraud, number
+            populated_books,
+            replace(ALDER_BANK, name=f"token:officer {number}"),
+            "abroad",
+            is_fraud,
+            number,
         )
-    set_disposition(filled, SUPERVISOR_VIEWER, "abroad", False, 7)
-    set_disposition(filled, SUPERVISOR_VIEWER, "abroad", True, 8)
+    set_disposition(populated_books, SUPERVISOR_VIEWER, "abroad", False, 7)
+    set_disposition(populated_books, SUPERVISOR_VIEWER, "abroad", True, 8)
     position = SCENARIO.get_position("abroad")
     bank, supervisor = (
         ask(require_fraud_alert, viewer, position) for viewer in (ALDER_BANK, SUPERVISOR_VIEWER)
@@ -201,15 +205,17 @@ def test_disposition_history_is_kept_and_scoped_to_bank(filled, ask, monkeypatch
     assert ask(require_fraud_alert, ALDER_BANK, position).earlier_verdicts == earlier[:1]
 
 
-def test_long_author_name_is_truncated(filled, ask):
-    set_disposition(filled, replace(ALDER_BANK, name="token:\0" + "n" * 161), "abroad", True)
+def test_long_author_name_is_truncated(populated_books, ask):
+    set_disposition(
+        populated_books, replace(ALDER_BANK, name="token:\0" + "n" * 161), "abroad", True
+    )
     assert (
         ask(require_fraud_alert, ALDER_BANK, SCENARIO.get_position("abroad")).verdict.author
         == "n" * 160
     )
 
 
-def test_query_for_past_day_ignores_later_dispositions(filled, ask):
+def test_query_for_past_day_ignores_later_dispositions(populated_books, ask):
     def list_at_midnight(snapshot, reviewed):
         query = FraudAlertQuery(reviewed=reviewed, reviewed_before_ms=MIDNIGHT_MS)
         return alert_names(
@@ -218,15 +224,15 @@ def test_query_for_past_day_ignores_later_dispositions(filled, ask):
             ).lines
         )
 
-    set_disposition(filled, ALDER_BANK, "yesterday", True, MIDNIGHT_MS)
+    set_disposition(populated_books, ALDER_BANK, "yesterday", True, MIDNIGHT_MS)
     assert (ask(list_at_midnight, False), ask(list_at_midnight, True)) == (["yesterday"], [])
     assert alert_names(ask(list_alerts_reviewed_between, ALDER_BANK, MIDNIGHT_MS, NOW_MS, 10)) == [
         "yesterday"
     ]
-    set_disposition(filled, ALDER_BANK, "yesterday", True, MIDNIGHT_MS - 1)
+    set_disposition(populated_books, ALDER_BANK, "yesterday", True, MIDNIGHT_MS - 1)
     assert (ask(list_at_midnight, False), ask(list_at_midnight, True)) == ([], ["yesterday"])
     set_disposition(
-        filled, ALDER_BANK, "yesterday", False, NOW_MS
+        populated_books, ALDER_BANK, "yesterday", False, NOW_MS
     )  # a later change does not reopen it
     assert (ask(list_at_midnight, False), ask(list_at_midnight, True)) == ([], ["yesterday"])
     assert list_alert_names(ask, ALDER_BANK, from_ms=MIDNIGHT_MS) == ALDER_ALERTS[:-1]
@@ -234,10 +240,12 @@ def test_query_for_past_day_ignores_later_dispositions(filled, ask):
 
 
 @pytest.mark.parametrize(("limit", "searched"), [(1, 100), (3, 100), (50, 1), (50, 2), (2, 3)])
-def test_paging_and_limited_scans_miss_no_alerts(filled, ask, monkeypatch, limit, searched):
+def test_paging_and_limited_scans_miss_no_alerts(
+    populated_books, ask, monkeypatch, limit, searched
+):
     monkeypatch.setattr(questions, "SCANNED_ALERTS_MAX", searched)
     for name in ALDER_ALERTS[:3]:
-        set_disposition(filled, ALDER_BANK, name, False)
+        set_disposition(populated_books, ALDER_BANK, name, False)
     query = FraudAlertQuery(reviewed=False, limit=limit)
     pages = [ask(query_fraud_alerts, ALDER_BANK, query)]
     assert (pages[0].searched_to is not None) == (searched < len(ALDER_ALERTS))
@@ -248,23 +256,23 @@ def test_paging_and_limited_scans_miss_no_alerts(filled, ask, monkeypatch, limit
 
 @pytest.mark.parametrize("viewer", [ALDER_BANK, SUPERVISOR_VIEWER])
 def test_alert_queries_do_no_full_table_scan(ask, monkeypatch, viewer):
-    large = (*test_query_plans.LARGE_TABLES, NOTICES.name, VERDICTS.name, "fraud_verdict_history")
-    monkeypatch.setattr(test_query_plans, "LARGE_TABLES", large)
+    large = (*query_plans.LARGE_TABLES, NOTICES.name, VERDICTS.name, "fraud_verdict_history")
+    monkeypatch.setattr(query_plans, "LARGE_TABLES", large)
     assert (
         ask(
-            test_query_plans.find_full_scans,
+            query_plans.find_full_scans,
             query_fraud_alerts,
             (viewer, FraudAlertQuery(reviewed=False)),
         )
         == []
     )
     assert (
-        ask(test_query_plans.find_full_scans, list_alerts_reviewed_between, (viewer, 0, NOW_MS, 10))
+        ask(query_plans.find_full_scans, list_alerts_reviewed_between, (viewer, 0, NOW_MS, 10))
         == []
     )
     assert (
         ask(
-            test_query_plans.find_full_scans,
+            query_plans.find_full_scans,
             require_fraud_alert,
             (viewer, SCENARIO.get_position("settled later")),
         )
@@ -272,9 +280,9 @@ def test_alert_queries_do_no_full_table_scan(ask, monkeypatch, viewer):
     )
 
 
-def test_service_is_reported_silent_or_lagging_only_past_thresholds(filled, ask):
+def test_service_is_reported_silent_or_lagging_only_past_thresholds(populated_books, ask):
     assert ask(get_fraud_service_status, ALDER_BANK, NOW_MS) is None
-    filled.write(SCENARIO.write_health)
+    populated_books.write(SCENARIO.write_health)
     assert not ask(get_fraud_service_status, ALDER_BANK, NOW_MS + UNRESPONSIVE_AFTER_MS).is_silent
     assert ask(get_fraud_service_status, ALDER_BANK, NOW_MS + UNRESPONSIVE_AFTER_MS + 1).is_silent
 
@@ -285,18 +293,18 @@ def test_service_is_reported_silent_or_lagging_only_past_thresholds(filled, ask)
         return get_fraud_service_status(later, ALDER_BANK, NOW_MS).is_behind
 
     assert (ask(is_behind, BEHIND_AFTER_MS), ask(is_behind, BEHIND_AFTER_MS + 1)) == (False, True)
-    filled.write(lambda connection: SCENARIO.write_health(connection, height=10**6))
+    populated_books.write(lambda connection: SCENARIO.write_health(connection, height=10**6))
     assert not ask(is_behind, 0)  # as on a lagging replica
 
 
-def test_missing_alert_tables_give_empty_results(filled, ask):
+def test_missing_alert_tables_give_empty_results(populated_books, ask):
     tables = (NOTICES, VERDICTS, HEALTH)
-    filled.write(lambda connection: [table.drop(connection) for table in tables])
+    populated_books.write(lambda connection: [table.drop(connection) for table in tables])
     try:
         assert list_alert_names(ask, SUPERVISOR_VIEWER) == []
         assert ask(load_fraud_alerts_at, SUPERVISOR_VIEWER, NAMES) == {}
         assert ask(list_alerts_reviewed_between, SUPERVISOR_VIEWER, 0, NOW_MS, 10) == ()
         assert ask(get_fraud_service_status, SUPERVISOR_VIEWER, NOW_MS) is None
-        assert filled.run(filled.books.database.read(list_dispositions)) == []
+        assert populated_books.run(populated_books.books.database.read(list_dispositions)) == []
     finally:
-        filled.write(lambda connection: [table.create(connection) for table in tables])
+        populated_books.write(lambda connection: [table.create(connection) for table in tables])

@@ -32,7 +32,7 @@ DAY_ENDS_MS: list[int] = []
 """The end time of each day of the test ledger."""
 
 
-def town() -> FakeLedger:
+def fake_ledger() -> FakeLedger:
     """Return a ledger with three days of governance changes.
 
     On day 1, Alice nears her limit. On day 2, the limit is lowered. On day 3, it is lowered again,

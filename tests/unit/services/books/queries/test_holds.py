@@ -22,9 +22,9 @@ from tallystick.services.books.queries.name_lookup import require_readable_accou
 from tallystick.services.books.queries.point_in_time import snapshot_as_of
 from tallystick.services.books.queries.turnover import compute_turnover
 from tallystick.services.db.connections import Database
+from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, load_books
-from tests.books.lively import build_statement_scenario
-from tests.books.waiting import build_held_payment_scenario
+from tests.books.statement_scenario import build_statement_scenario
 
 OFFICER = Viewer("officer", participant=ALDER)
 
@@ -33,12 +33,14 @@ async def test_open_and_decided_holds_are_listed(
     database: Database,
 ) -> None:
     scenario = build_held_payment_scenario()
-    books = await load_books(database, scenario.town)
+    books = await load_books(database, scenario.fake_ledger)
     (case,) = (await books.run_query(query_held_payments, OFFICER)).cases
     assert case.digest == scenario.began["waits"].digest
     assert (case.payment.status, case.ended, case.decisions) == (Status.HELD, None, ())
     assert [finding.rule for finding in case.payment.findings] == [1, 2, 4]
-    decided_page = await books.run_query(list_ended_holds, OFFICER, 1, len(scenario.town.blocks))
+    decided_page = await books.run_query(
+        list_ended_holds, OFFICER, 1, len(scenario.fake_ledger.blocks)
+    )
     assert [
         (
             ended_case.ended.status if ended_case.ended else None,
@@ -55,9 +57,9 @@ async def test_open_and_decided_holds_are_listed(
 
 async def test_past_snapshot_shows_holds_open_at_that_time(database: Database) -> None:
     scenario = build_held_payment_scenario()
-    books = await load_books(database, scenario.town)
+    books = await load_books(database, scenario.fake_ledger)
     height = scenario.began["released"].height
-    past_ms = scenario.town.blocks[height].header.time_ms
+    past_ms = scenario.fake_ledger.blocks[height].header.time_ms
 
     def query_past_holds(snapshot: ReadSnapshot) -> tuple[Case, ...]:
         return query_held_payments(snapshot_as_of(snapshot, past_ms), OFFICER).cases
@@ -74,7 +76,7 @@ async def test_history_and_entries_agree_on_held_funds(database: Database) -> No
     more is debited.
     """
     scenario = build_held_payment_scenario()
-    books = await load_books(database, scenario.town)
+    books = await load_books(database, scenario.fake_ledger)
     alice, query = scenario.alice.account, PaymentQuery(limit=200)
     alice_lines = (await books.run_query(history, OFFICER, alice, query)).lines
     all_lines = (await books.run_query(list_entries, OFFICER, query)).lines
@@ -101,7 +103,7 @@ async def test_hold_visibility_depends_on_viewer(
     database: Database, side: str, cases: int, findings: bool, usual: bool
 ) -> None:
     scenario = build_held_payment_scenario()
-    books = await load_books(database, scenario.town)
+    books = await load_books(database, scenario.fake_ledger)
     viewer = {
         "supervisor": Viewer("a", everything=True),
         "payer": Viewer("b", participant=ALDER, accounts=frozenset({scenario.alice.account})),
@@ -118,7 +120,7 @@ async def test_hold_visibility_depends_on_viewer(
 
 async def test_hold_includes_payers_usual_activity(database: Database) -> None:
     scenario = build_held_payment_scenario()
-    ledger = scenario.town
+    ledger = scenario.fake_ledger
     ledger.seal(
         *(ledger.make_transfer(scenario.alice, scenario.bob, minor) for minor in (1_00, 2_00, 9_00))
     )
@@ -134,10 +136,12 @@ async def test_hold_includes_payers_usual_activity(database: Database) -> None:
 
 async def test_held_and_released_payments_do_not_consume_limit(database: Database) -> None:
     scenario = build_held_payment_scenario()
-    scenario.town.seal(scenario.town.make_transfer(scenario.alice, scenario.bob, 3_00))
-    books = await load_books(database, scenario.town)
+    scenario.fake_ledger.seal(
+        scenario.fake_ledger.make_transfer(scenario.alice, scenario.bob, 3_00)
+    )
+    books = await load_books(database, scenario.fake_ledger)
     (usd_usage,) = await books.run_query(get_limit_usage, OFFICER, scenario.alice.account)
-    account = scenario.town.ledger.account(scenario.alice.account)
+    account = scenario.fake_ledger.ledger.account(scenario.alice.account)
     assert account is not None
     window = account.window("USD")
     assert window is not None
@@ -146,7 +150,7 @@ async def test_held_and_released_payments_do_not_consume_limit(database: Databas
 
 async def test_hold_entries_are_visible_per_party(database: Database) -> None:
     scenario = build_held_payment_scenario()
-    books = await load_books(database, scenario.town)
+    books = await load_books(database, scenario.fake_ledger)
     payment_id = scenario.began["released"].id
     query = PaymentQuery(newest_first=False, id=payment_id)
     lines_by_holder = {
@@ -172,10 +176,13 @@ async def test_activity_beyond_limit_is_marked_partial(
 ) -> None:
     monkeypatch.setattr(payer_activity, "SETTLED_MAX", 2)
     scenario = build_held_payment_scenario()  # its released payment is the first one that counts
-    scenario.town.seal(
-        *(scenario.town.make_transfer(scenario.alice, scenario.bob, 1_00) for _ in range(sent))
+    scenario.fake_ledger.seal(
+        *(
+            scenario.fake_ledger.make_transfer(scenario.alice, scenario.bob, 1_00)
+            for _ in range(sent)
+        )
     )
-    books = await load_books(database, scenario.town)
+    books = await load_books(database, scenario.fake_ledger)
     (case,) = (await books.run_query(query_held_payments, OFFICER)).cases
     assert [(activity.payments, activity.is_partial) for activity in case.since_held or ()] == [
         (2, is_partial)
@@ -184,7 +191,7 @@ async def test_activity_beyond_limit_is_marked_partial(
 
 async def test_turnover_equals_settled_amounts_in_period(database: Database) -> None:
     scenario = build_statement_scenario()
-    books, blocks = await load_books(database, scenario.town), scenario.town.blocks
+    books, blocks = await load_books(database, scenario.fake_ledger), scenario.fake_ledger.blocks
     alice = scenario.alice.account
     bookings = [
         (ms, minor)

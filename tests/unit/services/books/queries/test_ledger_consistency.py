@@ -51,7 +51,7 @@ class ModelEntry:
 
 
 @cache
-def town() -> FakeLedger:
+def fake_ledger() -> FakeLedger:
     return build_random_ledger(7, blocks=25, payments=25, customer_count=8, pause_ms=3_600_000)
 
 
@@ -60,7 +60,7 @@ def model_entries() -> tuple[ModelEntry, ...]:
     """Return every entry of the test ledger, with running balances."""
     running_balances: dict[tuple[bytes, str], int] = {}
     result = []
-    for block in town().blocks:
+    for block in fake_ledger().blocks:
         for raw, leaf in zip(block.bodies, block.outcomes, strict=True):
             transaction, outcome = decode(raw), OUTCOME.decode(leaf)
             if not isinstance(transaction, Transfer | Issue):
@@ -98,7 +98,7 @@ def model_entries() -> tuple[ModelEntry, ...]:
 
 def accounts_by_activity() -> list[bytes]:
     """Return the customers' accounts, busiest first."""
-    accounts = {account for changes in town().changed for account in changes}
+    accounts = {account for changes in fake_ledger().changed for account in changes}
     return sorted(
         accounts,
         key=lambda candidate: -sum(entry.account == candidate for entry in model_entries()),
@@ -176,7 +176,7 @@ def test_history_is_complete_for_any_page_size(ask: RunQuery) -> None:
 def iter_filter_cases() -> Iterator[tuple[str, PaymentQuery, Callable[[ModelEntry], bool]]]:
     """Yield each filter's name, its query, and the equivalent predicate on entries."""
     other = accounts_by_activity()[1]
-    times = [block.header.time_ms for block in town().blocks]
+    times = [block.header.time_ms for block in fake_ledger().blocks]
     early, late = times[len(times) // 3], times[2 * len(times) // 3]
     debit = next(entry for entry in model_entries() if entry.moved_minor < 0)
     base = PaymentQuery(limit=9)
@@ -272,7 +272,7 @@ def test_bank_entries_are_in_ledger_order(
         )
         expected = []
         for entry in model_entries():
-            account = town().ledger.account(entry.account)
+            account = fake_ledger().ledger.account(entry.account)
             if account is not None and account.participant == bank:
                 expected.append(entry)
         assert_lines_match(lines, expected)
@@ -281,7 +281,7 @@ def test_bank_entries_are_in_ledger_order(
 def test_balances_match_ledger_at_every_height(ask: RunQuery) -> None:
     expected = {}
     account = accounts_by_activity()[0]
-    for block, changed in zip(town().blocks, town().changed, strict=True):
+    for block, changed in zip(fake_ledger().blocks, fake_ledger().changed, strict=True):
         if account in changed:
             expected = dict(changed[account].balances)
         height = block.header.height
@@ -295,7 +295,7 @@ def test_consecutive_statements_add_up(
     ask: RunQuery,
 ) -> None:
     rng = Random(1)
-    height, account = len(town().blocks), accounts_by_activity()[0]
+    height, account = len(fake_ledger().blocks), accounts_by_activity()[0]
     cuts = sorted({0, height, *(rng.randint(1, height) for _ in range(5))})
     closing: dict[str, int] = {}
     for previous, last in pairwise(cuts):
@@ -324,7 +324,10 @@ def test_balance_chart_keeps_opening_closing_and_lowest_values(
     ask: RunQuery,
 ) -> None:
     account = accounts_by_activity()[0]
-    begin, end = town().blocks[15].header.time_ms, town().blocks[-1].header.time_ms + 1
+    begin, end = (
+        fake_ledger().blocks[15].header.time_ms,
+        fake_ledger().blocks[-1].header.time_ms + 1,
+    )
     usd_entries = [
         entry for entry in model_entries() if (entry.account, entry.asset) == (account, "USD")
     ]
@@ -339,7 +342,7 @@ def test_balance_chart_keeps_opening_closing_and_lowest_values(
 
 
 def test_affected_accounts_query_lists_accounts_in_new_block(ask: RunQuery) -> None:
-    last_height = len(town().blocks)
+    last_height = len(fake_ledger().blocks)
     expected = {entry.account for entry in model_entries() if entry.place.height == last_height}
     cursor = LedgerPosition(last_height - 1, 2**20 - 1)
     assert ask(find_affected_accounts, cursor) == expected

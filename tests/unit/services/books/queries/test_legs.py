@@ -54,8 +54,8 @@ SUPERVISOR = Viewer("supervisor", everything=True)
 OLDEST_FIRST = PaymentQuery(newest_first=False, limit=200)
 
 
-def town() -> FakeLedger:
-    return shared_settlement_scenario().town
+def fake_ledger() -> FakeLedger:
+    return shared_settlement_scenario().fake_ledger
 
 
 @pytest.fixture(scope="module")
@@ -64,8 +64,8 @@ def scenario() -> SettlementScenario:
 
 
 def read_controls(scenario, holder):
-    key = controls_key(holder.account, scenario.town.ledger.account(holder.account).seed)
-    stored = scenario.town.ledger.state.record(key)
+    key = controls_key(holder.account, scenario.fake_ledger.ledger.account(holder.account).seed)
+    stored = scenario.fake_ledger.ledger.state.record(key)
     return None if stored is None else CONTROLS_RECORD.decode(stored)
 
 
@@ -75,7 +75,7 @@ def read_lines_at(ask, scenario, holder, name):
 
 
 def test_balances_match_ledger_after_every_block(ask, scenario):
-    for height, changed in enumerate(scenario.town.changed, start=1):
+    for height, changed in enumerate(scenario.fake_ledger.changed, start=1):
         for account_id, account in changed.items():
             for asset_balance in ask(queries.read_balances, SUPERVISOR, account_id, height):
                 assert asset_balance.balance_minor == account.balance(asset_balance.asset.code)
@@ -86,7 +86,7 @@ def test_reserved_funds_and_totals_match_ledger(ask, scenario):
     for holder in (
         *scenario.people,
         scenario.authority,
-        *map(scenario.town.get_root_holder, (CENTRAL, ALDER)),
+        *map(scenario.fake_ledger.get_root_holder, (CENTRAL, ALDER)),
     ):
         asset_balances, controls = (
             ask(queries.read_balances, SUPERVISOR, holder.account),
@@ -126,7 +126,7 @@ def test_capture_is_counted_once_and_authorization_is_not_income(ask, scenario):
 
 
 def test_turnover_and_limit_usage_count_paid_amounts(ask, scenario):
-    account_id, last_height = scenario.alice.account, len(scenario.town.blocks)
+    account_id, last_height = scenario.alice.account, len(scenario.fake_ledger.blocks)
     (usd_statement,) = ask(
         queries.fetch_statement_totals, SUPERVISOR, account_id, 1, last_height, "USD"
     )
@@ -157,12 +157,12 @@ def test_paging_never_splits_or_repeats_legs(ask, newest_first):
     assert max(Counter(line.place for line in paged_lines).values()) == 32
 
 
-def test_cache_and_relay_return_same_entries(ask, filled, scenario):
-    cached_books = Books(filled.books.database, scenario.town.genesis, QueryCache())
+def test_cache_and_relay_return_same_entries(ask, populated_books, scenario):
+    cached_books = Books(populated_books.books.database, scenario.fake_ledger.genesis, QueryCache())
     lines = ask(queries.history, SUPERVISOR, scenario.alice.account, OLDEST_FIRST).lines
     for _ in range(2):
         assert (
-            filled.run(
+            populated_books.run(
                 cached_books.run_query(
                     queries.history, SUPERVISOR, scenario.alice.account, OLDEST_FIRST
                 )
@@ -305,19 +305,20 @@ async def test_netting_pass_posts_credits_first(database):
     """No ledger queues yet, so two rejected instructions are rewritten as a queue and its pass."""
     scenario = SettlementScenario()
     for level in range(2, 6):
-        scenario.town.raise_level(level)
+        scenario.fake_ledger.raise_level(level)
     alice, shop = scenario.alice, scenario.shop
     instructions = [
         scenario.make_instruction(payer, (payer, payee, "USD", 10_00))
         for payer, payee in ((alice, shop), (shop, alice))
     ]
     queued = [
-        replace(outcome, status=int(Status.QUEUED)) for outcome in scenario.town.seal(*instructions)
+        replace(outcome, status=int(Status.QUEUED))
+        for outcome in scenario.fake_ledger.seal(*instructions)
     ]
     netted = [replace(outcome, status=1, reason=0, cause=int(Cause.FUNDED)) for outcome in queued]
-    *blocks, last_block = scenario.town.blocks
+    *blocks, last_block = scenario.fake_ledger.blocks
     leaves = tuple(map(OUTCOME.encode, (*queued, *netted)))
-    await database.write(initialize_books, scenario.town.genesis)
+    await database.write(initialize_books, scenario.fake_ledger.genesis)
     await database.write(
         BlockWriter().write,
         [
@@ -327,7 +328,7 @@ async def test_netting_pass_posts_credits_first(database):
             ),
         ],
     )
-    books = Books(database, scenario.town.genesis)
+    books = Books(database, scenario.fake_ledger.genesis)
     page = await books.run_query(queries.history, SUPERVISOR, alice.account, OLDEST_FIRST)
     assert [(line.moved_minor, line.balance_minor) for line in page.lines] == [
         (0, 0),

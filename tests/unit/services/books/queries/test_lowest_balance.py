@@ -24,7 +24,7 @@ SUPERVISOR = Viewer("supervisor", everything=True)
 
 
 @cache
-def town() -> FakeLedger:
+def fake_ledger() -> FakeLedger:
     return build_random_ledger(3, blocks=20, payments=30, customer_count=3, pause_ms=600_000)
 
 
@@ -69,15 +69,15 @@ def test_lowest_balance_of_any_span_matches_full_scan(ask: RunQuery) -> None:
 
 def test_statement_reports_lowest_balance_and_its_position(ask: RunQuery) -> None:
     account = ask(_read_busy_account)
-    height = len(town().blocks)
+    height = len(fake_ledger().blocks)
     for totals in ask(fetch_statement_totals, SUPERVISOR, account, height // 2, height):
         points = ask(
             fetch_balance_curve,
             SUPERVISOR,
             account,
             totals.asset.code,
-            town().blocks[height // 2 - 1].header.time_ms,
-            town().now_ms + 1,
+            fake_ledger().blocks[height // 2 - 1].header.time_ms,
+            fake_ledger().now_ms + 1,
             9,
         )
         assert min(point.balance_minor for point in points) == totals.lowest_minor

@@ -12,7 +12,7 @@ from tallystick.wallet.errors import Unreachable
 from tallystick.wallet.reads.node_reader import NodeStatus
 from tallystick.wallet.transport.responses import StatusAnswer
 from tests.books.ledgers import build_random_ledger, load_books
-from tests.unit.network.proofs.test_statement_verifier import get_fixture
+from tests.unit.network.proofs.sample_statement import get_fixture
 
 BANK_VIEWER = Viewer("a bank", participant=2)
 
@@ -21,8 +21,8 @@ async def test_validator_list_includes_newest_signed_block(database: Database) -
     """Lists the latest epoch's validators. Two of the six have never signed, because four votes
     form a quorum.
     """
-    town = get_fixture().town
-    books = await load_books(database, town)
+    fake_ledger = get_fixture().fake_ledger
+    books = await load_books(database, fake_ledger)
     validators = await books.run_query(list_validator_statuses, BANK_VIEWER)
     assert [validator.id for validator in validators] == [0, 1, 2, 3, 5, 7]
     assert {validator.bank for validator in validators} == {
@@ -31,7 +31,7 @@ async def test_validator_list_includes_newest_signed_block(database: Database) -
         "Birch & Sons <Bank>",
         "Cedar Bank",
     }
-    last_header = town.blocks[-1].header
+    last_header = fake_ledger.blocks[-1].header
     last_votes = [validator.last_vote for validator in validators]
     assert (
         await books.run_query(

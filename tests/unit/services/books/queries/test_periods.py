@@ -36,7 +36,7 @@ MOMENTS = (
 
 
 @cache
-def town() -> FakeLedger:
+def fake_ledger() -> FakeLedger:
     """Return a ledger with one block at each of `MOMENTS`, in Zurich time."""
     scenario, (first_moment, *later_moments) = FakeLedger(), MOMENTS
     scenario.now_ms = parse_local_ms(first_moment, ZURICH) - 500
@@ -48,7 +48,7 @@ def town() -> FakeLedger:
 
 
 def test_day_begins_at_midnight_in_given_zone(ask: RunQuery) -> None:
-    assert [block.header.time_ms for block in town().blocks] == [
+    assert [block.header.time_ms for block in fake_ledger().blocks] == [
         parse_local_ms(moment, ZURICH) for moment in MOMENTS
     ]
     heights = {}
@@ -81,7 +81,7 @@ def test_day_without_blocks_has_statement(ask: RunQuery) -> None:
     quiet_day = ask(parse_named_period, "2026-03-31", ZURICH)
     (account,) = (
         account_id
-        for account_id, account_state in town().changed[-1].items()
+        for account_id, account_state in fake_ledger().changed[-1].items()
         if account_state.balance("USD")
     )
     (totals,) = ask(

@@ -33,12 +33,12 @@ OLDEST_FIRST = PaymentQuery(newest_first=False, limit=200)
 START = LedgerPosition(0, 0)
 
 
-def town() -> FakeLedger:
-    return shared_queue_scenario().town
+def fake_ledger() -> FakeLedger:
+    return shared_queue_scenario().fake_ledger
 
 
 def test_balances_match_ledger_and_are_never_negative(ask):
-    for height, changed in enumerate(town().changed, start=1):
+    for height, changed in enumerate(fake_ledger().changed, start=1):
         for account_id, account in changed.items():
             for asset_balance in ask(queries.read_balances, SUPERVISOR, account_id, height):
                 assert asset_balance.balance_minor == account.balance(asset_balance.asset.code)
@@ -137,11 +137,11 @@ def test_liquidity_figures_treat_netting_pass_as_one_step(ask):
 
 async def test_queue_keeps_ledger_order_when_blocks_arrive_one_at_a_time(database):
     scenario, writer = shared_queue_scenario(), BlockWriter()
-    await database.write(initialize_books, scenario.town.genesis)
-    for block in scenario.town.blocks:
+    await database.write(initialize_books, scenario.fake_ledger.genesis)
+    for block in scenario.fake_ledger.blocks:
         await database.write(writer.write, [block])
     for bank in (ALDER, BIRCH, CEDAR):
-        queue = await Books(database, scenario.town.genesis).run_query(
+        queue = await Books(database, scenario.fake_ledger.genesis).run_query(
             get_bank_queue, SUPERVISOR, "USD", bank
         )
         assert [(payment.id, payment.priority) for payment in queue] == [
@@ -168,8 +168,8 @@ def test_reported_funds_needed_are_exactly_enough_to_release_queue(ask):
     assert liquidity.needs.all == (110 * MILLION, 60 * MILLION)
     scenario = build_queue_scenario()
     for amount_minor, is_released in ((liquidity.needs.all.netted_minor - 1, False), (1, True)):
-        scenario.town.now_ms += 2_000
-        scenario.town.seal(scenario.town.make_issue(scenario.alder, amount_minor))
+        scenario.fake_ledger.now_ms += 2_000
+        scenario.fake_ledger.seal(scenario.fake_ledger.make_issue(scenario.alder, amount_minor))
         assert (len(scenario.get_queue(ALDER)) == 1) == is_released  # the timed payment stays
 
 
@@ -184,7 +184,7 @@ def test_supervisor_sees_which_banks_lack_liquidity(ask):
 
 async def test_restricted_payer_queue_is_excluded_from_netting_estimate(database):
     scenario = build_queue_scenario()
-    town, authority = scenario.town, scenario.town.open(scenario.central.bank)
+    fake_ledger, authority = scenario.fake_ledger, scenario.fake_ledger.open(scenario.central.bank)
     role = NewRole("freeze-authority", authority.account, 0, ZERO)
     scenario.seal("role", scenario.make_policy_change(scenario.central.bank, roles=(role,)))
     order = {"by_authority": True, "reference": b"o" * 32}
@@ -192,7 +192,7 @@ async def test_restricted_payer_queue_is_excluded_from_netting_estimate(database
         "frozen",
         scenario.make_restriction(authority, scenario.birch, RestrictionFlag.NO_DEBITS, **order),
     )
-    books = await load_books(database, town)
+    books = await load_books(database, fake_ledger)
     (liquidity,) = (await books.run_query(get_bank_liquidity, ALDER_VIEWER, "USD", UTC)).accounts
     assert liquidity.needs.all == (110 * MILLION, 110 * MILLION)
     assert (await books.run_query(get_bank_queue, BIRCH_VIEWER, "USD"))[
@@ -202,13 +202,13 @@ async def test_restricted_payer_queue_is_excluded_from_netting_estimate(database
 
 @pytest.mark.parametrize("scenario", [shared_settlement_scenario, shared_queue_scenario])
 async def test_proven_statement_contains_exactly_the_required_receipts(database, scenario):
-    town = scenario().town
-    books, bodies, outcomes = await load_books(database, town), {}, []
-    for block in town.blocks:
+    fake_ledger = scenario().fake_ledger
+    books, bodies, outcomes = await load_books(database, fake_ledger), {}, []
+    for block in fake_ledger.blocks:
         decoded = [OUTCOME.decode(leaf) for leaf in block.outcomes]
         bodies |= {outcome.digest: raw for outcome, raw in zip(decoded, block.bodies, strict=False)}
         outcomes += decoded
-    for account in {account_id for changed in town.changed for account_id in changed}:
+    for account in {account_id for changed in fake_ledger.changed for account_id in changed}:
         receipts, next_page = await books.run_query(
             statement_proofs._read_receipt_page, SUPERVISOR, account, OLDEST_FIRST
         )

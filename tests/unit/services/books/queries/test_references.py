@@ -26,28 +26,32 @@ UETR = "7f1c6a04-58c5-4f1d-9d2f-0c8f4a5b6e7d"
 
 @cache
 def build_scenario() -> tuple[FakeLedger, AccountHolder, AccountHolder]:
-    town = FakeLedger()
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.make_issue(alice, 1_000_00))
-    town.seal(
-        town.make_transfer(alice, bob, 1_00, payment_id=id_from_reference("INV-2025-118")),
-        town.make_transfer(alice, bob, 2_00, payment_id=id_from_uetr(UETR)),
-        town.make_transfer(alice, bob, 3_00, payment_id=b"\x33" * 32),
-        town.make_transfer(alice, bob, 4_00, payment_id=b"\x44" * 32),
-        town.make_transfer(alice, bob, 4_50, payment_id=b"\x66" * 32),
+    fake_ledger = FakeLedger()
+    alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
+    fake_ledger.seal(fake_ledger.make_issue(alice, 1_000_00))
+    fake_ledger.seal(
+        fake_ledger.make_transfer(alice, bob, 1_00, payment_id=id_from_reference("INV-2025-118")),
+        fake_ledger.make_transfer(alice, bob, 2_00, payment_id=id_from_uetr(UETR)),
+        fake_ledger.make_transfer(alice, bob, 3_00, payment_id=b"\x33" * 32),
+        fake_ledger.make_transfer(alice, bob, 4_00, payment_id=b"\x44" * 32),
+        fake_ledger.make_transfer(alice, bob, 4_50, payment_id=b"\x66" * 32),
     )
     thief = AccountHolder(alice.account, alice.bank, bob.key)
-    town.seal(
-        town.make_transfer(alice, bob, 5_00, payment_id=b"\x66" * 32),  # the id is already used
-        town.make_transfer(
+    fake_ledger.seal(
+        fake_ledger.make_transfer(
+            alice, bob, 5_00, payment_id=b"\x66" * 32
+        ),  # the id is already used
+        fake_ledger.make_transfer(
             thief, bob, 6_00, payment_id=b"\x55" * 32
         ),  # not signed with Alice's keys
-        town.make_transfer(bob, alice, 1_00, payment_id=b"\x66" * 32),  # same id, different account
+        fake_ledger.make_transfer(
+            bob, alice, 1_00, payment_id=b"\x66" * 32
+        ),  # same id, different account
     )
-    return town, alice, bob
+    return fake_ledger, alice, bob
 
 
-def town() -> FakeLedger:
+def fake_ledger() -> FakeLedger:
     return build_scenario()[0]
 
 
@@ -100,15 +104,18 @@ def test_malformed_id_is_refused_with_its_length(ask: RunQuery) -> None:
     ).lines
 
 
-def test_bank_reference_is_visible_only_to_payer_side(filled: PopulatedBooks) -> None:
+def test_bank_reference_is_visible_only_to_payer_side(populated_books: PopulatedBooks) -> None:
     _, alice, bob = build_scenario()
 
     def store_reference(connection: Connection) -> None:
         payment_references.store_references(
-            connection, filled.books.keys, [((alice.account, b"\x33" * 32), "Rent for May")], 1
+            connection,
+            populated_books.books.keys,
+            [((alice.account, b"\x33" * 32), "Rent for May")],
+            1,
         )
 
-    filled.write(store_reference)
+    populated_books.write(store_reference)
     payer_viewers = [
         Viewer("a", participant=ALDER),
         Viewer("a", accounts=frozenset({alice.account})),
@@ -120,11 +127,15 @@ def test_bank_reference_is_visible_only_to_payer_side(filled: PopulatedBooks) ->
     ]
     for viewer in payer_viewers + other_viewers:
         expected_reference = "Rent for May" if viewer in payer_viewers else None
-        assert filled.ask(get_payment, viewer, LedgerPosition(4, 2)).reference == expected_reference
-        lines = filled.ask(list_payments, viewer, PaymentQuery(id="rent  for MAY")).lines
+        assert (
+            populated_books.ask(get_payment, viewer, LedgerPosition(4, 2)).reference
+            == expected_reference
+        )
+        lines = populated_books.ask(list_payments, viewer, PaymentQuery(id="rent  for MAY")).lines
         assert [line.place for line in lines] == (
             [LedgerPosition(4, 2)] if viewer in payer_viewers else []
         )
         assert {
-            line.reference for line in filled.ask(list_entries, viewer, PaymentQuery()).lines
+            line.reference
+            for line in populated_books.ask(list_entries, viewer, PaymentQuery()).lines
         } == {None, expected_reference}

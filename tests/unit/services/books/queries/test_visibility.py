@@ -56,8 +56,8 @@ def build_scenario() -> EverydayScenario:
     return build_everyday_scenario()
 
 
-def town() -> FakeLedger:
-    return build_scenario().town
+def fake_ledger() -> FakeLedger:
+    return build_scenario().fake_ledger
 
 
 def build_viewers() -> dict[str, Viewer]:
@@ -107,7 +107,7 @@ def test_visibility_table_matches_requirements() -> None:
 @pytest.mark.parametrize("kind", VIEWER_KINDS)
 def test_account_queries_are_limited_to_owners_and_supervisor(ask: RunQuery, kind: str) -> None:
     viewer, account = build_viewers()[kind], build_scenario().alice.account
-    end_ms = town().now_ms + 1
+    end_ms = fake_ledger().now_ms + 1
     query_cases: list[tuple[Callable[..., Any], tuple[Any, ...]]] = [
         (read_balances, ()),
         (history, (PaymentQuery(),)),
@@ -138,7 +138,7 @@ def test_each_viewer_sees_payment_details_per_visibility_table(ask: RunQuery, ki
         line.place: line for line in ask(list_payments, viewer, PaymentQuery(limit=200)).lines
     }
     visible_places = set()
-    for block in town().blocks:
+    for block in fake_ledger().blocks:
         for leaf in block.outcomes:
             outcome = OUTCOME.decode(leaf)
             place = LedgerPosition(outcome.height, outcome.index)
@@ -213,7 +213,7 @@ def test_used_and_unused_ids_look_identical_to_outsider(ask: RunQuery, kind: str
 
 @pytest.mark.parametrize("kind", VIEWER_KINDS)
 def test_bank_totals_are_limited_to_supervisor_and_own_bank(ask: RunQuery, kind: str) -> None:
-    viewer, period = build_viewers()[kind], (START_MS, town().now_ms + 1)
+    viewer, period = build_viewers()[kind], (START_MS, fake_ledger().now_ms + 1)
     bank = {"payer's bank": ALDER, "payee's bank": BIRCH, "a stranger's bank": CEDAR}.get(kind)
     listed_banks = {flow.participant for flow in ask(list_bank_flows, viewer, *period)}
     assert listed_banks >= {ALDER, BIRCH} if kind == "supervisor" else listed_banks <= {bank}
@@ -251,11 +251,13 @@ def test_rejected_payments_change_nothing_visible_to_payee_side(
             scenario.seal(valid_payment, *(invalid_payments if has_rejections else ()))
         directory = tmp_path / str(has_rejections)
         directory.mkdir()
-        filled = PopulatedBooks(
+        populated_books = PopulatedBooks(
             scenario, f"sqlite:///{directory / 'books.sqlite'}", create_vault(directory)
         )
-        results.append([_collect_results(filled.ask, viewer, bob) for viewer in _make_viewers(bob)])
-        filled.close()
+        results.append(
+            [_collect_results(populated_books.ask, viewer, bob) for viewer in _make_viewers(bob)]
+        )
+        populated_books.close()
     assert results[0] == results[1]
 
 

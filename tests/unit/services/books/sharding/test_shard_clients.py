@@ -22,19 +22,19 @@ from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.errors import Archived, BadFile, NotAccepted, Unreachable
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word, _ValidatorLookup
 from tallystick.wallet.transport.network_file import NetworkFile
+from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger
-from tests.books.stage import BooksHarness
-from tests.security.stage import FakeTokenIssuer
+from tests.security.api_harness import FakeTokenIssuer
 
 UNREACHABLE_ENDPOINT = {"name": "node", "url": "https://127.0.0.1:1", "tls_key_hash": "0" * 64}
-TOWN = FakeLedger()
-ALICE, BOB = TOWN.open(ALDER), TOWN.open(BIRCH)
-TOWN.seal(TOWN.make_issue(BOB, 9_00))
-(PAYMENT_OUTCOME,) = TOWN.seal(TOWN.make_transfer(BOB, ALICE, 2_00))
+FAKE_LEDGER = FakeLedger()
+ALICE, BOB = FAKE_LEDGER.open(ALDER), FAKE_LEDGER.open(BIRCH)
+FAKE_LEDGER.seal(FAKE_LEDGER.make_issue(BOB, 9_00))
+(PAYMENT_OUTCOME,) = FAKE_LEDGER.seal(FAKE_LEDGER.make_transfer(BOB, ALICE, 2_00))
 
 
 def _write_network_file(directory: Path, **lists: Any) -> Path:
-    (directory / "genesis.json").write_bytes(genesis_to_json(TOWN.genesis))
+    (directory / "genesis.json").write_bytes(genesis_to_json(FAKE_LEDGER.genesis))
     document = {
         "name": "town",
         "genesis": "genesis.json",
@@ -59,9 +59,9 @@ def _make_endpoint_entry(harness: BooksHarness) -> dict[str, Any]:
 def harnesses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[BooksHarness]]:
     issuer = FakeTokenIssuer()
     with pytest.MonkeyPatch.context() as patcher:  # both trust one identity provider
-        patcher.setattr("tests.books.stage.FakeTokenIssuer", lambda: issuer)
+        patcher.setattr("tests.books.harness.FakeTokenIssuer", lambda: issuer)
         west, east = (
-            BooksHarness(tmp_path_factory.mktemp("s"), TOWN, banks=(str(bank),))
+            BooksHarness(tmp_path_factory.mktemp("s"), FAKE_LEDGER, banks=(str(bank),))
             for bank in (ALDER, BIRCH)
         )
     with ExitStack() as stack:
@@ -109,7 +109,9 @@ async def test_id_pruned_by_nodes_is_never_reported_as_unused_on_retry(
     token = getattr(harnesses[0], kind)(BOB)
     with (
         patch.multiple(_ValidatorLookup, run=ask_nodes, is_denied=kind == "customer"),
-        patch.object(UsedIds, "_fetch_recent_height", AsyncMock(return_value=TOWN.ledger.height)),
+        patch.object(
+            UsedIds, "_fetch_recent_height", AsyncMock(return_value=FAKE_LEDGER.ledger.height)
+        ),
     ):
         async with Wallet(_write_network_file(tmp_path, book_shards=shards), token=token) as wallet:
             lookup = partial(wallet.used_ids.outcome_ever, BOB.account, timeout_s=0)

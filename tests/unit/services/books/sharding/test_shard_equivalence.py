@@ -46,10 +46,10 @@ from tallystick.services.fraud.payment_record import (
 from tallystick.services.fraud.payment_source import fetch_payers, fetch_payments_after
 from tallystick.services.relay import event_reader
 from tests.books import settlement
+from tests.books.block_ranges import iter_encoded_ranges
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL
-from tests.books.runs import iter_encoded_ranges
+from tests.books.page_client import PageClient, PagesHarness
 from tests.books.shards import SHARD_BANKS, make_sharded_network_file, shared_mixed_scenario
-from tests.books.visitor import PageClient, PagesHarness
 
 Harnesses = dict[str, PagesHarness]
 Pairs = dict[int, tuple[PagesHarness, PagesHarness]]
@@ -68,7 +68,7 @@ def _start_books(
     stack: ExitStack, folder: Path, banks: tuple[int, ...] = (), feed: bool = False
 ) -> PagesHarness:
     scenario = shared_mixed_scenario()
-    harness = PagesHarness(folder, scenario.town, banks=tuple(map(str, banks)), feed=feed)
+    harness = PagesHarness(folder, scenario.fake_ledger, banks=tuple(map(str, banks)), feed=feed)
     harness.books.network = make_sharded_network_file(scenario)
     return stack.enter_context(harness)
 
@@ -97,7 +97,7 @@ def pairs(
     with ExitStack() as stack:
         # A receipt ends at the certificate of its range, so both must have ranges of one length.
         range_length = len(
-            BLOCK_RUN.decode(next(iter_encoded_ranges(shared_mixed_scenario().town))).blocks
+            BLOCK_RUN.decode(next(iter_encoded_ranges(shared_mixed_scenario().fake_ledger))).blocks
         )
         stack.enter_context(pytest.MonkeyPatch.context()).setattr(
             feed_builder, "PAGE_BLOCKS", range_length
@@ -112,7 +112,7 @@ def pairs(
 def _list_outcomes() -> list[Any]:
     return [
         OUTCOME.decode(leaf)
-        for block in shared_mixed_scenario().town.blocks
+        for block in shared_mixed_scenario().fake_ledger.blocks
         for leaf in block.outcomes
     ]
 
@@ -188,7 +188,7 @@ def _build_body(route: Route, bank: int) -> bytes | None:
     own_outcome = next(
         candidate
         for candidate in _list_outcomes()
-        if candidate.account == scenario.town.get_root_holder(bank).account
+        if candidate.account == scenario.fake_ledger.get_root_holder(bank).account
     )
     holder = next(candidate for candidate in _list_holders() if candidate.bank == bank)
     limit_set = LimitSet("USD", 2, settlement.NO_ACCOUNT, (settlement.HIDDEN_ROW,), bytes(32))
@@ -281,7 +281,7 @@ def test_shard_pages_match_unsharded_service(pairs: Pairs, bank: int) -> None:
     ):
         if path.endswith(("/file", "/export")) or path.startswith(("/case-exports", "/access-log")):
             continue  # workbooks and archives have timestamps; the API's exports are compared
-        full, shard = (visitor.open(path) for visitor in visitors)
+        full, shard = (page_client.open(path) for page_client in visitors)
         assert (shard.status, full.status < 500) == (full.status, True), path
         if not re.search("Needs full books|cannot generate proofs", shard.text):
             texts = {re.sub(r"Complete through block \d+", "", page.text) for page in (full, shard)}
@@ -322,9 +322,9 @@ def test_every_route_refuses_bank_of_other_shard_and_names_that_shard(harnesses:
     for token in (harness.customer(shop), harness.supervisor):
         reply = harness.get(f"/v1/receipts/{shop.account.hex()}/{'7' * 64}", token)
         assert (reply.status, reply.document["url"]) == (421, "https://east.invalid")
-    visitor = PageClient(harness).sign_in(harness.token(STAFF_SCOPES, BIRCH))
+    page_client = PageClient(harness).sign_in(harness.token(STAFF_SCOPES, BIRCH))
     for path, _ in _AUTHENTICATED_PAGES:
-        page = visitor.open(path.format(**_list_path_values(path)[0]))
+        page = page_client.open(path.format(**_list_path_values(path)[0]))
         assert (page.status, "https://east.invalid" in page.text) == (421, True), path
 
 
@@ -485,7 +485,7 @@ def test_web3_responses_match_unsharded_service(pairs: Pairs, bank: int) -> None
     scenario = shared_mixed_scenario()
     contract = next(
         address
-        for address, code in AssetRegistry(scenario.town.genesis).codes.items()
+        for address, code in AssetRegistry(scenario.fake_ledger.genesis).codes.items()
         if code == "USD"
     )
     topics = ["0x" + holder.account.hex().zfill(64) for holder in _list_holders()]

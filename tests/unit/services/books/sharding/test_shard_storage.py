@@ -34,8 +34,8 @@ from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
 from tallystick.services.books.sync.resharding import rebuild_for_shard
 from tallystick.services.db.connections import Database, open_database
+from tests.books.block_ranges import build_range_response, iter_encoded_ranges
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.runs import build_range_response, iter_encoded_ranges
 from tests.books.shards import shared_mixed_scenario
 
 
@@ -43,12 +43,12 @@ class _FakeNode:
     name = "node"
 
     async def blocks(self, first: int, wait_ms: int) -> Any:
-        return build_range_response(shared_mixed_scenario().town, first)
+        return build_range_response(shared_mixed_scenario().fake_ledger, first)
 
 
 @asynccontextmanager
 async def _open_nodes() -> AsyncIterator[NodeHistory]:
-    yield NodeHistory(shared_mixed_scenario().town.genesis, NodeSelector([_FakeNode()]))
+    yield NodeHistory(shared_mixed_scenario().fake_ledger.genesis, NodeSelector([_FakeNode()]))
 
 
 def _forbid_nodes() -> Any:
@@ -56,17 +56,17 @@ def _forbid_nodes() -> Any:
 
 
 async def _fill_books(database: Database, *banks: str) -> Books:
-    town = shared_mixed_scenario().town
+    fake_ledger = shared_mixed_scenario().fake_ledger
     await database.write(migrate)
-    await database.write(initialize_books, town.genesis)
-    await database.write(record_or_check_shard, town.genesis, banks)
-    verifier = BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
-    runs = [verifier.verify_next_range(data) for data in iter_encoded_ranges(town)]
+    await database.write(initialize_books, fake_ledger.genesis)
+    await database.write(record_or_check_shard, fake_ledger.genesis, banks)
+    verifier = BlockRangeVerifier(fake_ledger.genesis, 0, fake_ledger.blocks[0].header.parent_link)
+    runs = [verifier.verify_next_range(data) for data in iter_encoded_ranges(fake_ledger)]
     written = await database.write(
         BlockWriter().write, [block for run in runs for block in run.blocks]
     )
     await database.write(store_ranges, runs, written)
-    return Books(database, town.genesis)
+    return Books(database, fake_ledger.genesis)
 
 
 def _read_contents(snapshot: ReadSnapshot) -> Any:
@@ -184,7 +184,7 @@ async def test_receipts_and_statement_proofs_match_unsharded_service(
     )
     assert shard_receipts == {position: all_receipts[position] for position in shard_receipts}
     assert len(shard_receipts) < len(all_receipts)
-    period = scenario.alice.account, 2, len(scenario.town.blocks)
+    period = scenario.alice.account, 2, len(scenario.fake_ledger.blocks)
     async with _open_nodes() as nodes:
         for books, source in ((shard, nodes), (full, None)):
             await books.database.write_durably(add_proof_job, *period)
@@ -199,7 +199,8 @@ async def test_background_jobs_process_only_banks_of_shard(other_database: Datab
     scenario, books = shared_mixed_scenario(), await _fill_books(other_database, "Alder Bank")
     selected_accounts = await books.run_query(BalanceReconciler(books, None)._choose_accounts)
     assert {
-        scenario.town.ledger.account(account_id).participant for account_id in selected_accounts
+        scenario.fake_ledger.ledger.account(account_id).participant
+        for account_id in selected_accounts
     } == {ALDER}
 
     def find_payers_to_erase(connection: Connection) -> set[bytes]:

@@ -12,7 +12,7 @@ import pytest
 
 from tallystick.services.books.database.store import payment_references
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
-from tests.books.visitor import PageClient, PagesHarness
+from tests.books.page_client import PageClient, PagesHarness
 from tests.books.workbooks import GERMAN_CSV_FILTER, Cell, read_with_libreoffice
 
 REFERENCE = "Müller, Miete; =1+1"
@@ -35,8 +35,8 @@ def scenario() -> EverydayScenario:
 def treasurer(
     scenario: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[PageClient]:
-    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.town) as harness:
-        visitor = PageClient(harness).sign_in(harness.bank(scenario.alice))
+    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.fake_ledger) as harness:
+        page_client = PageClient(harness).sign_in(harness.bank(scenario.alice))
         place = "{}-{}".format(*scenario.places["CAP_PER_PAYMENT"])
         payment = harness.get(f"/v1/payments/{place}", harness.bank(scenario.alice)).document
         references = [((scenario.alice.account, bytes.fromhex(payment["id"])), REFERENCE)]
@@ -45,7 +45,7 @@ def treasurer(
                 payment_references.store_references, harness.vault, references, 1
             )
         )
-        yield visitor
+        yield page_client
 
 
 @pytest.mark.parametrize("form", ["xlsx", "csv"])
@@ -77,7 +77,7 @@ def test_statement_opens_with_german_settings(
 
 
 def test_api_csv_ignores_reader_language(treasurer: PageClient, scenario: EverydayScenario) -> None:
-    harness = treasurer.stage
+    harness = treasurer.harness
     path = f"/v1/accounts/{scenario.alice.account.hex()}/statement?format=csv"
     text = harness.get(path, harness.bank(scenario.alice), {"Accept-Language": "de"}).body.decode()
     first_row, *_ = csv.DictReader(io.StringIO(text, newline=""))

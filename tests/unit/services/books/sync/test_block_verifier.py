@@ -13,8 +13,8 @@ from tallystick.services.books.sync.block_verifier import (
     DivergentHistory,
     WrongNetwork,
 )
+from tests.books.block_ranges import build_range_response, iter_encoded_ranges
 from tests.books.ledgers import ALDER, FakeLedger, build_random_ledger, make_test_genesis
-from tests.books.runs import build_range_response, iter_encoded_ranges
 
 
 @cache
@@ -22,8 +22,8 @@ def shared_ledger() -> FakeLedger:
     return build_random_ledger(3, blocks=5, payments=4, customer_count=3)
 
 
-def build_verifier(town: FakeLedger) -> BlockRangeVerifier:
-    return BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
+def build_verifier(fake_ledger: FakeLedger) -> BlockRangeVerifier:
+    return BlockRangeVerifier(fake_ledger.genesis, 0, fake_ledger.blocks[0].header.parent_link)
 
 
 def modify_range(data: bytes, **changes: object) -> bytes:

@@ -31,18 +31,18 @@ from tallystick.services.books.statements.historical_proofs.jobs import add_proo
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.books.sync.range_source import FullBlockSource
 from tests.books.feeds import KEYS, FeedNetwork, iter_pages
+from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, AccountHolder, FakeLedger, load_books
 from tests.books.member_banks import ELM, shared_bank_scenario
 from tests.books.shards import shared_mixed_scenario
-from tests.books.waiting import build_held_payment_scenario
 from tests.sim.crypto import Signer
-from tests.unit.services.books.sync.test_block_follower import (
+from tests.unit.services.books.reported_payments import AT_BIRCH, ledger_with_reports
+from tests.unit.services.books.sync.followers import (
     read_height,
+    replica_with_two_changes,
     wait_for_alert,
     wait_for_height,
 )
-from tests.unit.services.books.sync.test_validator_changes import replica_with_two_changes
-from tests.unit.services.books.test_incoming_findings import AT_BIRCH, ledger_with_reports
 
 
 @pytest.fixture
@@ -63,8 +63,8 @@ def read_balances(connection):
     return {key: balance for key, balance in balances.items() if balance}
 
 
-def list_certified_balances(town, bank):
-    accounts = {key: account for changed in town.changed for key, account in changed.items()}
+def list_certified_balances(fake_ledger, bank):
+    accounts = {key: account for changed in fake_ledger.changed for key, account in changed.items()}
     return {
         (key, code): balance
         for key, account in accounts.items()
@@ -93,26 +93,26 @@ async def test_feed_gives_certified_balances_and_receipts_before_and_after_rebui
     database, monkeypatch, build_scenario, bank
 ):
     monkeypatch.setattr(feed_builder, "PAGE_BLOCKS", 9)
-    town = build_scenario().town
-    await follow_to_end(database, FeedNetwork(town.ledger, bank))
-    assert await database.read(read_balances) == list_certified_balances(town, bank) != {}
+    fake_ledger = build_scenario().fake_ledger
+    await follow_to_end(database, FeedNetwork(fake_ledger.ledger, bank))
+    assert await database.read(read_balances) == list_certified_balances(fake_ledger, bank) != {}
     places = [
         LedgerPosition(block.header.height, index)
-        for page in iter_pages(town.ledger, bank)
+        for page in iter_pages(fake_ledger.ledger, bank)
         for block in page.blocks
         for index in block.indexes
     ]
     receipts = await database.read(
         lambda connection: [*map(ReceiptBuilder(connection).build_receipt, places)]
     )
-    verifier = Verifier(town.genesis)
+    verifier = Verifier(fake_ledger.genesis)
     assert all(verifier.receipt(receipt).ok for receipt in receipts)
-    await rebuild_tables(database, town.genesis, lambda *_: None, 0)
-    assert await database.read(read_balances) == list_certified_balances(town, bank)
+    await rebuild_tables(database, fake_ledger.genesis, lambda *_: None, 0)
+    assert await database.read(read_balances) == list_certified_balances(fake_ledger, bank)
 
 
 async def test_stored_page_has_enough_signatures(database):
-    ledger = shared_bank_scenario().town.ledger
+    ledger = shared_bank_scenario().fake_ledger.ledger
     await follow_to_end(database, FeedNetwork(ledger, ALDER))
     page = (await database.read(load_stored_range, 1)).page
     statement = summarize_blocks(ALDER, page.blocks).build_statement(ledger.chain, 0)
@@ -120,17 +120,23 @@ async def test_stored_page_has_enough_signatures(database):
 
 
 async def test_accounts_of_other_banks_are_announced_in_fixed_size_batches(database):
-    town = FakeLedger()
-    shop = town.open(BIRCH)
-    town.seal(town.make_issue(shop, 50_00))
-    late = AccountHolder(account_id(town.ledger.chain, ALDER, ANNOUNCED_SERIALS), ALDER, 7)
-    town.seal(town.make_transfer(shop, late, 1_00))  # rejected, because it is not open yet
-    network = FeedNetwork(town.ledger, BIRCH)
+    fake_ledger = FakeLedger()
+    shop = fake_ledger.open(BIRCH)
+    fake_ledger.seal(fake_ledger.make_issue(shop, 50_00))
+    late = AccountHolder(account_id(fake_ledger.ledger.chain, ALDER, ANNOUNCED_SERIALS), ALDER, 7)
+    fake_ledger.seal(
+        fake_ledger.make_transfer(shop, late, 1_00)
+    )  # rejected, because it is not open yet
+    network = FeedNetwork(fake_ledger.ledger, BIRCH)
     await follow_to_end(database, network)
-    town.seal(*(town.make_open_account(ALDER, 7) for _ in range(ANNOUNCED_SERIALS - 1)))
-    town.seal(town.make_open_account(ALDER, 7), town.make_transfer(shop, late, 2_00))
+    fake_ledger.seal(
+        *(fake_ledger.make_open_account(ALDER, 7) for _ in range(ANNOUNCED_SERIALS - 1))
+    )
+    fake_ledger.seal(
+        fake_ledger.make_open_account(ALDER, 7), fake_ledger.make_transfer(shop, late, 2_00)
+    )
     await follow_to_end(database, network)
-    blocks = [block for page in iter_pages(town.ledger, BIRCH) for block in page.blocks]
+    blocks = [block for page in iter_pages(fake_ledger.ledger, BIRCH) for block in page.blocks]
     assert [block.announced for block in blocks[-2:]] == [
         (),
         (Announcement(ALDER, 2 * ANNOUNCED_SERIALS),),
@@ -189,11 +195,11 @@ INVALID_PAGES = {
 
 @pytest.mark.parametrize("lie", [*SIGNED_LIES, *INVALID_PAGES])
 async def test_validator_that_falsifies_feed_page_is_identified(database, lie):
-    town = ledger_with_reports().town
-    network = FeedNetwork(town.ledger, ALDER)
+    fake_ledger = ledger_with_reports().fake_ledger
+    network = FeedNetwork(fake_ledger.ledger, ALDER)
     network.validators[0].tamper = (SIGNED_LIES | INVALID_PAGES)[lie]
     await follow_to_end(database, network)
-    assert await database.read(read_balances) == list_certified_balances(town, ALDER)
+    assert await database.read(read_balances) == list_certified_balances(fake_ledger, ALDER)
     alerts = await database.read(list_open_alerts_of_kind, BooksAlertKind.FALSE_FEED)
     assert list(alerts) == ["node-0"]
     query = select(FEED_EVIDENCE.c.summaries)
@@ -203,7 +209,7 @@ async def test_validator_that_falsifies_feed_page_is_identified(database, lie):
 
 
 async def test_withheld_incoming_findings_are_detected_and_stored(database):
-    ledger = ledger_with_reports().town.ledger
+    ledger = ledger_with_reports().fake_ledger.ledger
     network = FeedNetwork(ledger, BIRCH)
     network.validators[0].tamper = lambda block: replace(block, incoming=())
     await follow_to_end(database, network)
@@ -220,7 +226,7 @@ async def assert_findings_complete(database, ledger):
 
 async def test_validator_that_serves_valid_pages_slowly_is_replaced(database, monkeypatch):
     monkeypatch.setattr(feed_builder, "PAGE_BLOCKS", 1)
-    network = FeedNetwork(ledger_with_reports().town.ledger, ALDER)
+    network = FeedNetwork(ledger_with_reports().fake_ledger.ledger, ALDER)
     served_heights = []
     network.validators[0].tamper = lambda block: served_heights.append(block.header.height) or block
     await follow_to_end(database, network)
@@ -228,7 +234,7 @@ async def test_validator_that_serves_valid_pages_slowly_is_replaced(database, mo
 
 
 async def test_malicious_cosigner_is_reported_but_offline_validator_is_not(database):
-    network = FeedNetwork(ledger_with_reports().town.ledger, ALDER)
+    network = FeedNetwork(ledger_with_reports().fake_ledger.ledger, ALDER)
     network.validators[1].cosigns_falsely = True
     network.validators[2].is_down = True
     await follow_to_end(database, network)
@@ -238,7 +244,7 @@ async def test_malicious_cosigner_is_reported_but_offline_validator_is_not(datab
 
 @pytest.mark.parametrize("cause", ["down", "same signer", "retired key"])
 async def test_nothing_is_stored_without_signature_of_second_current_validator(database, cause):
-    network = FeedNetwork(ledger_with_reports().town.ledger, ALDER)
+    network = FeedNetwork(ledger_with_reports().fake_ledger.ledger, ALDER)
     first, *others = network.validators
     for validator in others:
         validator.is_down = cause == "down"
@@ -260,7 +266,7 @@ class RetiredSigner(Signer):
 
 
 async def test_alert_is_raised_if_only_one_validator_has_the_blocks(database):
-    network = FeedNetwork(ledger_with_reports().town.ledger, ALDER)
+    network = FeedNetwork(ledger_with_reports().fake_ledger.ledger, ALDER)
 
     def refuse(*_):
         raise Refused(RejectReason.BELOW_SNAPSHOT, whole_from=5)
@@ -279,14 +285,18 @@ async def test_feed_continues_across_validator_set_changes(database):
 
 
 async def test_shard_switches_to_feed_but_not_back(database):
-    town = ledger_with_reports.__wrapped__().town
-    await load_books(database, town, banks=(BIRCH,))  # without any findings on incoming payments
-    payer, payee = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.make_issue(payer, 5_00), town.make_transfer(payer, payee, 3_00))
-    await follow_to_end(database, FeedNetwork(town.ledger, BIRCH))
-    await assert_findings_complete(database, town.ledger)
-    await rebuild_tables(database, town.genesis, lambda *_: None, 0)
-    assert await database.read(read_balances) == list_certified_balances(town, BIRCH)
+    fake_ledger = ledger_with_reports.__wrapped__().fake_ledger
+    await load_books(
+        database, fake_ledger, banks=(BIRCH,)
+    )  # without any findings on incoming payments
+    payer, payee = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
+    fake_ledger.seal(
+        fake_ledger.make_issue(payer, 5_00), fake_ledger.make_transfer(payer, payee, 3_00)
+    )
+    await follow_to_end(database, FeedNetwork(fake_ledger.ledger, BIRCH))
+    await assert_findings_complete(database, fake_ledger.ledger)
+    await rebuild_tables(database, fake_ledger.genesis, lambda *_: None, 0)
+    assert await database.read(read_balances) == list_certified_balances(fake_ledger, BIRCH)
     assert "feed" in (await database.write(add_proof_job, payee.account, 1, 2)).error_message
     with pytest.raises(OperationalError, match="filled from a feed"):
         await FullBlockSource().prepare(database)

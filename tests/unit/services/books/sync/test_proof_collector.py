@@ -40,9 +40,12 @@ def accounts_with_proofs(connection: Connection) -> list[bytes]:
 
 async def test_due_proofs_are_stored_and_failures_retried(database: Database) -> None:
     day = build_everyday_scenario()
-    await load_books(database, day.town)
+    await load_books(database, day.fake_ledger)
     alice, bob = day.alice.account, day.bob.account
-    nodes, now_ms = FakeProofSource(LedgerReader(day.town.ledger), {alice}), day.town.now_ms
+    nodes, now_ms = (
+        FakeProofSource(LedgerReader(day.fake_ledger.ledger), {alice}),
+        day.fake_ledger.now_ms,
+    )
     collector = ProofCollector(database, nodes, lambda: now_ms)
     for account in (alice, bob):
         await database.write(enable_proofs, account, now_ms)
@@ -53,8 +56,8 @@ async def test_due_proofs_are_stored_and_failures_retried(database: Database) ->
     assert sorted(await database.read(accounts_with_proofs)) == sorted([alice, bob])
 
     now_ms += PROOF_INTERVAL_MS
-    day.town.now_ms = now_ms
-    day.town.seal()
-    nodes.reader = LedgerReader(day.town.ledger)
+    day.fake_ledger.now_ms = now_ms
+    day.fake_ledger.seal()
+    nodes.reader = LedgerReader(day.fake_ledger.ledger)
     await collector.collect_due_proofs()
     assert len(await database.read(accounts_with_proofs)) == 4

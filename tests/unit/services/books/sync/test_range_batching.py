@@ -7,21 +7,25 @@ import pytest
 from tallystick.services.books.sync import block_follower
 from tallystick.services.books.sync.block_follower import FetchedRange, collect_batch
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tests.books.block_ranges import iter_encoded_ranges
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger
-from tests.books.runs import iter_encoded_ranges
 
 LONG_TIMEOUT_S = 3_600.0
 
 
 def build_ranges(count: int) -> list[FetchedRange]:
     """Return `count` block ranges, each a single block with two payments."""
-    town, ranges = FakeLedger(), list[FetchedRange]()
-    alice, bob = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
-    verifier = BlockRangeVerifier(town.genesis, 0, town.ledger.link)
+    fake_ledger, ranges = FakeLedger(), list[FetchedRange]()
+    alice, bob = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    verifier = BlockRangeVerifier(fake_ledger.genesis, 0, fake_ledger.ledger.link)
     for _ in range(count):
-        town.seal(town.make_transfer(alice, bob, 1), town.make_transfer(bob, alice, 1))
-        (data,) = iter_encoded_ranges(town, town.ledger.height)
-        ranges.append(FetchedRange(verifier.verify_next_range(data), "a node", town.ledger.height))
+        fake_ledger.seal(
+            fake_ledger.make_transfer(alice, bob, 1), fake_ledger.make_transfer(bob, alice, 1)
+        )
+        (data,) = iter_encoded_ranges(fake_ledger, fake_ledger.ledger.height)
+        ranges.append(
+            FetchedRange(verifier.verify_next_range(data), "a node", fake_ledger.ledger.height)
+        )
     return ranges
 
 

@@ -18,14 +18,14 @@ from tests.books.ledgers import ALDER, BIRCH, FakeLedger, build_everyday_scenari
 class FakeCertifiedState:
     """A fake source of proven account state, backed by the test ledger."""
 
-    town: FakeLedger
+    fake_ledger: FakeLedger
     asked: list[bytes] = field(default_factory=list)
 
     async def account(self, account: bytes) -> ProvenBalances:
         self.asked.append(account)
-        record = self.town.ledger.account(account)
+        record = self.fake_ledger.ledger.account(account)
         assert record is not None
-        return ProvenBalances(self.town.ledger.height, dict(record.balances))
+        return ProvenBalances(self.fake_ledger.ledger.height, dict(record.balances))
 
 
 def corrupt_balance(connection: Connection, account: bytes, amount_minor: int) -> None:
@@ -50,8 +50,8 @@ def corrupt_balance(connection: Connection, account: bytes, amount_minor: int) -
 
 async def test_balance_mismatch_raises_alert_until_fixed(database: Database) -> None:
     day = build_everyday_scenario()
-    state = FakeCertifiedState(day.town)
-    reconciler = BalanceReconciler(await load_books(database, day.town), state, lambda: 5)
+    state = FakeCertifiedState(day.fake_ledger)
+    reconciler = BalanceReconciler(await load_books(database, day.fake_ledger), state, lambda: 5)
     await reconciler.reconcile_once()
     assert {day.alice.account, day.bob.account} <= set(state.asked)
     assert await database.read(list_open_alerts_of_kind, BooksAlertKind.BALANCE) == {}
@@ -75,11 +75,11 @@ async def test_balance_mismatch_raises_alert_until_fixed(database: Database) -> 
 async def test_all_accounts_are_reconciled_starting_with_recently_paid(
     database: Database,
 ) -> None:
-    town = FakeLedger()
-    holders = [town.open(ALDER) for _ in range(30)]
-    town.seal(town.make_issue(holders[17], 100))
-    state = FakeCertifiedState(town)
-    reconciler = BalanceReconciler(await load_books(database, town), state)
+    fake_ledger = FakeLedger()
+    holders = [fake_ledger.open(ALDER) for _ in range(30)]
+    fake_ledger.seal(fake_ledger.make_issue(holders[17], 100))
+    state = FakeCertifiedState(fake_ledger)
+    reconciler = BalanceReconciler(await load_books(database, fake_ledger), state)
     await reconciler.reconcile_once()
     assert holders[17].account in state.asked
     assert len(state.asked) <= ACCOUNTS_PER_ROUND
@@ -87,6 +87,10 @@ async def test_all_accounts_are_reconciled_starting_with_recently_paid(
         await reconciler.reconcile_once()
     expected = {
         holder.account
-        for holder in (*holders, town.get_root_holder(ALDER), town.get_root_holder(BIRCH))
+        for holder in (
+            *holders,
+            fake_ledger.get_root_holder(ALDER),
+            fake_ledger.get_root_holder(BIRCH),
+        )
     }
     assert expected <= set(state.asked)

@@ -1,7 +1,5 @@
 """The validator set for each block is derived from genesis through a chain of certified changes."""
 
-from functools import cache
-
 import pytest
 from msgspec.structs import replace
 from sqlalchemy import Connection
@@ -9,7 +7,6 @@ from sqlalchemy import Connection
 from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
-from tallystick.node.core.replica import Replica
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.index.block_store.block_ranges import (
     load_blocks_from,
@@ -21,28 +18,8 @@ from tallystick.services.books.index.certified_block import VerifiedRange
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.db.connections import Database
-from tests.books.runs import iter_encoded_ranges
-from tests.unit.node.core.test_epoch_change import EpochNetwork, settle_transaction
-
-
-@cache
-def replica_with_two_changes() -> Replica:
-    """Return a replica of a network that replaced a validator with its spare and then added
-    another.
-    """
-    network = EpochNetwork(real_keys=True)
-    for raw in (
-        network.issue(),
-        network.build_spare_activation(),
-        network.issue(),
-        network.change(joining=(8,)),
-        network.issue(),
-    ):
-        settle_transaction(network, 0, raw)
-        network.advance_time(500)
-    core = network.get_replica(0)
-    assert core.ledger.members.epoch == 2
-    return core
+from tests.books.block_ranges import iter_encoded_ranges
+from tests.unit.services.books.sync.followers import replica_with_two_changes
 
 
 def build_verifier() -> BlockRangeVerifier:

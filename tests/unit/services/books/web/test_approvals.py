@@ -27,8 +27,8 @@ from tests.books.approvers import (
     sign_form,
 )
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL
-from tests.books.visitor import PageClient, PageResponse
-from tests.unit.services.books.web.test_payment_form import make_payment_request
+from tests.books.page_client import PageClient, PageResponse
+from tests.unit.services.books.web.payment_requests import make_payment_request
 
 DAY_MS = 86_400_000
 
@@ -267,7 +267,9 @@ def test_open_approvals_are_limited_and_paged(
 
 
 def test_request_is_approved_and_submitted_with_its_credential(bank: ApprovingBank) -> None:
-    request = make_payment_request(SimpleNamespace(town=bank.ledger, bob=bank.payee), 250_000)
+    request = make_payment_request(
+        SimpleNamespace(fake_ledger=bank.ledger, bob=bank.payee), 250_000
+    )
     path = prepare_in_form(bank, "/pay/request/sign", request=str(request), amount="")
     assert request.commitment.hex() in bank.sign_in(BEN).open(path).text
     approve_in_form(bank, path)

@@ -33,9 +33,9 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.ledgers import ALDER, CENTRAL, load_books
+from tests.books.page_client import PagesHarness
 from tests.books.settlement import SCREENING_ROW
-from tests.books.visitor import PagesHarness
-from tests.unit.services.books.web.test_control_pages import FakeBank, controls_path
+from tests.unit.services.books.web.fake_bank import FakeBank, controls_path
 
 BLOCK = RestrictionFlag.BLOCK_AMOUNT
 ALDER_STAFF = Viewer("bank", participant=ALDER)
@@ -44,7 +44,7 @@ ALDER_STAFF = Viewer("bank", participant=ALDER)
 def new_bank() -> FakeBank:
     """Return Alder Bank at level 6, with a screening rule in both assets."""
     bank = FakeBank()
-    bank.town.raise_level(6)
+    bank.fake_ledger.raise_level(6)
     bank.made.seal(
         "rule",
         bank.made.make_policy_change(ALDER, LimitSet("EUR", 2, NO_ACCOUNT, (SCREENING_ROW,), ZERO)),
@@ -54,7 +54,7 @@ def new_bank() -> FakeBank:
 
 def open_customer(bank):
     customer = bank.customer()
-    bank.town.seal(bank.town.make_issue(customer, 500_00, "EUR"))
+    bank.fake_ledger.seal(bank.fake_ledger.make_issue(customer, 500_00, "EUR"))
     return customer
 
 
@@ -93,7 +93,7 @@ def ledger_restrictions(ledger, holder):
 @pytest.mark.parametrize("shard", [(), (ALDER,)], ids=["full", "shard"])
 async def test_restrictions_match_ledger_across_upgrade(database, shard):
     bank, rng = new_bank(), Random(7)
-    scenario, ledger, holders = bank.made, bank.town, []
+    scenario, ledger, holders = bank.made, bank.fake_ledger, []
     for level in (6, 7):
         if level == 7:
             ledger.raise_level(7)
@@ -137,7 +137,7 @@ async def test_restrictions_match_ledger_across_upgrade(database, shard):
 
 async def test_clean_screening_result_from_bank_is_ignored_after_upgrade(database):
     bank = new_bank()
-    scenario, ledger = bank.made, bank.town
+    scenario, ledger = bank.made, bank.fake_ledger
     payer = open_customer(bank)
     scenario.seal(
         "role",
@@ -173,7 +173,7 @@ async def test_clean_screening_result_from_bank_is_ignored_after_upgrade(databas
 
 async def test_recalled_hold_leaves_held_payments_list(database):
     bank = new_bank()
-    scenario, ledger = bank.made, bank.town
+    scenario, ledger = bank.made, bank.fake_ledger
     payer = open_customer(bank)
     raw = ledger.make_holdable_payment(payer, scenario.shop, 5_00)
     scenario.seal(
@@ -217,31 +217,31 @@ async def test_recalled_hold_leaves_held_payments_list(database):
 @pytest.fixture(scope="module")
 def bank(tmp_path_factory):
     bank = new_bank()
-    bank.town.raise_level(7)
-    bank.stage = PagesHarness(tmp_path_factory.mktemp("assets"), bank.town, submitter=bank)
-    bank.stage.app[USAGE] = bank.usage
-    with bank.stage:
+    bank.fake_ledger.raise_level(7)
+    bank.harness = PagesHarness(tmp_path_factory.mktemp("assets"), bank.fake_ledger, submitter=bank)
+    bank.harness.app[USAGE] = bank.usage
+    with bank.harness:
         yield bank
 
 
 def open_case(bank, payer, name):
     """Record a hit on a payment in two assets. Return its case's path, its alert and its digest."""
-    stage, now_ms = bank.stage, bank.town.now_ms
+    harness, now_ms = bank.harness, bank.fake_ledger.now_ms
     digest = decline_with_hit(bank, payer, {"USD": 7_00, "EUR": 9_00})
-    stage.index_new_blocks()
+    harness.index_new_blocks()
     match, blocked = (
         ListMatch("eu", "NK-1", b"1", name, 100, (), ()),
         BlockedPayment(digest, payer.account, ZERO, "USD", 7_00, now_ms),
     )
     finding = Finding(ALDER, ScreenedParty(name, "payee"), (match,), payer.account, blocked)
-    stage.run(stage.database.write_durably(record_findings, stage.vault, [finding], now_ms))
-    stage.run(file_alerts(stage.books, now_ms))
-    token = stage.token("read:own compliance", ALDER)
-    (case,) = json.decode(stage.get(f"/v1/cases?account={payer.account.hex()}", token).body)[
+    harness.run(harness.database.write_durably(record_findings, harness.vault, [finding], now_ms))
+    harness.run(file_alerts(harness.books, now_ms))
+    token = harness.token("read:own compliance", ALDER)
+    (case,) = json.decode(harness.get(f"/v1/cases?account={payer.account.hex()}", token).body)[
         "cases"
     ]
     path = f"/cases/{case['number']}"
-    return path, json.decode(stage.get(f"/v1{path}", token).body)["alerts"][0]["id"], digest
+    return path, json.decode(harness.get(f"/v1{path}", token).body)["alerts"][0]["id"], digest
 
 
 def test_confirmed_sanctions_hit_has_one_seizure_per_asset(bank):
@@ -257,17 +257,17 @@ def test_confirmed_sanctions_hit_has_one_seizure_per_asset(bank):
         "stopped",
         bank.made.make_restriction(bank.root, bank.made.second, RestrictionFlag.NO_DEBITS),
     )
-    bank.stage.index_new_blocks()
+    bank.harness.index_new_blocks()
     response = officer.send(path, **plan, asset="USD", creditor=bank.made.second.account.hex())
     assert (response.status, "linked to a customer" in response.text) == (400, True)
     for asset in ("USD", "EUR"):
         assert officer.send(path, **plan, asset=asset, creditor=blocked.account.hex()).status == 303
     for asset, amount_minor in (("USD", 7_00), ("EUR", 9_00)):
-        balance_before = bank.town.balance(blocked, asset)
+        balance_before = bank.fake_ledger.balance(blocked, asset)
         for signer in (bank.reviewer, bank.root):
             page = officer.send(path, reference=digest.hex(), action="sign", asset=asset)
             assert bank.sign(officer, page, signer).status == 303
-        assert bank.town.balance(blocked, asset) == balance_before + amount_minor
+        assert bank.fake_ledger.balance(blocked, asset) == balance_before + amount_minor
     assert "block no amount" in officer.open(path).text
 
 
@@ -287,18 +287,18 @@ def test_funds_stay_blocked_while_later_hit_on_same_asset_is_open(bank):
     page = officer.send(f"{case}/blocked", **release)
     assert "Release 8.00 USD and 9.00 EUR" in page.text
     assert bank.sign(officer, page, bank.root).status == 303
-    assert not ledger_restrictions(bank.town, payer)
+    assert not ledger_restrictions(bank.fake_ledger, payer)
 
 
 def test_lift_button_lists_and_unblocks_every_asset(bank):
     officer, holder = bank.officer(), open_customer(bank)
-    bank.town.seal(
+    bank.fake_ledger.seal(
         *(
             bank.made.make_restriction(bank.root, holder, BLOCK, asset=asset, amount_minor=3_00)
             for asset in ("USD", "EUR")
         )
     )
-    bank.stage.index_new_blocks()
+    bank.harness.index_new_blocks()
     lift = re.search(r'name="lift" value="([^"]+)"', officer.open(controls_path(holder)).html)[1]
     page = officer.send(controls_path(holder), lift=lift, signer=bank.root.account.hex())
     assert "Frees 3.00 EUR and 3.00 USD" in page.text

@@ -9,7 +9,7 @@ from tallystick.services.books.compliance import blocked_payments
 from tallystick.services.books.database.visibility import AML_REJECTION_REASONS
 from tallystick.services.books.queries import index_scan
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CEDAR, AccountHolder, FakeLedger
-from tests.books.visitor import PageClient, PageResponse, PagesHarness
+from tests.books.page_client import PageClient, PageResponse, PagesHarness
 
 CAP, NO_LIMIT = "CAP_PER_PAYMENT", "MISSING_RULE"
 BLOCKED = [(ALDER, CAP)] * 4 + [(BIRCH, NO_LIMIT), (ALDER, NO_LIMIT), (BIRCH, CAP), (ALDER, CAP)]
@@ -19,11 +19,11 @@ BLOCKED = [(ALDER, CAP)] * 4 + [(BIRCH, NO_LIMIT), (ALDER, NO_LIMIT), (BIRCH, CA
 class SignedInUsers:
     """The web pages for these payments, with three signed-in users."""
 
-    def __init__(self, stage: PagesHarness, positions: list[str], alice: AccountHolder) -> None:
+    def __init__(self, harness: PagesHarness, positions: list[str], alice: AccountHolder) -> None:
         self.positions = positions
-        self.supervisor = PageClient(stage).sign_in(stage.supervisor)
-        self.birch = PageClient(stage).sign_in(stage.token("read:own", BIRCH))
-        self.alice = PageClient(stage).sign_in(stage.customer(alice))
+        self.supervisor = PageClient(harness).sign_in(harness.supervisor)
+        self.birch = PageClient(harness).sign_in(harness.token("read:own", BIRCH))
+        self.alice = PageClient(harness).sign_in(harness.customer(alice))
 
     def listed(self, page: PageResponse) -> list[int]:
         """Return the indexes into `BLOCKED` of the payments on the page, in display order."""
@@ -40,9 +40,9 @@ def users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SignedInUsers]:
     outcomes = ledger.seal(
         *(ledger.make_transfer(*sides[bank], *amounts[reason]) for bank, reason in BLOCKED)
     )
-    with PagesHarness(tmp_path_factory.mktemp("books"), ledger) as stage:
+    with PagesHarness(tmp_path_factory.mktemp("books"), ledger) as harness:
         yield SignedInUsers(
-            stage, [f"{outcome.height}-{outcome.index}" for outcome in outcomes], alice
+            harness, [f"{outcome.height}-{outcome.index}" for outcome in outcomes], alice
         )
 
 

@@ -20,17 +20,17 @@ from tallystick.services.books.compliance.cases.export_verification import (
     read_export,
     verify_export,
 )
-from tests.books.investigated import LISTED_NAME, THRESHOLD, build_mule_scenario
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.visitor import PageClient, PagesHarness
+from tests.books.mule_scenario import LISTED_NAME, THRESHOLD, build_mule_scenario
+from tests.books.page_client import PageClient, PagesHarness
 
 SCENARIO = build_mule_scenario()
 MARKUP = "=1+1 <script>alert(1)</script>"
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory):
-    with PagesHarness(tmp_path_factory.mktemp("cases"), SCENARIO.town) as running:
+def harness(tmp_path_factory):
+    with PagesHarness(tmp_path_factory.mktemp("cases"), SCENARIO.fake_ledger) as running:
         running.run(
             running.database.write_durably(
                 raise_alerts, [SCENARIO.make_fan_in_alert(0), SCENARIO.make_fan_in_alert()]
@@ -45,21 +45,21 @@ def stage(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def token(stage):
-    return stage.token("read:own compliance", ALDER, sub="anna.keller")
+def token(harness):
+    return harness.token("read:own compliance", ALDER, sub="anna.keller")
 
 
 @pytest.fixture(scope="module")
-def officer(stage, token):
+def officer(harness, token):
     """An officer who has confirmed the hit in case 1 and closed it, as a user would."""
-    visitor = PageClient(stage).sign_in(token)
-    assert "1 open case" in visitor.open("/cases").text
-    page = visitor.open("/cases/1")
+    page_client = PageClient(harness).sign_in(token)
+    assert "1 open case" in page_client.open("/cases").text
+    page = page_client.open("/cases/1")
     assert THRESHOLD in page.text
     assert LISTED_NAME in page.text
     assert "Received 8,600.00 USD" in page.text
     close_form = {"action": "decide", "outcome": "reported", "text": MARKUP}
-    response = visitor.send("/cases/1", **close_form)
+    response = page_client.send("/cases/1", **close_form)
     assert (response.status, "every sanctions hit" in response.text) == (400, True)
     assert MARKUP in response.text  # the reason need not be typed again
     alert_id = re.search(r'name="alert" value="(\w+)"', page.html)[1]
@@ -69,22 +69,22 @@ def officer(stage, token):
         {"action": "confirm_hit", "alert": alert_id, "text": "Same date of birth."},
         close_form,
     ):
-        assert visitor.send("/cases/1", **form).status == 303
-    return visitor
+        assert page_client.send("/cases/1", **form).status == 303
+    return page_client
 
 
-def read_access_log(stage, token, query=""):
-    return stage.get(f"/v1/access-log?limit=200{query}", token).document["entries"]
+def read_access_log(harness, token, query=""):
+    return harness.get(f"/v1/access-log?limit=200{query}", token).document["entries"]
 
 
-def test_page_and_api_show_case_history(stage, token, officer):
+def test_page_and_api_show_case_history(harness, token, officer):
     page = officer.open("/cases/1")
     assert "Deadline changed : 1 Jun 2026" in page.text
     assert MARKUP in page.text
     assert MARKUP not in page.html
-    case = case_schemas.CaseFile.model_validate_json(stage.get("/v1/cases/1", token).body)
+    case = case_schemas.CaseFile.model_validate_json(harness.get("/v1/cases/1", token).body)
     assert (case.owner, case.outcome, case.history[-1].text) == ("anna.keller", "reported", MARKUP)
-    body = stage.get("/v1/cases?outcome=reported", token).body
+    body = harness.get("/v1/cases?outcome=reported", token).body
     assert case_schemas.PageOfCaseSummaries.model_validate_json(body).total == 1
     assert "1: Account" in officer.open("/cases?state=closed").text
 
@@ -109,11 +109,11 @@ def test_cross_site_form_is_rejected(officer):
     assert officer.post("/cases/1", {"action": "reopen", "text": "forged"}).status == 403
 
 
-def test_case_is_invisible_to_other_users(stage, officer):
+def test_case_is_invisible_to_other_users(harness, officer):
     account, position = SCENARIO.mule.account.hex(), f"{SCENARIO.received[0].height}-0"
-    other_tokens = stage.customer(SCENARIO.mule), stage.bank(SCENARIO.mule), stage.supervisor
-    for token in (*other_tokens, stage.token("read:own compliance", BIRCH)):
-        visitor = PageClient(stage).sign_in(token)
+    other_tokens = harness.customer(SCENARIO.mule), harness.bank(SCENARIO.mule), harness.supervisor
+    for token in (*other_tokens, harness.token("read:own compliance", BIRCH)):
+        page_client = PageClient(harness).sign_in(token)
         for path in (
             "/",
             "/compliance",
@@ -121,40 +121,44 @@ def test_case_is_invisible_to_other_users(stage, officer):
             f"/payments/{position}",
             "/cases/1",
         ):
-            text = visitor.open(path).text
+            text = page_client.open(path).text
             assert not any(
                 secret in text for secret in (THRESHOLD, LISTED_NAME, "Fan-in", "Reported")
             )
     assert (
         "Holds, restrictions and cases by bank"
-        in PageClient(stage).sign_in(stage.supervisor).open("/").text
+        in PageClient(harness).sign_in(harness.supervisor).open("/").text
     )
 
 
-def test_access_log_records_sign_ins_views_and_decisions(stage, token, officer):
+def test_access_log_records_sign_ins_views_and_decisions(harness, token, officer):
     for path in ("/cases/1", "/cases/1", "/search?q=Velkasz", "/queue"):
         officer.open(path, HX_Request="true")
-    stage.get("/v1/payees", token)
+    harness.get("/v1/payees", token)
     entries = [
         (entry["action"], entry["subject"])
-        for entry in read_access_log(stage, token, "&user=anna.keller")
+        for entry in read_access_log(harness, token, "&user=anna.keller")
     ]
     assert entries[-1] == ("sign_in", "access token")
     assert entries.count(("view", "/cases/1")) == 1
     assert {("view", "/search"), ("view", "/queue"), ("view", "/v1/payees")} <= set(entries)
     assert ("decision", "case 1 event 9: decided") in entries
     assert "entries are consistent" in officer.open("/access-log?verify=yes").text
-    birch_entries = read_access_log(stage, stage.token("read:own compliance", BIRCH))
+    birch_entries = read_access_log(harness, harness.token("read:own compliance", BIRCH))
     assert "anna.keller" not in {entry["user"] for entry in birch_entries}
 
 
-def test_case_is_withheld_if_view_cannot_be_logged(stage, token, officer, monkeypatch):
+def test_case_is_withheld_if_view_cannot_be_logged(harness, token, officer, monkeypatch):
     async def fail(*_):
         raise OperationalError("the primary is down")
 
-    monkeypatch.setattr(stage.database, "write_durably", fail)
-    visitor = PageClient(stage).sign_in(stage.token("read:own compliance", ALDER, sub="bo.lind"))
-    statuses = [visitor.open(path).status for path in ("/cases/1", "/cases/1/export", "/payments")]
+    monkeypatch.setattr(harness.database, "write_durably", fail)
+    page_client = PageClient(harness).sign_in(
+        harness.token("read:own compliance", ALDER, sub="bo.lind")
+    )
+    statuses = [
+        page_client.open(path).status for path in ("/cases/1", "/cases/1/export", "/payments")
+    ]
     assert statuses == [503, 503, 200]
 
 
@@ -177,11 +181,11 @@ def test_alerts_and_decisions_export_as_spreadsheets(officer, monkeypatch):
     assert officer.download("/case-exports/decisions").startswith(b"PK")
 
 
-def test_export_verifies_offline_unless_modified(stage, token, officer, tmp_path):
+def test_export_verifies_offline_unless_modified(harness, token, officer, tmp_path):
     archive, genesis = tmp_path / "case.zip", tmp_path / "genesis.json"
     archive.write_bytes(officer.download("/cases/1/export"))
-    genesis.write_bytes(genesis_to_json(SCENARIO.town.genesis))
-    digest = read_access_log(stage, token, "&action=export")[0]["digest"]
+    genesis.write_bytes(genesis_to_json(SCENARIO.fake_ledger.genesis))
+    digest = read_access_log(harness, token, "&action=export")[0]["digest"]
     with zipfile.ZipFile(archive) as zip_file:
         zip_file.extractall(tmp_path)
     (tmp_path / "case-1" / ".DS_Store").write_bytes(b"")
@@ -201,7 +205,7 @@ def test_export_verifies_offline_unless_modified(stage, token, officer, tmp_path
         if rehash:
             manifest["files"] |= {name: sha256(data).hexdigest() for name, data in changed.items()}
         forged = files | changed | {"manifest.json": json.dumps(manifest).encode()}
-        result = verify_export(forged, SCENARIO.town.genesis, digest)
+        result = verify_export(forged, SCENARIO.fake_ledger.genesis, digest)
         return None if result.ok else result.checks[-1].sentence
 
     first_receipt, second_receipt = sorted(name for name in files if name.startswith("receipts/"))[

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
-from tests.books.visitor import PageClient, PagesHarness
+from tests.books.page_client import PageClient, PagesHarness
 from tests.books.workbooks import read_sheets
 
 
@@ -17,16 +17,16 @@ def day() -> EverydayScenario:
 
 
 @pytest.fixture(scope="module")
-def stage(
+def harness(
     day: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[PagesHarness]:
-    with PagesHarness(tmp_path_factory.mktemp("books"), day.town) as running:
+    with PagesHarness(tmp_path_factory.mktemp("books"), day.fake_ledger) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def treasurer(stage: PagesHarness, day: EverydayScenario) -> PageClient:
-    return PageClient(stage).sign_in(stage.bank(day.alice))
+def treasurer(harness: PagesHarness, day: EverydayScenario) -> PageClient:
+    return PageClient(harness).sign_in(harness.bank(day.alice))
 
 
 def parse_csv_rows(content: bytes) -> list[dict[str, str]]:
@@ -46,7 +46,7 @@ def test_payments_download_uses_page_filters(treasurer: PageClient) -> None:
 
 
 def test_accounts_and_rule_changes_can_be_downloaded_for_given_day(
-    treasurer: PageClient, stage: PagesHarness, day: EverydayScenario
+    treasurer: PageClient, harness: PagesHarness, day: EverydayScenario
 ) -> None:
     rows = parse_csv_rows(treasurer.download("/accounts/file?format=csv&day=2026-01-05"))
     alice_balances = {

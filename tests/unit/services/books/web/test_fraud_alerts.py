@@ -20,9 +20,9 @@ from tallystick.services.books.database.store.fraud_dispositions import list_dis
 from tallystick.services.books.database.store.fraud_tables import NOTICES, DriftedFeature, Reason
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.errors import OutcomeUnknown
+from tests.books.fraud_alert_scenario import MANY_PAYERS, NEW_PAYEES, build_fraud_alert_scenario
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.noticed import MANY_PAYERS, NEW_PAYEES, build_fraud_alert_scenario
-from tests.books.visitor import PageClient, PageResponse, PagesHarness
+from tests.books.page_client import PageClient, PageResponse, PagesHarness
 from tests.sim.crypto import derive_spend_key
 
 SCENARIO = build_fraud_alert_scenario()
@@ -58,7 +58,7 @@ def nodes():
 @pytest.fixture(scope="module")
 def harness(nodes, tmp_path_factory):
     with PagesHarness(
-        tmp_path_factory.mktemp("noticing"), SCENARIO.town, submitter=nodes
+        tmp_path_factory.mktemp("noticing"), SCENARIO.fake_ledger, submitter=nodes
     ) as running:
         yield running
 
@@ -75,8 +75,8 @@ def officer(harness):
     )
 
 
-def write_database(stage, work, **kwargs):
-    stage.run(stage.database.write(work, **kwargs))
+def write_database(harness, work, **kwargs):
+    harness.run(harness.database.write(work, **kwargs))
 
 
 def read_verdicts(harness):
@@ -94,8 +94,10 @@ def extract_scores(page):
     ]
 
 
-def submit_verdict(visitor, name, fraud, **kwargs):
-    return visitor.send(f"/payments/{SCENARIO.get_position(name)}/verdict", fraud=fraud, **kwargs)
+def submit_verdict(page_client, name, fraud, **kwargs):
+    return page_client.send(
+        f"/payments/{SCENARIO.get_position(name)}/verdict", fraud=fraud, **kwargs
+    )
 
 
 def test_alert_list_groups_by_payer_and_includes_yesterday(officer):
@@ -150,12 +152,12 @@ def test_no_page_shows_fraud_data_to_customer_or_payee_bank(harness, who):
         lambda connection: connection.execute(delete(NOTICES).where(NOTICES.c.bank == BIRCH)),
     )
     tokens = {"payer": harness.customer(SCENARIO.alice), "payee": harness.customer(SCENARIO.bob)}
-    visitor = PageClient(harness).sign_in(tokens.get(who) or harness.bank(SCENARIO.bob))
+    page_client = PageClient(harness).sign_in(tokens.get(who) or harness.bank(SCENARIO.bob))
     payment_paths = [
         f"/payments/{SCENARIO.get_position(name)}" for name in ("abroad", "waits", "settled later")
     ]
     for path in ("/compliance", CASE_PATH, "/payments/file?format=csv", *payment_paths):
-        assert not re.search("(?i)fraud|score|new payees", visitor.open(path).text), path
+        assert not re.search("(?i)fraud|score|new payees", page_client.open(path).text), path
 
 
 @pytest.mark.parametrize(("name", "score"), [("abroad", 87), ("let go", 80), ("settled later", 80)])
@@ -169,10 +171,12 @@ def test_payment_page_shows_score_and_accepts_verdict(officer, name, score):
 
 def test_score_rule_values_are_never_formatted_as_money(tmp_path):
     scenario = build_fraud_alert_scenario()
-    town, rule = scenario.town, ScoreRule(8_000, none_waits=True)
-    town.seal(town.changes(limits=(NewLimit(28, "USD", 2, rule.limit, 0, ZERO),)))
-    (held,) = town.seal(town.make_holdable_payment(scenario.alice, scenario.bob, 7_00))
-    with PagesHarness(tmp_path, town) as harness:
+    fake_ledger, rule = scenario.fake_ledger, ScoreRule(8_000, none_waits=True)
+    fake_ledger.seal(fake_ledger.changes(limits=(NewLimit(28, "USD", 2, rule.limit, 0, ZERO),)))
+    (held,) = fake_ledger.seal(
+        fake_ledger.make_holdable_payment(scenario.alice, scenario.bob, 7_00)
+    )
+    with PagesHarness(tmp_path, fake_ledger) as harness:
         reader = PageClient(harness).sign_in(harness.supervisor)
         paths = (
             f"/payments/{held.height}-{held.index}",
@@ -229,7 +233,7 @@ def test_only_high_score_case_asks_for_fraud_verdict(officer):
     )
     assert (extract_scores(high_score_page), 'type="radio"' in high_score_page.html) == ([93], True)
     assert (extract_scores(low_score_page), 'type="radio"' in low_score_page.html) == ([12], False)
-    root = SCENARIO.town.get_root_holder(ALDER).account.hex()
+    root = SCENARIO.fake_ledger.get_root_holder(ALDER).account.hex()
     conflict_response = officer.send(CASE_PATH, account=root, verdict="let-go", fraud="yes")
     assert (conflict_response.status, "that you marked as fraud" in conflict_response.text) == (
         400,
@@ -250,7 +254,7 @@ def test_verdict_is_stored_unless_decision_is_rejected(
     harness, officer, nodes, ends, fraud, status, said
 ):
     nodes.outcome = OUTCOMES[ends]
-    root = SCENARIO.town.get_root_holder(ALDER).account.hex()
+    root = SCENARIO.fake_ledger.get_root_holder(ALDER).account.hex()
     page = officer.send(CASE_PATH, account=root, verdict="deny", fraud=fraud)
     assert read_verdicts(harness) == []
     typed_data = json.decode(unescape(re.findall(r'data-typed="([^"]+)"', page.html)[0]))

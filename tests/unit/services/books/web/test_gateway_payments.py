@@ -43,8 +43,8 @@ from tests.books.gateway_day import (
     serve_gateway_books,
 )
 from tests.books.ledgers import ALDER, START_MS
+from tests.books.page_client import PageClient, PagesHarness
 from tests.books.queues import QueueScenario
-from tests.books.visitor import PageClient, PagesHarness
 from tests.unit.network.iso20022.samples import IBAN
 
 PAYMENTS = {
@@ -77,9 +77,9 @@ def treasurer(harness, ledger) -> PageClient:
     return PageClient(harness).sign_in(harness.bank(ledger.alder))
 
 
-def search_page(visitor: PageClient, query: str):
-    page = visitor.open(f"/search?q={quote(query)}")
-    return visitor.open(page.headers["location"]) if page.status == 303 else page
+def search_page(page_client: PageClient, query: str):
+    page = page_client.open(f"/search?q={quote(query)}")
+    return page_client.open(page.headers["location"]) if page.status == 303 else page
 
 
 def search_api(harness: PagesHarness, token: str, query: str) -> list[Any]:
@@ -168,14 +168,14 @@ def test_marker_transactions_do_not_hide_rejections_on_home_page(treasurer, monk
 def test_pages_and_spreadsheets_never_show_marker_amount(harness, ledger, treasurer):
     account_path = f"/accounts/{ledger.alder.account.hex()}"
     supervisor = PageClient(harness).sign_in(harness.supervisor)
-    for visitor in (treasurer, supervisor):
+    for page_client in (treasurer, supervisor):
         for path in (
             account_path,
             f"{account_path}/history",
             "/payments",
             "/payments?state=rejected",
         ):
-            page = visitor.open(path).text
+            page = page_client.open(path).text
             assert "654,321.00" in page
             assert "0.01" not in page
     marker_text = treasurer.open(f"/payments/{ledger.places['file_marker']}").text
@@ -204,7 +204,7 @@ def test_counts_and_fraud_inputs_omit_marker_transactions(harness, ledger):
         "INSUFFICIENT_FUNDS": 1,
         "SAME_ACCOUNT": 1,
     }
-    heights = 1, len(ledger.town.blocks)
+    heights = 1, len(ledger.fake_ledger.blocks)
     totals = harness.run(
         harness.books.run_query(
             queries.fetch_statement_totals, supervisor, ledger.alder.account, *heights
@@ -218,7 +218,7 @@ def test_counts_and_fraud_inputs_omit_marker_transactions(harness, ledger):
 def test_every_interface_flags_same_marker_transactions(harness, ledger):
     expected = {
         f"{block.header.height}-{index}"
-        for block in ledger.town.blocks
+        for block in ledger.fake_ledger.blocks
         for index, body in enumerate(block.bodies)
         if is_marker(decode_canonical(body))
     }

@@ -18,9 +18,9 @@ from tallystick.network.wire.transactions import Decide, Ruling
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import OutcomeUnknown
+from tests.books.held_payment_scenario import HeldPaymentScenario, build_held_payment_scenario
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.visitor import PageClient, PagesHarness
-from tests.books.waiting import HeldPaymentScenario, build_held_payment_scenario
+from tests.books.page_client import PageClient, PagesHarness
 from tests.sim.crypto import derive_spend_key
 
 
@@ -39,7 +39,7 @@ class FakeNodes:
 
 
 @pytest.fixture(scope="module")
-def town() -> HeldPaymentScenario:
+def scenario() -> HeldPaymentScenario:
     return build_held_payment_scenario()
 
 
@@ -50,10 +50,10 @@ def nodes() -> FakeNodes:
 
 @pytest.fixture(scope="module")
 def harness(
-    town: HeldPaymentScenario, nodes: FakeNodes, tmp_path_factory: pytest.TempPathFactory
+    scenario: HeldPaymentScenario, nodes: FakeNodes, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[PagesHarness]:
     directory: Path = tmp_path_factory.mktemp("deciding")
-    with PagesHarness(directory, town.town, submitter=nodes) as running:
+    with PagesHarness(directory, scenario.fake_ledger, submitter=nodes) as running:
         yield running
 
 
@@ -62,8 +62,8 @@ def officer(harness: PagesHarness) -> PageClient:
     return PageClient(harness).sign_in(harness.token("read:own submit", ALDER))
 
 
-def test_review_list_links_to_case(officer: PageClient, town: HeldPaymentScenario) -> None:
-    digest = town.began["waits"].digest.hex()
+def test_review_list_links_to_case(officer: PageClient, scenario: HeldPaymentScenario) -> None:
+    digest = scenario.began["waits"].digest.hex()
     page = officer.open("/compliance")
     assert f'href="/waiting/{digest}"' in page.html
     assert "1 payment held for review" in page.text
@@ -73,10 +73,10 @@ def test_review_list_links_to_case(officer: PageClient, town: HeldPaymentScenari
 
 
 def test_released_payment_is_not_shown_as_held(
-    officer: PageClient, town: HeldPaymentScenario
+    officer: PageClient, scenario: HeldPaymentScenario
 ) -> None:
     """A user who reads that nothing has been paid yet would pay again."""
-    released, held = (town.began[name] for name in ("released", "waits"))
+    released, held = (scenario.began[name] for name in ("released", "waits"))
     page = officer.open(f"/search?q={released.id.hex()}")
     assert ("Settled" in page.text, "Previously held" in page.text) == (True, True)
     assert "Held for review" not in page.text
@@ -86,16 +86,16 @@ def test_released_payment_is_not_shown_as_held(
     hold_page = officer.open(hold_link)
     assert "has not been paid yet" not in hold_page.text
     assert release_link in hold_page.links("/payments/")
-    account_text = officer.open(f"/accounts/{town.alice.account.hex()}").text
+    account_text = officer.open(f"/accounts/{scenario.alice.account.hex()}").text
     assert "Paid from reserved funds" in account_text
     held_page = officer.open(f"/payments/{held.height}-{held.index}")
     assert f"/waiting/{held.digest.hex()}" in held_page.links("/waiting/")
 
 
 def test_officer_signs_shown_decision_and_sees_unconfirmed_status(
-    officer: PageClient, nodes: FakeNodes, town: HeldPaymentScenario
+    officer: PageClient, nodes: FakeNodes, scenario: HeldPaymentScenario
 ) -> None:
-    digest, root = town.began["waits"].digest, town.officer.account
+    digest, root = scenario.began["waits"].digest, scenario.officer.account
     page = officer.send(f"/waiting/{digest.hex()}", account=root.hex(), verdict="let-go")
     assert page.status == 200, page.text
     typed_data = json.decode(unescape(re.findall(r'data-typed="([^"]+)"', page.html)[0]))
@@ -115,19 +115,19 @@ def test_officer_signs_shown_decision_and_sees_unconfirmed_status(
 
 
 def test_other_bank_and_unknown_digest_get_404(
-    harness: PagesHarness, town: HeldPaymentScenario
+    harness: PagesHarness, scenario: HeldPaymentScenario
 ) -> None:
-    digest = town.began["waits"].digest.hex()
+    digest = scenario.began["waits"].digest.hex()
     other_bank_visitor = PageClient(harness).sign_in(harness.token("read:own submit", BIRCH))
     assert other_bank_visitor.open(f"/waiting/{digest}").status == 404
     assert other_bank_visitor.open("/waiting/nonsense").status == 404
 
 
 def test_customer_sees_hold_and_remaining_limits(
-    harness: PagesHarness, town: HeldPaymentScenario
+    harness: PagesHarness, scenario: HeldPaymentScenario
 ) -> None:
-    held = town.began["waits"]
-    alice = PageClient(harness).sign_in(harness.customer(town.alice))
+    held = scenario.began["waits"]
+    alice = PageClient(harness).sign_in(harness.customer(scenario.alice))
     page = alice.open(f"/payments/{held.height}-{held.index}")
     assert "is held for review" in page.text
     assert "5,000.00 USD for the next payment" in page.text

@@ -12,9 +12,9 @@ from tallystick.services.books.api import schemas
 from tallystick.services.books.compliance import overview as compliance
 from tallystick.services.books.payments import form as payment_form
 from tallystick.wallet.errors import Unreachable
+from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import ALDER, CAP_MINOR
-from tests.books.visitor import PageClient, PagesHarness
-from tests.books.waiting import build_held_payment_scenario
+from tests.books.page_client import PageClient, PagesHarness
 
 REVIEWER_ACCOUNT = bytes([7]) * 20
 
@@ -41,7 +41,7 @@ def nodes():
 
 @pytest.fixture
 def harness(tmp_path, scenario, nodes):
-    with PagesHarness(tmp_path, scenario.town, submitter=nodes) as running:
+    with PagesHarness(tmp_path, scenario.fake_ledger, submitter=nodes) as running:
         yield running
 
 
@@ -56,10 +56,10 @@ def case_path(scenario):
 
 
 def seal_held_payments(harness, scenario, count):
-    town = scenario.town
-    held = town.seal(
+    fake_ledger = scenario.fake_ledger
+    held = fake_ledger.seal(
         *(
-            town.make_holdable_payment(scenario.alice, scenario.bob, CAP_MINOR + 9)
+            fake_ledger.make_holdable_payment(scenario.alice, scenario.bob, CAP_MINOR + 9)
             for _ in range(count)
         )
     )
@@ -103,11 +103,11 @@ def test_page_counts_all_holds_and_links_to_remaining_ones(harness, scenario, of
 
 
 def test_reviewer_sees_payments_sent_since_hold(harness, scenario, officer, case_path):
-    town, alice = scenario.town, scenario.alice
-    town.seal(*(town.make_transfer(alice, scenario.bob, 1_090_00) for _ in range(3)))
-    town.seal(
-        town.make_transfer(alice, scenario.officer, 5_00),
-        town.make_transfer(alice, scenario.bob, CAP_MINOR + 1),
+    fake_ledger, alice = scenario.fake_ledger, scenario.alice
+    fake_ledger.seal(*(fake_ledger.make_transfer(alice, scenario.bob, 1_090_00) for _ in range(3)))
+    fake_ledger.seal(
+        fake_ledger.make_transfer(alice, scenario.officer, 5_00),
+        fake_ledger.make_transfer(alice, scenario.bob, CAP_MINOR + 1),
     )
     (later_digest,) = seal_held_payments(harness, scenario, 1)
     for path in (case_path, "/compliance"):
@@ -124,9 +124,9 @@ def test_case_page_waits_for_decision_and_refreshes(
     harness, scenario, officer, case_path, monkeypatch
 ):
     assert f'hx-get="{case_path}"' in officer.open(case_path).html
-    town = scenario.town
-    decision, _ = town.seal(
-        town.make_decision(scenario.officer, scenario.began["waits"].digest, Ruling.LET_GO)
+    fake_ledger = scenario.fake_ledger
+    decision, _ = fake_ledger.seal(
+        fake_ledger.make_decision(scenario.officer, scenario.began["waits"].digest, Ruling.LET_GO)
     )
     with monkeypatch.context() as patch:
         patch.setattr("tallystick.services.books.api.block_waiters.WAIT_S", 0)
@@ -146,11 +146,11 @@ def test_form_offers_appointed_reviewers_or_text_field(scenario, officer, nodes,
 
 @pytest.mark.parametrize("scope", ["read:all", "read:all submit", "read:own"])
 def test_decision_form_is_shown_only_to_reviewers(harness, scenario, case_path, scope):
-    visitor = PageClient(harness).sign_in(harness.token(scope, ALDER))
-    page = visitor.open(case_path)
+    page_client = PageClient(harness).sign_in(harness.token(scope, ALDER))
+    page = page_client.open(case_path)
     assert (page.status, 'name="verdict"' in page.html) == (200, False)
     assert (
-        visitor.send(case_path, account=scenario.officer.account.hex(), verdict="deny").status
+        page_client.send(case_path, account=scenario.officer.account.hex(), verdict="deny").status
         == 403
     )
 

@@ -5,14 +5,14 @@ from collections.abc import Iterator
 import pytest
 
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL
+from tests.books.page_client import PageClient, PagesHarness
 from tests.books.settlement import shared_settlement_scenario
-from tests.books.visitor import PageClient, PagesHarness
 
 
 @pytest.fixture(scope="module")
 def bank_visitors(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[int, PageClient]]:
     with PagesHarness(
-        tmp_path_factory.mktemp("legs"), shared_settlement_scenario().town
+        tmp_path_factory.mktemp("legs"), shared_settlement_scenario().fake_ledger
     ) as harness:
         bank_ids = ALDER, BIRCH, CEDAR, CENTRAL
         yield {

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
-from tests.books.visitor import PageClient, PagesHarness
+from tests.books.page_client import PageClient, PagesHarness
 
 
 @pytest.fixture(scope="module")
@@ -19,21 +19,23 @@ def scenario() -> EverydayScenario:
 def harness(
     scenario: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[PagesHarness]:
-    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.town) as running:
+    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.fake_ledger) as running:
         yield running
 
 
 def test_sign_in_returns_to_requested_page(harness: PagesHarness) -> None:
-    visitor = PageClient(harness)
-    redirect = visitor.open("/payments?state=rejected")
+    page_client = PageClient(harness)
+    redirect = page_client.open("/payments?state=rejected")
     assert (redirect.status, redirect.headers["location"]) == (
         303,
         "/sign-in?next=%2Fpayments%3Fstate%3Drejected",
     )
-    response = visitor.send("/sign-in", token=harness.supervisor, next="/payments?state=rejected")
+    response = page_client.send(
+        "/sign-in", token=harness.supervisor, next="/payments?state=rejected"
+    )
     assert response.headers["location"] == "/payments?state=rejected"
-    assert visitor.open("/payments?state=rejected").status == 200
-    assert visitor.open("/sign-in").headers["location"] == "/"
+    assert page_client.open("/payments?state=rejected").status == 200
+    assert page_client.open("/sign-in").headers["location"] == "/"
 
 
 @pytest.mark.parametrize(
@@ -59,11 +61,13 @@ def test_pasted_token_variants_are_accepted(harness: PagesHarness, form: str) ->
 
 
 def test_token_can_be_uploaded_as_file(harness: PagesHarness) -> None:
-    visitor = PageClient(harness)
-    csrf_token = visitor.open("/sign-in").html.partition('name="mark" value="')[2].partition('"')[0]
+    page_client = PageClient(harness)
+    csrf_token = (
+        page_client.open("/sign-in").html.partition('name="mark" value="')[2].partition('"')[0]
+    )
     for content in (harness.supervisor.encode() + b"\r\n", harness.supervisor.encode("utf-16")):
         parts = {"mark": csrf_token.encode(), "token": b"", "next": b"/payments", "file": content}
-        response = visitor.upload("/sign-in", parts)
+        response = page_client.upload("/sign-in", parts)
         assert (response.status, response.headers.get("location")) == (303, "/payments"), (
             response.text
         )
@@ -87,9 +91,9 @@ def test_invalid_token_shows_explanation(harness: PagesHarness, token: str, sent
 
 @pytest.mark.control("PCI 6.2.4", "forms are protected against cross-site request forgery")
 def test_cross_site_form_changes_nothing(harness: PagesHarness) -> None:
-    visitor = PageClient(harness).sign_in(harness.supervisor)
-    visitor.post("/sign-out", {"mark": "0" * 64})
-    assert visitor.open("/payments").status == 200
+    page_client = PageClient(harness).sign_in(harness.supervisor)
+    page_client.post("/sign-out", {"mark": "0" * 64})
+    assert page_client.open("/payments").status == 200
     anonymous = PageClient(harness)
     anonymous.open("/sign-in")
     response = anonymous.post("/sign-in", {"token": harness.supervisor, "mark": "0" * 64})
@@ -97,22 +101,22 @@ def test_cross_site_form_changes_nothing(harness: PagesHarness) -> None:
 
 
 def test_sign_out_ends_session(harness: PagesHarness) -> None:
-    visitor = PageClient(harness).sign_in(harness.supervisor)
-    assert visitor.send("/sign-out").headers["location"] == "/sign-in"
-    assert visitor.open("/").status == 303
+    page_client = PageClient(harness).sign_in(harness.supervisor)
+    assert page_client.send("/sign-out").headers["location"] == "/sign-in"
+    assert page_client.open("/").status == 303
 
 
 @pytest.mark.control("PCI 8.2.8", "a session expires with the token that opened it")
 def test_session_expires_with_token_and_redirects_whole_page(
     harness: PagesHarness,
 ) -> None:
-    visitor, now_ms = PageClient(harness).sign_in(harness.supervisor), harness.clock.ms
+    page_client, now_ms = PageClient(harness).sign_in(harness.supervisor), harness.clock.ms
     try:
         harness.clock.ms += 3_600_000
-        fragment = visitor.open("/compliance", HX_Request="true")
+        fragment = page_client.open("/compliance", HX_Request="true")
         assert (fragment.status, fragment.html) == (401, "")
         assert fragment.headers["hx-redirect"] == "/sign-in?next=%2Fcompliance"
-        assert visitor.open("/compliance").status == 303
+        assert page_client.open("/compliance").status == 303
     finally:
         harness.clock.ms = now_ms
 
@@ -126,8 +130,8 @@ def test_cross_site_link_opens_through_meta_refresh(harness: PagesHarness) -> No
 def test_session_ends_when_signing_key_is_removed(
     scenario: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.town) as harness:
-        visitor = PageClient(harness).sign_in(harness.supervisor)
+    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.fake_ledger) as harness:
+        page_client = PageClient(harness).sign_in(harness.supervisor)
         assert harness.credentials.tokens is not None
         harness.credentials.tokens.replace_keys({})
-        assert visitor.open("/").status == 303
+        assert page_client.open("/").status == 303

@@ -6,14 +6,16 @@ import pytest
 
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.member_banks import ELM, ELM_NAME, NEW_CAP_MINOR, shared_bank_scenario
-from tests.books.visitor import PageClient, PagesHarness
+from tests.books.page_client import PageClient, PagesHarness
 
 BIRCH_NAME = "Birch & Sons <Bank>"
 
 
 @pytest.fixture(scope="module")
 def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PagesHarness]:
-    with PagesHarness(tmp_path_factory.mktemp("books"), shared_bank_scenario().town) as running:
+    with PagesHarness(
+        tmp_path_factory.mktemp("books"), shared_bank_scenario().fake_ledger
+    ) as running:
         yield running
 
 

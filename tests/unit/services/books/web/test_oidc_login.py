@@ -13,8 +13,8 @@ from aiohttp import web
 
 from tallystick.server.auth import oidc_discovery
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
-from tests.books.visitor import PageClient, PageResponse, PagesHarness
-from tests.issuing import FakeIssuer, run_fake_issuer_in_thread
+from tests.books.page_client import PageClient, PageResponse, PagesHarness
+from tests.fake_issuer import FakeIssuer, run_fake_issuer_in_thread
 
 PEOPLE_SETTINGS = (
     "[issuer.people]",
@@ -43,31 +43,36 @@ def harness(
     (directory / "books.secret").write_text("s3cret\n")
     entry = issuer.entry(*PEOPLE_SETTINGS, name="Bank & Söhne", participant=scenario.alice.bank)
     (directory / "issuers.toml").write_text(entry)
-    with PagesHarness(directory, scenario.town, issuers=directory / "issuers.toml") as running:
+    with PagesHarness(
+        directory, scenario.fake_ledger, issuers=directory / "issuers.toml"
+    ) as running:
         yield running
 
 
-def begin_sign_in(visitor: PageClient, next_: str = "/") -> dict[str, str]:
+def begin_sign_in(page_client: PageClient, next_: str = "/") -> dict[str, str]:
     """Follow the link on the sign-in page and return the parameters of the authorization
     request.
     """
-    (link,) = visitor.open(f"/sign-in?{urlencode({'next': next_})}").links("/sign-in/with/")
-    redirect = visitor.open(link)
+    (link,) = page_client.open(f"/sign-in?{urlencode({'next': next_})}").links("/sign-in/with/")
+    redirect = page_client.open(link)
     assert redirect.status == 303, redirect.text
     return dict(parse_qsl(urlsplit(redirect.headers["location"]).query))
 
 
 def complete_sign_in(
-    visitor: PageClient, issuer: FakeIssuer, asked: dict[str, str], **claims: object
+    page_client: PageClient, issuer: FakeIssuer, asked: dict[str, str], **claims: object
 ) -> PageResponse:
     """Return from a successful sign-in at the identity provider, with these claims in both
     tokens.
     """
 
     def respond_with_tokens() -> web.Response:
-        common_claims = {"exp": visitor.stage.clock.ms // 1000 + 600, "preferred_username": "alex"}
+        common_claims = {
+            "exp": page_client.harness.clock.ms // 1000 + 600,
+            "preferred_username": "alex",
+        }
         id_claims = {"aud": "books", "nonce": asked["nonce"], "amr": ["pwd", "otp"]}
-        access_claims = {"aud": visitor.stage.chain, "scope": "submit read:own"}
+        access_claims = {"aud": page_client.harness.chain, "scope": "submit read:own"}
         return web.json_response(
             {
                 "access_token": issuer.token(**common_claims | access_claims),
@@ -77,28 +82,28 @@ def complete_sign_in(
         )
 
     issuer.answer["/token"] = respond_with_tokens
-    return visitor.open(f"/sign-in/back?{urlencode({'code': 'c0de', 'state': asked['state']})}")
+    return page_client.open(f"/sign-in/back?{urlencode({'code': 'c0de', 'state': asked['state']})}")
 
 
 def test_sign_in_opens_requested_page_and_sign_out_ends_both_sessions(
     harness: PagesHarness, issuer: FakeIssuer, scenario: EverydayScenario
 ) -> None:
-    visitor = PageClient(harness)
-    auth_params = begin_sign_in(visitor, "/payments?state=rejected")
-    page = complete_sign_in(visitor, issuer, auth_params)
+    page_client = PageClient(harness)
+    auth_params = begin_sign_in(page_client, "/payments?state=rejected")
+    page = complete_sign_in(page_client, issuer, auth_params)
     assert 'content="0;url=/payments?state=rejected"' in page.html
     form = issuer.forms[-1]
     challenge = urlsafe_b64encode(sha256(form["code_verifier"].encode()).digest()).decode()
     assert challenge.rstrip("=") == auth_params["code_challenge"]
     assert form["redirect_uri"] == auth_params["redirect_uri"]
-    payments_page = visitor.open("/payments")
+    payments_page = page_client.open("/payments")
     assert "alex" in payments_page.text
     assert "/pay" in payments_page.links("/pay"), "nodes take his payments under the same token"
-    assert visitor.open(f"/accounts/{scenario.alice.account.hex()}").status == 200
-    sign_out_page = visitor.send("/sign-out")
+    assert page_client.open(f"/accounts/{scenario.alice.account.hex()}").status == 200
+    sign_out_page = page_client.send("/sign-out")
     assert f"{issuer.url}/sign-out?client_id=books" in sign_out_page.html
     assert "id_token_hint" in sign_out_page.html
-    assert visitor.open("/payments").status == 303
+    assert page_client.open("/payments").status == 303
 
 
 @pytest.mark.parametrize(
@@ -116,11 +121,11 @@ def test_sign_in_opens_requested_page_and_sign_out_ends_both_sessions(
 def test_insufficient_id_token_is_refused(
     harness: PagesHarness, issuer: FakeIssuer, claims: dict[str, object], why: str
 ) -> None:
-    visitor = PageClient(harness)
-    page = complete_sign_in(visitor, issuer, begin_sign_in(visitor), **claims)
+    page_client = PageClient(harness)
+    page = complete_sign_in(page_client, issuer, begin_sign_in(page_client), **claims)
     assert page.status == 400
     assert why in page.text
-    assert visitor.open("/").status == 303
+    assert page_client.open("/").status == 303
 
 
 def test_callback_for_other_browser_is_refused(harness: PagesHarness, issuer: FakeIssuer) -> None:
@@ -135,20 +140,20 @@ def test_callback_for_other_browser_is_refused(harness: PagesHarness, issuer: Fa
 
 
 def test_stale_sign_in_attempt_expires(harness: PagesHarness, issuer: FakeIssuer) -> None:
-    visitor = PageClient(harness)
-    auth_params = begin_sign_in(visitor)
+    page_client = PageClient(harness)
+    auth_params = begin_sign_in(page_client)
     harness.clock.ms += 15 * 60_000
     try:
-        assert "has expired" in complete_sign_in(visitor, issuer, auth_params).text
+        assert "has expired" in complete_sign_in(page_client, issuer, auth_params).text
     finally:
         harness.clock.ms -= 15 * 60_000
 
 
 def test_issuer_error_is_shown_html_escaped(harness: PagesHarness, issuer: FakeIssuer) -> None:
-    visitor = PageClient(harness)
-    auth_params = begin_sign_in(visitor)
+    page_client = PageClient(harness)
+    auth_params = begin_sign_in(page_client)
     callback_params = {"error": "<b>access_denied</b>", "state": auth_params["state"]}
-    page = visitor.open(f"/sign-in/back?{urlencode(callback_params)}")
+    page = page_client.open(f"/sign-in/back?{urlencode(callback_params)}")
     assert "Bank & Söhne did not sign you in (<b>access_denied</b>)" in page.text
     assert "<b>access_denied" not in page.html
 
@@ -157,22 +162,25 @@ def test_issuer_error_is_shown_html_escaped(harness: PagesHarness, issuer: FakeI
 def test_sign_in_never_redirects_to_other_site(
     harness: PagesHarness, issuer: FakeIssuer, next_: str
 ) -> None:
-    visitor = PageClient(harness)
+    page_client = PageClient(harness)
     assert (
-        'content="0;url=/"' in complete_sign_in(visitor, issuer, begin_sign_in(visitor, next_)).html
+        'content="0;url=/"'
+        in complete_sign_in(page_client, issuer, begin_sign_in(page_client, next_)).html
     )
 
 
 def test_failing_issuer_shows_error_and_keeps_token_form(
     harness: PagesHarness, issuer: FakeIssuer
 ) -> None:
-    visitor = PageClient(harness)
-    auth_params = begin_sign_in(visitor)
-    complete_sign_in(visitor, issuer, auth_params)
+    page_client = PageClient(harness)
+    auth_params = begin_sign_in(page_client)
+    complete_sign_in(page_client, issuer, auth_params)
     issuer.answer["/token"] = lambda: web.Response(status=500)
-    visitor = PageClient(harness)
-    auth_params = begin_sign_in(visitor)
-    page = visitor.open(f"/sign-in/back?{urlencode({'code': 'c', 'state': auth_params['state']})}")
+    page_client = PageClient(harness)
+    auth_params = begin_sign_in(page_client)
+    page = page_client.open(
+        f"/sign-in/back?{urlencode({'code': 'c', 'state': auth_params['state']})}"
+    )
     assert "is not responding correctly" in page.text
     assert "Paste your token" in page.text
 
@@ -198,7 +206,7 @@ def test_sign_in_does_not_redirect_until_issuer_keys_are_loaded(
         issuer.answer["/keys"] = respond_late
         try:
             with PagesHarness(
-                tmp_path, scenario.town, issuers=tmp_path / "issuers.toml"
+                tmp_path, scenario.fake_ledger, issuers=tmp_path / "issuers.toml"
             ) as harness:
                 keys_requested.wait()
                 assert "is not responding" in PageClient(harness).open("/sign-in/with/bank-b").text
@@ -216,7 +224,9 @@ def test_failing_issuer_gets_no_redirects_and_one_key_request(
         entry = issuer.entry(*PEOPLE_SETTINGS, participant=scenario.alice.bank)
         (tmp_path / "issuers.toml").write_text(entry)
         issuer.answer["/keys"] = lambda: web.Response(status=503)
-        with PagesHarness(tmp_path, scenario.town, issuers=tmp_path / "issuers.toml") as harness:
+        with PagesHarness(
+            tmp_path, scenario.fake_ledger, issuers=tmp_path / "issuers.toml"
+        ) as harness:
             pages = [PageClient(harness).open("/sign-in/with/bank-b") for _ in range(5)]
         assert {page.status for page in pages} == {400}
         assert "bank-b is not responding correctly" in pages[-1].text
@@ -228,10 +238,10 @@ def test_unknown_issuer_is_refused(harness: PagesHarness) -> None:
 
 
 def test_sign_in_state_cookie_is_not_accepted_as_session(harness: PagesHarness) -> None:
-    visitor = PageClient(harness)
-    begin_sign_in(visitor)
-    visitor.cookies["__Host-books"] = visitor.cookies["__Host-books-way"]
-    assert visitor.open("/payments").status == 303
+    page_client = PageClient(harness)
+    begin_sign_in(page_client)
+    page_client.cookies["__Host-books"] = page_client.cookies["__Host-books-way"]
+    assert page_client.open("/payments").status == 303
 
 
 @pytest.mark.parametrize(
@@ -250,11 +260,13 @@ def test_session_ends_when_issuer_is_removed_or_scopes_change(
         entry = issuer.entry(*PEOPLE_SETTINGS, participant=scenario.alice.bank)
         other_entry = other_issuer.entry(name="other", participant=scenario.alice.bank)
         (tmp_path / "issuers.toml").write_text(entry + other_entry)
-        with PagesHarness(tmp_path, scenario.town, issuers=tmp_path / "issuers.toml") as harness:
+        with PagesHarness(
+            tmp_path, scenario.fake_ledger, issuers=tmp_path / "issuers.toml"
+        ) as harness:
             harness.credentials.tokens.replace_keys({"first": None})
-            visitor = PageClient(harness)
-            complete_sign_in(visitor, issuer, begin_sign_in(visitor))
-            assert visitor.open("/payments").status == 200
+            page_client = PageClient(harness)
+            complete_sign_in(page_client, issuer, begin_sign_in(page_client))
+            assert page_client.open("/payments").status == 200
             (tmp_path / "issuers.toml").write_text(change(entry) + other_entry)
             harness.run(harness.credentials.reload_changed_files())
-            assert visitor.open("/payments").status == 303
+            assert page_client.open("/payments").status == 303

@@ -11,7 +11,7 @@ import pytest
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.index.node_status import NodeState, store_node_states
 from tests.books.ledgers import ALDER, BIRCH, EverydayScenario, FakeLedger, build_everyday_scenario
-from tests.books.visitor import PageClient, PageResponse, PagesHarness
+from tests.books.page_client import PageClient, PageResponse, PagesHarness
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +23,7 @@ def scenario() -> EverydayScenario:
 def harness(
     scenario: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[PagesHarness]:
-    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.town) as running:
+    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.fake_ledger) as running:
         yield running
 
 
@@ -85,9 +85,11 @@ def test_payee_side_never_sees_rejection_reason(
     harness: PagesHarness, birch: PageClient, scenario: EverydayScenario
 ) -> None:
     customer = PageClient(harness).sign_in(harness.customer(scenario.bob))
-    for visitor in (birch, customer):
-        assert visitor.open(f"/payments/{format_place(scenario, 'ROLLING_TOTAL')}").status == 404
-        assert "24-hour limit" not in visitor.open("/payments").text
+    for page_client in (birch, customer):
+        assert (
+            page_client.open(f"/payments/{format_place(scenario, 'ROLLING_TOTAL')}").status == 404
+        )
+        assert "24-hour limit" not in page_client.open("/payments").text
     settled_path = f"/payments/{format_place(scenario, 'SETTLED')}"
     assert "Download receipt" in birch.open(settled_path).text
     assert "Download receipt" not in customer.open(settled_path).text
@@ -121,16 +123,16 @@ def test_every_page_opens_for_every_viewer(
     path: str,
 ) -> None:
     customer = PageClient(harness).sign_in(harness.customer(scenario.alice))
-    for visitor in (alder, supervisor, customer):
-        page = visitor.open(path)
+    for page_client in (alder, supervisor, customer):
+        page = page_client.open(path)
         assert page.status in {200, 303}, page.text
         assert page.headers["content-security-policy"].startswith("default-src 'none'")
         assert page.headers["cache-control"] == "no-store"
 
 
 def test_token_without_read_access_shows_explanation(harness: PagesHarness) -> None:
-    visitor = PageClient(harness).sign_in(harness.token("submit", 2))
-    assert "You do not have access to any accounts" in visitor.open("/").text
+    page_client = PageClient(harness).sign_in(harness.token("submit", 2))
+    assert "You do not have access to any accounts" in page_client.open("/").text
 
 
 def test_statement_opens_with_previous_day_closing_balance(
@@ -282,7 +284,7 @@ def test_customer_sees_rejection_without_rule_details(
 def test_supervisor_home_lists_unhealthy_validators_first(
     supervisor: PageClient, harness: PagesHarness, scenario: EverydayScenario
 ) -> None:
-    now_ms, height = scenario.town.now_ms, scenario.town.ledger.height
+    now_ms, height = scenario.fake_ledger.now_ms, scenario.fake_ledger.ledger.height
 
     def make_node_state(node: int, **overrides: Any) -> NodeState:
         defaults = {"height": height, "block_time_ms": now_ms, "answered_ms": now_ms}
@@ -308,13 +310,13 @@ def test_supervisor_home_lists_unhealthy_validators_first(
 
 
 def test_payment_page_waits_for_min_height(tmp_path: Path) -> None:
-    town = FakeLedger()
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.make_issue(alice, 100_00))
-    with PagesHarness(tmp_path, town) as harness, ThreadPoolExecutor() as executor:
+    fake_ledger = FakeLedger()
+    alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
+    fake_ledger.seal(fake_ledger.make_issue(alice, 100_00))
+    with PagesHarness(tmp_path, fake_ledger) as harness, ThreadPoolExecutor() as executor:
         treasurer = PageClient(harness).sign_in(harness.bank(alice))
-        town.seal(town.make_transfer(alice, bob, 12_50))
-        height = town.blocks[-1].header.height
+        fake_ledger.seal(fake_ledger.make_transfer(alice, bob, 12_50))
+        height = fake_ledger.blocks[-1].header.height
         page_future = executor.submit(treasurer.open, f"/payments/{height}-0?min_height={height}")
         assert treasurer.open(f"/payments/{height}-0").status == 404
         harness.index_new_blocks()

@@ -17,7 +17,7 @@ from tests.books.ledgers import (
     FakeLedger,
     make_test_genesis,
 )
-from tests.books.visitor import PageClient, PagesHarness
+from tests.books.page_client import PageClient, PagesHarness
 
 DAY_MS = 86_400_000
 
@@ -27,21 +27,21 @@ def scenario() -> tuple[FakeLedger, AccountHolder]:
     """Three days from 5 January 2026. Alice nears her limit on day 1, and it is lowered on days 2
     and 3.
     """
-    town = FakeLedger()
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.raise_level()
-    town.seal(town.make_issue(alice, 100_000_00))
+    fake_ledger = FakeLedger()
+    alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
+    fake_ledger.raise_level()
+    fake_ledger.seal(fake_ledger.make_issue(alice, 100_000_00))
     for _ in range(4):
-        town.seal(town.make_transfer(alice, bob, CAP_MINOR))
+        fake_ledger.seal(fake_ledger.make_transfer(alice, bob, CAP_MINOR))
     for limit_minor in (4_000_00, 3_000_00):
-        town.now_ms += DAY_MS
-        previous_limit = latest_limits(town.limits())[1, "USD", 2]
-        town.seal(
-            town.changes(
+        fake_ledger.now_ms += DAY_MS
+        previous_limit = latest_limits(fake_ledger.limits())[1, "USD", 2]
+        fake_ledger.seal(
+            fake_ledger.changes(
                 limits=(NewLimit(1, "USD", 2, limit_minor, 0, setting_digest(previous_limit)),)
             )
         )
-    return town, alice
+    return fake_ledger, alice
 
 
 @pytest.fixture(scope="module")
@@ -131,13 +131,15 @@ def test_bank_account_page_lists_assets_held_only_by_customers(
 
 
 def test_supervisor_page_of_a_past_day_renders_when_every_validator_signed(tmp_path) -> None:
-    town = FakeLedger(structs.replace(make_test_genesis(), members=make_test_genesis().members[:1]))
-    town.seal()
-    with PagesHarness(tmp_path, town) as harness:
-        town.now_ms += DAY_MS
-        town.seal()
+    fake_ledger = FakeLedger(
+        structs.replace(make_test_genesis(), members=make_test_genesis().members[:1])
+    )
+    fake_ledger.seal()
+    with PagesHarness(tmp_path, fake_ledger) as harness:
+        fake_ledger.now_ms += DAY_MS
+        fake_ledger.seal()
         harness.index_new_blocks()
-        harness.clock.ms = town.now_ms
+        harness.clock.ms = fake_ledger.now_ms
         page = PageClient(harness).sign_in(harness.token("read:all")).open("/?day=2026-01-05")
     assert page.status == 200
     assert "node-0 Central Bank block 1" in page.text

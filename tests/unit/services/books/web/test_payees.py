@@ -9,7 +9,7 @@ from sqlalchemy import insert
 
 from tallystick.services.iso.store.tables import GATEWAY
 from tests.books.ledgers import build_everyday_scenario
-from tests.books.visitor import PageClient, PagesHarness
+from tests.books.page_client import PageClient, PagesHarness
 
 IBAN = "DE89 3704 0044 0532 0130 00"
 PAYEE_NAME = "Bob <b>& Söhne</b>"
@@ -22,7 +22,7 @@ def scenario():
 
 @pytest.fixture
 def harness(tmp_path, scenario):
-    with PagesHarness(tmp_path, scenario.town) as running:
+    with PagesHarness(tmp_path, scenario.fake_ledger) as running:
         yield running
 
 
@@ -102,9 +102,9 @@ def test_directory_is_read_only_for_readers_and_hidden_from_others(harness, scen
     assert "Add a payee" not in page.text
     assert reader.send("/payees", **make_bob_form(scenario)).status == 403
     for token in (harness.supervisor, harness.customer(scenario.alice)):
-        visitor = PageClient(harness).sign_in(token)
-        assert visitor.open("/payees").status == 403
-        assert 'href="/payees"' not in visitor.open("/").html
+        page_client = PageClient(harness).sign_in(token)
+        assert page_client.open("/payees").status == 403
+        assert 'href="/payees"' not in page_client.open("/").html
 
 
 def test_payee_names_appear_only_for_directory_owner(harness, scenario, clerk):
@@ -128,9 +128,9 @@ def test_payee_names_appear_only_for_directory_owner(harness, scenario, clerk):
         harness.customer(scenario.alice),
         harness.customer(scenario.bob),
     ):
-        visitor = PageClient(harness).sign_in(token)
+        page_client = PageClient(harness).sign_in(token)
         for path in (*paths, "/search?q=bob", "/payments/file?format=csv"):
-            assert "Söhne" not in visitor.open(path).text
+            assert "Söhne" not in page_client.open(path).text
 
 
 def test_api_responses_omit_payee_names(harness, scenario, clerk):
@@ -164,7 +164,7 @@ def test_paying_by_name_shows_account_before_signing(tmp_path, scenario):
     class UnusedNodes:
         """A placeholder, because this test sends no payment."""
 
-    with PagesHarness(tmp_path, scenario.town, submitter=UnusedNodes()) as harness:
+    with PagesHarness(tmp_path, scenario.fake_ledger, submitter=UnusedNodes()) as harness:
         clerk = PageClient(harness).sign_in(harness.token("submit read:own", scenario.alice.bank))
         clerk.send("/payees", **make_bob_form(scenario))
         payment_fields = {"payer": scenario.alice.account.hex(), "amount": "12.50", "asset": "USD"}

@@ -16,16 +16,13 @@ from msgspec import json
 
 from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewAsset, NewLimit
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.payee_credential import Badge, credential_digest
+from tallystick.wallet.core.payee_credential import Badge
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent, NotTaken, OutcomeUnknown, Unreachable
-from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import (
     ALDER,
     BIRCH,
@@ -34,8 +31,9 @@ from tests.books.ledgers import (
     FakeLedger,
     build_everyday_scenario,
 )
-from tests.books.visitor import PageClient, PageResponse, PagesHarness
+from tests.books.page_client import PageClient, PageResponse, PagesHarness
 from tests.sim.crypto import derive_spend_key
+from tests.unit.services.books.web.payment_requests import make_payment_request
 
 
 @dataclass
@@ -73,7 +71,7 @@ def pages(
     day: EverydayScenario, nodes: FakeNodes, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[PagesHarness]:
     folder: Path = tmp_path_factory.mktemp("paying")
-    with PagesHarness(folder, day.town, submitter=nodes) as harness:
+    with PagesHarness(folder, day.fake_ledger, submitter=nodes) as harness:
         yield harness
 
 
@@ -137,32 +135,6 @@ def test_refused_payment_form_keeps_payment_id(
     assert (page.status, "The network did not accept this payment." in page.text) == (400, True)
     assert f'name="id" value="{nodes.received[-1].reference.id.hex()}"' in page.html
     assert 'name="amount" required value="12.50"' in page.html
-
-
-def make_payment_request(
-    day: EverydayScenario, amount_minor: int = 0, ahead_s: int = 0
-) -> PaymentRequest:
-    """Return a reusable payment request from Bob that is valid for a day, starting `ahead_s` from
-    now.
-    """
-    terms, created_s = Terms.of(day.town.genesis), day.town.now_ms // 1_000 + ahead_s
-    digester = Digester(Domain(terms.chain, terms.genesis_hash))
-    badge_fields = day.bob.account, BIRCH, "Bob", day.town.now_ms // 1_000 + 10**7
-    key = LocalSigner(derive_spend_key(day.town.get_root_holder(BIRCH).key).secret)
-    badge = Badge(*badge_fields, (key.sign(credential_digest(digester, *badge_fields), None),))
-    until_s = created_s + 86_400
-    return PaymentRequest(
-        1,
-        terms.chain,
-        badge,
-        "USD",
-        amount_minor,
-        True,
-        created_s,
-        until_s,
-        bytes(16),
-        "order-1001",
-    )
 
 
 def test_refused_payment_of_request_is_retried_with_same_id(
@@ -306,13 +278,15 @@ def test_card_number_reference_is_refused_unless_already_paid(
         ledger.make_transfer(alice, bob, 1_250, "USD", to_payment_id("4111 1111 1111 1111"))
     )
     with PagesHarness(tmp_path, ledger, submitter=FakeNodes()) as pages:
-        visitor = PageClient(pages).sign_in(pages.token("read:own submit", ALDER))
+        page_client = PageClient(pages).sign_in(pages.token("read:own submit", ALDER))
         form = {"payer": alice.account.hex(), "payee": bob.account.hex(), "asset": "USD"}
-        page = visitor.send("/pay", **form, amount="12.50", id="5555 5555 5555 4444")
+        page = page_client.send("/pay", **form, amount="12.50", id="5555 5555 5555 4444")
         assert (page.status, "payment card number (…4444)" in page.text) == (400, True)
         assert "5555" not in re.sub(r"\b[0-9a-f]{64}\b", "", page.html)  # ignore random hex tokens
-        response = visitor.send("/pay", **form, amount="12.50", id="4111 1111 1111 1111")
-        assert "You already made this payment" in visitor.open(response.headers["location"]).text
+        response = page_client.send("/pay", **form, amount="12.50", id="4111 1111 1111 1111")
+        assert (
+            "You already made this payment" in page_client.open(response.headers["location"]).text
+        )
 
 
 def test_reused_reference_shows_first_payment(tmp_path: Path) -> None:
@@ -321,12 +295,12 @@ def test_reused_reference_shows_first_payment(tmp_path: Path) -> None:
     ledger.seal(ledger.make_issue(alice, 5_000, "USD"))
     ledger.seal(ledger.make_transfer(alice, bob, 1_250, "USD", to_payment_id("rent")))
     with PagesHarness(tmp_path, ledger, submitter=FakeNodes()) as pages:
-        visitor = PageClient(pages).sign_in(pages.token("read:own submit", ALDER))
+        page_client = PageClient(pages).sign_in(pages.token("read:own submit", ALDER))
         form = {"payer": alice.account.hex(), "payee": bob.account.hex(), "asset": "USD"}
-        response = visitor.send("/pay", **form, amount="12.50", id="rent")
-        page = visitor.open(response.headers["location"])
+        response = page_client.send("/pay", **form, amount="12.50", id="rent")
+        page = page_client.open(response.headers["location"])
         assert "You already made this payment. It was not paid a second time." in page.text
-        page = visitor.send("/pay", **form, amount="12.51", id="rent")
+        page = page_client.send("/pay", **form, amount="12.51", id="rent")
         assert (page.status, "This reference is already used by payment" in page.text) == (
             400,
             True,

@@ -12,7 +12,7 @@ from tallystick.services.books.history import partial_search
 from tallystick.services.books.web.formatting import abbreviate_id
 from tallystick.wallet.core.retry_ids import iter_retry_ids
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, FakeLedger
-from tests.books.visitor import PageClient, PagesHarness
+from tests.books.page_client import PageClient, PagesHarness
 
 OVER_CAP_MINOR = CAP_MINOR + 1
 PAYMENTS = (
@@ -30,13 +30,13 @@ PAYMENTS = (
 
 class SearchScenario:
     def __init__(self):
-        self.town = town = FakeLedger()
-        self.alice, self.bob = town.open(ALDER), town.open(BIRCH)
-        town.seal(town.make_issue(self.alice, 30_000_00, "EUR"))
+        self.fake_ledger = fake_ledger = FakeLedger()
+        self.alice, self.bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
+        fake_ledger.seal(fake_ledger.make_issue(self.alice, 30_000_00, "EUR"))
         self.pages = []
         for reference, amount_minor in PAYMENTS:
-            (outcome,) = town.seal(
-                town.make_transfer(
+            (outcome,) = fake_ledger.seal(
+                fake_ledger.make_transfer(
                     self.alice, self.bob, amount_minor, "EUR", to_payment_id(reference)
                 )
             )
@@ -50,7 +50,7 @@ def scenario():
 
 @pytest.fixture(scope="module")
 def harness(scenario, tmp_path_factory):
-    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.town) as running:
+    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.fake_ledger) as running:
         references = [((scenario.alice.account, to_payment_id(text)), text) for text, _ in PAYMENTS]
         running.run(
             running.database.write_durably(
@@ -65,8 +65,8 @@ def clerk(harness, scenario):
     return PageClient(harness).sign_in(harness.bank(scenario.alice))
 
 
-def search_payment_links(visitor, text):
-    page = visitor.open(f"/search?q={quote(text)}")
+def search_payment_links(page_client, text):
+    page = page_client.open(f"/search?q={quote(text)}")
     return [page.headers["location"]] if page.status == 303 else page.links("/payments/")
 
 

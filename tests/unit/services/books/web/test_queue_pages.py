@@ -2,9 +2,7 @@
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from html import unescape
-from typing import Any
 
 import pytest
 from eth_account import Account
@@ -15,27 +13,11 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.treasury.queues import schemas as queue_schemas
-from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import OutcomeUnknown
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.queues import MILLION, QueueScenario, build_queue_scenario
-from tests.books.visitor import PageClient, PagesHarness
+from tests.books.page_client import PageClient, PagesHarness
+from tests.books.queues import MILLION, build_queue_scenario
 from tests.sim.crypto import derive_spend_key
-
-
-@dataclass
-class LossyNodes:
-    """Fake nodes that order a transaction on the real ledger, but lose the response."""
-
-    made: QueueScenario
-    statuses: list[int] = field(default_factory=list)
-
-    async def reviewers(self, bank: int, token: str) -> list[bytes]:
-        return []
-
-    async def send(self, signed: Signed, token: str) -> Any:
-        self.statuses.append(self.made.town.seal(signed.raw)[0].status)
-        raise OutcomeUnknown("No final answer: waited 30 s", signed.reference)
+from tests.unit.services.books.web.fake_bank import LossyNodes
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +27,9 @@ def nodes() -> LossyNodes:
 
 @pytest.fixture(scope="module")
 def pages(nodes: LossyNodes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PagesHarness]:
-    with PagesHarness(tmp_path_factory.mktemp("queues"), nodes.made.town, "UTC", nodes) as harness:
+    with PagesHarness(
+        tmp_path_factory.mktemp("queues"), nodes.made.fake_ledger, "UTC", nodes
+    ) as harness:
         yield harness
 
 

@@ -11,13 +11,13 @@ from tallystick.network.proofs.governance_records import (
     setting_digest,
 )
 from tallystick.network.wire.transactions import NewLimit
+from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import ALDER
-from tests.books.visitor import PageClient, PagesHarness
-from tests.books.waiting import build_held_payment_scenario
+from tests.books.page_client import PageClient, PagesHarness
 
 
 def test_rules_page_and_csv_describe_score_rule(tmp_path: Path) -> None:
-    ledger = build_held_payment_scenario().town
+    ledger = build_held_payment_scenario().fake_ledger
     for limit in (ScoreRule(8_000).limit, SCORES_OFF, ScoreRule(7_250, False, True, 20).limit):
         current_limit = latest_limits(decode_limits(ledger.ledger.state.record(RULES_KEY))).get(
             (28, "USD", 2)

@@ -46,8 +46,8 @@ from tallystick.services.fraud.screening import enforcement
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.hit_bank import open_hit_bank
 from tests.books.ledgers import ALDER, BIRCH
+from tests.books.page_client import PageClient
 from tests.books.settlement import SCREENING_ROW
-from tests.books.visitor import PageClient
 
 
 @pytest.fixture(scope="module", params=["sqlite", "postgresql"])
@@ -59,18 +59,18 @@ def bank(request, tmp_path_factory):
 
 def can_capture(bank, payee, authorization):
     capture = bank.made.make_resolve(payee, authorization, ResolveAction.CAPTURE, 1_00)
-    return bank.town.seal(capture)[0].status == Status.SETTLED
+    return bank.fake_ledger.seal(capture)[0].status == Status.SETTLED
 
 
 def can_pay(bank, payer):
-    (outcome,) = bank.town.seal(bank.town.make_transfer(payer, bank.made.carol, 1))
+    (outcome,) = bank.fake_ledger.seal(bank.fake_ledger.make_transfer(payer, bank.made.carol, 1))
     return outcome.status == Status.SETTLED
 
 
 def list_steps(bank, holder):
     viewer = Viewer("bank", participant=ALDER)
-    amounts = bank.stage.run(
-        bank.stage.books.run_query(list_blocked_amounts, viewer, holder.account)
+    amounts = bank.harness.run(
+        bank.harness.books.run_query(list_blocked_amounts, viewer, holder.account)
     )
     return sorted((amount.step, amount.amount_minor) for amount in amounts)
 
@@ -87,17 +87,20 @@ def close_case(bank, path, outcome="sanctions_match"):
 
 
 def test_screening_hit_on_payee_pauses_authorization_until_cleared(bank):
-    payer, payee = bank.customer(), bank.town.open(BIRCH)
+    payer, payee = bank.customer(), bank.fake_ledger.open(BIRCH)
     own = bank.authorize(payer, payee, 5_00)
-    bank.town.seal(bank.town.make_issue(bank.made.carol, 5_00))
+    bank.fake_ledger.seal(bank.fake_ledger.make_issue(bank.made.carol, 5_00))
     foreign = bank.authorize(bank.made.carol, payee, 5_00)
     bank.name(payee, "Quorin Valtesk")
     bank.publish("VALTESK, Quorin")
     assert (can_capture(bank, payee, own), can_capture(bank, payee, foreign)) == (False, True)
-    bank.stage.index_new_blocks()
+    bank.harness.index_new_blocks()
     path = f"/pending/{bank.made.digest(own).hex()}"
     assert "Undecided sanctions hit: Quorin Valtesk" in bank.sign_in().open(path).text
-    assert "sanctions" not in PageClient(bank.stage).sign_in(bank.stage.bank(payee)).open(path).text
+    assert (
+        "sanctions"
+        not in PageClient(bank.harness).sign_in(bank.harness.bank(payee)).open(path).text
+    )
     assert bank.decide("Quorin Valtesk", "clear_hit").status == 303
     bank.restart_service()
     bank.enforce()
@@ -129,7 +132,7 @@ def test_confirming_hit_cancels_payments_and_freezes_linked_accounts(bank):
     path, _ = bank.find_hit("Hedrik Bolzamir")
     assert "is not frozen yet" in close_case(bank, path).text
     bank.enforce()
-    assert bank.town.balance(linked) == 500_00
+    assert bank.fake_ledger.balance(linked) == 500_00
     assert (can_pay(bank, named), can_pay(bank, linked)) == (False, False)
     assert "has a confirmed hit" in close_case(bank, path, "false_positive").text
     bank.decide("Hedrik Bolzamir", "clear_hit")
@@ -158,8 +161,8 @@ def test_declined_freeze_records_officer_and_reason(bank):
 
 
 def test_held_payment_shows_hit_and_is_blocked_when_confirmed(bank):
-    payer, payee = bank.customer(), bank.town.open(BIRCH)
-    held = bank.town.make_holdable_payment(payer, payee, 7_00)
+    payer, payee = bank.customer(), bank.fake_ledger.open(BIRCH)
+    held = bank.fake_ledger.make_holdable_payment(payer, payee, 7_00)
     review = bank.made.make_restriction(bank.root, payer, RestrictionFlag.REVIEW)
     bank.made.seal("review held", review, held)
     bank.name(payee, "Tavrik Olmusen")
@@ -169,27 +172,27 @@ def test_held_payment_shows_hit_and_is_blocked_when_confirmed(bank):
     staff = bank.sign_in(scopes="")
     assert "Undecided sanctions hit." in staff.open(path).text
     assert staff.send(path, verdict="let-go", account=bank.root.account.hex()).status == 409
-    customer = PageClient(bank.stage).sign_in(bank.stage.customer(payer))
+    customer = PageClient(bank.harness).sign_in(bank.harness.customer(payer))
     assert "sanctions" not in customer.open(path).text
     bank.decide("Tavrik Olmusen", "confirm_hit")
     bank.enforce()
-    assert (bank.town.balance(payee), list_steps(bank, payer)) == (0, [("seize", 7_00)])
+    assert (bank.fake_ledger.balance(payee), list_steps(bank, payer)) == (0, [("seize", 7_00)])
 
 
 def test_queued_gateway_payment_is_screened_again_and_cancelled(bank):
-    queued, stage = bank.queue(bank.town.get_root_holder(BIRCH), 3_00), bank.stage
+    queued, harness = bank.queue(bank.fake_ledger.get_root_holder(BIRCH), 3_00), bank.harness
     payment = decode_canonical(queued)
     key, party = (
         outgoing_request_key(payment.account, payment.id),
         ScreenedParty("Zoran Mekvist", "creditor"),
     )
-    people = (stage.vault.get_or_create_person(*party.marks),)
+    people = (harness.vault.get_or_create_person(*party.marks),)
     request = ScreeningRequest(
-        key, ALDER, payment.account, None, bank.town.now_ms, people, (party,)
+        key, ALDER, payment.account, None, bank.fake_ledger.now_ms, people, (party,)
     )
-    stage.run(stage.database.write_durably(add_requests, stage.vault, [request]))
+    harness.run(harness.database.write_durably(add_requests, harness.vault, [request]))
     bank.enforce()
-    (stored,) = stage.run(stage.database.read(load_requests, stage.vault, [key]))
+    (stored,) = harness.run(harness.database.read(load_requests, harness.vault, [key]))
     assert stored.until_ms == payment.settle_by_ms
     bank.publish("MEKVIST, Zoran")
     page = bank.sign_in().open(f"/queue/{bank.made.digest(queued).hex()}")
@@ -203,16 +206,18 @@ def test_queued_gateway_payment_is_screened_again_and_cancelled(bank):
 
 def test_application_token_cannot_clear_hit(bank):
     list_customer(bank, "Perrin Dastrovic")
-    bank_name = next(entry.name for entry in bank.town.genesis.participants if entry.id == ALDER)
+    bank_name = next(
+        entry.name for entry in bank.fake_ledger.genesis.participants if entry.id == ALDER
+    )
     response = bank.decide("Perrin Dastrovic", "clear_hit", user=bank_name)
     assert "application token cannot clear" in response.text
     assert bank.find_hit("Perrin Dastrovic")[1]["state"] == "open"
 
 
 def test_clearing_hit_with_dual_approval_requires_two_officers(bank):
-    name, write = "Ulmira Fenzakov", bank.stage.database.write_durably
+    name, write = "Ulmira Fenzakov", bank.harness.database.write_durably
     list_customer(bank, name)
-    bank.stage.run(write(set_dual_approval_to_clear, ALDER, True, 1))
+    bank.harness.run(write(set_dual_approval_to_clear, ALDER, True, 1))
     try:
         bank.decide(name, "clear_hit")
         assert "A second officer must clear it" in bank.decide(name, "clear_hit").text
@@ -224,13 +229,15 @@ def test_clearing_hit_with_dual_approval_requires_two_officers(bank):
         bank.decide(name, "clear_hit")
         assert bank.find_hit(name)[1]["state"] == "cleared"
     finally:
-        bank.stage.run(write(set_dual_approval_to_clear, ALDER, False, 2))
+        bank.harness.run(write(set_dual_approval_to_clear, ALDER, False, 2))
 
 
 def decline_gateway_payment(bank, name, amount_minor):
     """Have a payment of the root account declined because of a hit on a creditor's name."""
-    scenario, stage, now_ms = bank.made, bank.stage, bank.town.now_ms
-    raw = bank.town.make_transfer(bank.root, bank.town.get_root_holder(BIRCH), amount_minor)
+    scenario, harness, now_ms = bank.made, bank.harness, bank.fake_ledger.now_ms
+    raw = bank.fake_ledger.make_transfer(
+        bank.root, bank.fake_ledger.get_root_holder(BIRCH), amount_minor
+    )
     fields = {"subject": int(Subject.ASSESSMENT), "value": Assessment(None, True).value}
     digest = scenario.digest(raw)
     attest = scenario.make_transaction(Attest, scenario.attester, id=digest, basis=ZERO, **fields)
@@ -238,12 +245,12 @@ def decline_gateway_payment(bank, name, amount_minor):
     blocked = BlockedPayment(digest, bank.root.account, ZERO, "USD", amount_minor, now_ms)
     matches = (ListMatch("test", "9", b"9", name.upper(), 100, (), ()),)
     finding = Finding(ALDER, ScreenedParty(name, "creditor"), matches, bank.root.account, blocked)
-    stage.run(stage.database.write_durably(record_findings, stage.vault, [finding], now_ms))
+    harness.run(harness.database.write_durably(record_findings, harness.vault, [finding], now_ms))
 
 
 def screen_root_account(bank):
     rows = LimitSet("USD", 0, bank.root.account, (SCREENING_ROW,), ZERO)
-    funding = bank.town.make_issue(bank.root, 900_00)
+    funding = bank.fake_ledger.make_issue(bank.root, 900_00)
     bank.made.seal("rule funded", bank.made.make_policy_change(ALDER, rows), funding)
 
 
@@ -307,7 +314,7 @@ def test_export_includes_sanctions_list_version(bank):
 
 def test_case_cannot_be_reopened_while_another_is_open(bank):
     officer, form = bank.sign_in(), {"account": bank.customer().account.hex(), "text": "A call."}
-    bank.stage.index_new_blocks()
+    bank.harness.index_new_blocks()
     first = officer.send("/cases", **form).headers["location"]
     assert close_case(bank, first, "not_suspicious").status == 303
     second = officer.send("/cases", **form).headers["location"]
@@ -322,7 +329,7 @@ def test_restore_keeps_freezes_and_dual_approval_setting(bank):
     list_customer(bank, "Sorrel Vantongir")
     bank.decide("Sorrel Vantongir", "confirm_hit")
     bank.enforce()
-    hit_id, vault = bytes.fromhex(bank.find_hit("Sorrel Vantongir")[1]["id"]), bank.stage.vault
+    hit_id, vault = bytes.fromhex(bank.find_hit("Sorrel Vantongir")[1]["id"]), bank.harness.vault
 
     def restore_older_state(connection):
         with connection.begin_nested() as savepoint:
@@ -336,14 +343,18 @@ def test_restore_keeps_freezes_and_dual_approval_setting(bank):
             savepoint.rollback()
         return result
 
-    assert bank.stage.run(bank.stage.database.write(restore_older_state)) == ("open", "done", True)
+    assert bank.harness.run(bank.harness.database.write(restore_older_state)) == (
+        "open",
+        "done",
+        True,
+    )
 
 
 def test_clearing_hit_releases_payment_held_for_possible_match(bank):
-    payer, payee = bank.customer(), bank.town.open(BIRCH)
+    payer, payee = bank.customer(), bank.fake_ledger.open(BIRCH)
     bank.name(payee, "Norric Aldervane")
     bank.publish("ALDERVANE, Norric")
-    held = bank.town.make_holdable_payment(payer, payee, 7_00)
+    held = bank.fake_ledger.make_holdable_payment(payer, payee, 7_00)
     value = Assessment(screening_hit=True).value | POSSIBLE_MATCH
     fields = {"subject": int(Subject.ASSESSMENT), "value": value, "basis": ZERO}
     digest = bank.made.digest(held)
@@ -353,14 +364,14 @@ def test_clearing_hit_releases_payment_held_for_possible_match(bank):
         held,
     )
     bank.enforce()
-    assert (bank.town.balance(payer), bank.town.balance(payee)) == (493_00, 0)
+    assert (bank.fake_ledger.balance(payer), bank.fake_ledger.balance(payee)) == (493_00, 0)
     bank.decide("Norric Aldervane", "clear_hit")
     bank.enforce()
-    assert bank.town.balance(payee) == 7_00
+    assert bank.fake_ledger.balance(payee) == 7_00
 
 
 def test_payment_is_not_resumed_before_it_is_screened_against_a_new_list(bank, monkeypatch):
-    payer, payee = bank.customer(), bank.town.open(BIRCH)
+    payer, payee = bank.customer(), bank.fake_ledger.open(BIRCH)
     bank.authorize(bank.customer(), bank.made.shop, 1_00)
     authorization = bank.authorize(payer, payee, 5_00)
     bank.name(payer, "Ostrin Velmarck")
@@ -369,7 +380,7 @@ def test_payment_is_not_resumed_before_it_is_screened_against_a_new_list(bank, m
     bank.decide("Ostrin Velmarck", "clear_hit")
     monkeypatch.setattr(enforcement, "BATCH_SIZE", 1)
     bank.import_name("KESTEVAL, Jorunn")
-    bank.stage.run(bank.enforcement.run_round())
+    bank.harness.run(bank.enforcement.run_round())
     assert not can_capture(bank, payee, authorization)
     bank.enforce()
     assert not can_capture(bank, payee, authorization)

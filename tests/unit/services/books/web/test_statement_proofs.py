@@ -10,7 +10,7 @@ from tallystick.network.proofs.statement_file import statement_from_bytes
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
 from tests.books.ledgers import ALDER, EverydayScenario, build_everyday_scenario
-from tests.books.visitor import PageClient, PagesHarness
+from tests.books.page_client import PageClient, PagesHarness
 
 
 @pytest.fixture(scope="module")
@@ -22,24 +22,24 @@ def day() -> EverydayScenario:
 def pages(
     day: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[PagesHarness]:
-    with PagesHarness(tmp_path_factory.mktemp("books"), day.town) as harness:
+    with PagesHarness(tmp_path_factory.mktemp("books"), day.fake_ledger) as harness:
         yield harness
 
 
 def test_statement_page_generates_proofs_for_past_day(
     pages: PagesHarness, day: EverydayScenario
 ) -> None:
-    visitor = PageClient(pages).sign_in(pages.bank(day.alice))
+    page_client = PageClient(pages).sign_in(pages.bank(day.alice))
     path = f"/accounts/{day.alice.account.hex()}/statement"
-    page = visitor.open(f"{path}?period=2026-01-05")
+    page = page_client.open(f"{path}?period=2026-01-05")
     (link,) = page.links(f"{path}/proofs")
-    assert "Generate proofs" in visitor.open(link).text
-    assert visitor.send(link).status == 303
-    assert "Replayed 0 of 5 blocks" in visitor.open(link).text
-    pages.run(generate_proofs(pages.database, day.town.genesis))
-    (file,) = visitor.open(link).links(f"{path}/proven")
-    statement = statement_from_bytes(visitor.download(file))
-    assert verify_statement(statement, day.town.genesis).ok
+    assert "Generate proofs" in page_client.open(link).text
+    assert page_client.send(link).status == 303
+    assert "Replayed 0 of 5 blocks" in page_client.open(link).text
+    pages.run(generate_proofs(pages.database, day.fake_ledger.genesis))
+    (file,) = page_client.open(link).links(f"{path}/proven")
+    statement = statement_from_bytes(page_client.download(file))
+    assert verify_statement(statement, day.fake_ledger.genesis).ok
 
 
 def test_proofs_require_completed_period_and_bank_token(
@@ -57,7 +57,7 @@ def test_feed_based_service_does_not_offer_historical_proofs(
     day: EverydayScenario, tmp_path
 ) -> None:
     path = f"/accounts/{day.alice.account.hex()}/statement"
-    with PagesHarness(tmp_path, day.town, banks=(str(ALDER),), feed=True) as pages:
+    with PagesHarness(tmp_path, day.fake_ledger, banks=(str(ALDER),), feed=True) as pages:
         token = pages.bank(day.alice)
         page = PageClient(pages).sign_in(token).open(f"{path}/proofs?period=2026-01-05")
         reply = pages.get(f"/v1{path}/proven?period=2026-01-05", token)

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.unit.services.books.web.static_files import OWN_FILES
+
 PAGES = Path(__file__).resolve().parents[5] / "services/books/web"
 PINNED_HASHES = {
     "htmx.min.js": "d6fdc75f204e6bdefa99b69bf1e6d4ac69b8a364f77929f45c13476b4000f717",
@@ -16,17 +18,6 @@ PINNED_HASHES = {
     "ibm-plex-sans-latin-ext-wght-normal.woff2": "d160e20920ae4d6556518d352d3af27a74e9b0de3d8fe17b1c1044fc75aa2f81",
 }
 """Hashes of third-party files as published. `docs/guides/web-interface.md` lists their versions."""
-OWN_FILES = {
-    "asked.js",
-    "books.css",
-    "books.js",
-    "cases.css",
-    "controls.css",
-    "mark.svg",
-    "notices.css",
-    "pay.js",
-    "queue.css",
-}
 
 
 @pytest.mark.control("PCI 6.4.3", "page scripts match the hashes of their published versions")

@@ -14,6 +14,7 @@ from tallystick.network.wire.transactions import Priority
 from tallystick.services.books import queries
 from tallystick.services.books.database.visibility import Viewer
 from tests.books.ledgers import ALDER
+from tests.books.page_client import PageClient, PageResponse, PagesHarness
 from tests.books.queues import (
     HOUR_MS,
     MILLION,
@@ -22,17 +23,16 @@ from tests.books.queues import (
     make_business_day,
     shared_queue_scenario,
 )
-from tests.books.visitor import PageClient, PageResponse, PagesHarness
 from tests.sim.crypto import derive_spend_key
-from tests.unit.services.books.web.test_queue_pages import LossyNodes
+from tests.unit.services.books.web.fake_bank import LossyNodes
 
 
 def build_ledger() -> QueueScenario:
     """Return a level 7 ledger on Monday morning, on which Alder has 10 million USD."""
     ledger = QueueScenario()
-    ledger.town.raise_level(7)
+    ledger.fake_ledger.raise_level(7)
     ledger.seal("calendar", ledger.make_set_calendar(*map(make_business_day, (5, 7))))
-    ledger.town.seal(ledger.town.make_issue(ledger.alder, 10 * MILLION))
+    ledger.fake_ledger.seal(ledger.fake_ledger.make_issue(ledger.alder, 10 * MILLION))
     return ledger
 
 
@@ -41,14 +41,14 @@ class Treasurer:
 
     def __init__(self, pages: PagesHarness, nodes: LossyNodes) -> None:
         self.pages, self.nodes, self.ledger = pages, nodes, nodes.made
-        self.indexed_height = len(self.ledger.town.blocks)
+        self.indexed_height = len(self.ledger.fake_ledger.blocks)
 
     def sign_in(self) -> PageClient:
         """Index the new blocks, move the service's clock to the newest, and sign in."""
-        if self.indexed_height < len(self.ledger.town.blocks):
+        if self.indexed_height < len(self.ledger.fake_ledger.blocks):
             self.pages.index_new_blocks()
-            self.indexed_height = len(self.ledger.town.blocks)
-        self.pages.clock.ms = self.ledger.town.now_ms
+            self.indexed_height = len(self.ledger.fake_ledger.blocks)
+        self.pages.clock.ms = self.ledger.fake_ledger.now_ms
         return PageClient(self.pages).sign_in(self.pages.token("read:own submit", ALDER))
 
     def review(self, amount: str, **fields: str) -> PageResponse:
@@ -56,19 +56,21 @@ class Treasurer:
             "payer": self.ledger.alder.account.hex(),
             "payee": self.ledger.birch.account.hex(),
         }
-        self.visitor = self.sign_in()
-        return self.visitor.send("/pay", **accounts | {"amount": amount, "asset": "USD"} | fields)
+        self.page_client = self.sign_in()
+        return self.page_client.send(
+            "/pay", **accounts | {"amount": amount, "asset": "USD"} | fields
+        )
 
     def sign(self, page: PageResponse) -> Status:
         typed_data = json.decode(unescape(re.findall(r'data-typed="([^"]+)"', page.html)[0]))
         key = Account.from_key(derive_spend_key(ALDER).secret)
         signature = key.sign_message(encode_typed_data(full_message=typed_data)).signature
         hidden = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page.html))
-        self.visitor.post("/pay/send", hidden | {"signature": f"0x{bytes(signature).hex()}"})
+        self.page_client.post("/pay/send", hidden | {"signature": f"0x{bytes(signature).hex()}"})
         return Status(self.nodes.statuses.pop())
 
     def open_last_payment(self) -> PageResponse:
-        return self.sign_in().open(f"/payments/{len(self.ledger.town.blocks)}-0")
+        return self.sign_in().open(f"/payments/{len(self.ledger.fake_ledger.blocks)}-0")
 
     def accept_queue_offer(self, rejection: PageResponse) -> PageResponse:
         (link,) = rejection.links("/pay?")
@@ -84,7 +86,7 @@ class Treasurer:
 @pytest.fixture
 def treasurer(tmp_path) -> Iterator[Treasurer]:
     nodes = LossyNodes(build_ledger())
-    with PagesHarness(tmp_path, nodes.made.town, "UTC", nodes) as pages:
+    with PagesHarness(tmp_path, nodes.made.fake_ledger, "UTC", nodes) as pages:
         yield Treasurer(pages, nodes)
 
 
@@ -107,7 +109,7 @@ def test_form_queues_payment_and_offers_queueing_for_later_ones(treasurer):
 @pytest.mark.parametrize("hour", [17.5, 20], ids=["after the cut-off", "after the close"])
 def test_payment_outside_business_hours_queues_until_opening(treasurer, hour):
     treasurer.ledger.wait(5, hour)
-    treasurer.ledger.town.seal()
+    treasurer.ledger.fake_ledger.seal()
     assert treasurer.sign(treasurer.review("10")) is Status.REJECTED
     rejection = treasurer.open_last_payment()
     assert "The business day is closed for interbank payments" in rejection.text
@@ -115,12 +117,12 @@ def test_payment_outside_business_hours_queues_until_opening(treasurer, hour):
     assert "does not settle before 7 Jan 2026, 07:00:00" in page.text
     assert treasurer.sign(page) is Status.QUEUED
     treasurer.ledger.wait(7, 7.1)
-    treasurer.ledger.town.seal()
-    assert treasurer.ledger.town.balance(treasurer.ledger.birch) == 10_00
+    treasurer.ledger.fake_ledger.seal()
+    assert treasurer.ledger.fake_ledger.balance(treasurer.ledger.birch) == 10_00
 
 
 def test_form_refuses_customer_account_and_unknown_priority(treasurer):
-    customer = treasurer.ledger.town.open(ALDER).account.hex()
+    customer = treasurer.ledger.fake_ledger.open(ALDER).account.hex()
     page = treasurer.review("10", payer=customer, priority="high")
     assert (page.status, "can queue payments. Choose one of them" in page.text) == (400, True)
     page = treasurer.review("10", priority="asap")
@@ -128,7 +130,7 @@ def test_form_refuses_customer_account_and_unknown_priority(treasurer):
 
 
 def test_only_intraday_deadline_counts_as_timed_obligation(treasurer):
-    ledger, chain = treasurer.ledger, treasurer.ledger.town
+    ledger, chain = treasurer.ledger, treasurer.ledger.fake_ledger
     alder, birch = ledger.alder, ledger.birch
     default_expiry_ms = chain.now_ms + 24 * HOUR_MS
     chain.seal(
@@ -156,10 +158,10 @@ def test_only_intraday_deadline_counts_as_timed_obligation(treasurer):
 
 def test_home_page_shows_business_date_totals(tmp_path):
     ledger = shared_queue_scenario()
-    with PagesHarness(tmp_path, ledger.town, "UTC") as pages:
-        visitor = PageClient(pages).sign_in(pages.bank(ledger.alder))
+    with PagesHarness(tmp_path, ledger.fake_ledger, "UTC") as pages:
+        page_client = PageClient(pages).sign_in(pages.bank(ledger.alder))
         # Monday evening's 2 million belong to Wednesday's business date.
-        assert "Received +10,000,000.00 Sent −9,000,000.00" in visitor.open("/queue").text
-        today = visitor.open("/").text
+        assert "Received +10,000,000.00 Sent −9,000,000.00" in page_client.open("/queue").text
+        today = page_client.open("/").text
         assert re.search(r"USD Business date 7 Jan .*? 10,000,000.00 9,000,000.00 \+1,0", today)
-        assert "USD Business date 5 Jan 4,000,000.00" in visitor.open("/?day=2026-01-05").text
+        assert "USD Business date 5 Jan 4,000,000.00" in page_client.open("/?day=2026-01-05").text

@@ -34,13 +34,18 @@ class ScreeningBank:
     """Alder Bank's screening."""
 
     def __init__(self, ledger: FakeLedger, books: Books, vault: Vault) -> None:
-        self.town, self.books, self.vault, self.database = ledger, books, vault, books.database
+        self.fake_ledger, self.books, self.vault, self.database = (
+            ledger,
+            books,
+            vault,
+            books.database,
+        )
         self._indexed_blocks = len(ledger.blocks)
         self.restart()
 
     def restart(self) -> None:
         self.screener = Screener(self.books, self.vault, 80)
-        self.background = BackgroundScreening(self.screener, lambda: self.town.now_ms)
+        self.background = BackgroundScreening(self.screener, lambda: self.fake_ledger.now_ms)
 
     async def publish_list(self, *entries: ListEntry, bank: int = ALDER) -> None:
         await self.database.write_durably(import_list, bank, "test", SanctionsList(entries), 1)
@@ -52,16 +57,18 @@ class ScreeningBank:
         """Add a directory entry, replacing one with the same IBAN."""
         payees, shared = (
             [Payee(name, holder.account, iban, **details)],
-            [self.town.get_root_holder(BIRCH).account],
+            [self.fake_ledger.get_root_holder(BIRCH).account],
         )
-        arguments = self.vault, bank, payees, shared, "test", self.town.now_ms
+        arguments = self.vault, bank, payees, shared, "test", self.fake_ledger.now_ms
         assert (
             await self.database.write_durably(payee_directory.add_payees, *arguments, replace=True)
         ).added
 
     async def index_new_blocks(self) -> None:
-        await self.database.write(BlockWriter().write, self.town.blocks[self._indexed_blocks :])
-        self._indexed_blocks = len(self.town.blocks)
+        await self.database.write(
+            BlockWriter().write, self.fake_ledger.blocks[self._indexed_blocks :]
+        )
+        self._indexed_blocks = len(self.fake_ledger.blocks)
 
     async def run_until_idle(self) -> None:
         """Run background screening until nothing is waiting."""
@@ -75,7 +82,7 @@ class ScreeningBank:
         payment = PaymentToScreen(
             urandom(32), ALDER, payer.account, id_, (payee.account,), "USD", 500
         )
-        results = await self.screener.screen([payment], self.town.now_ms, math.inf)
+        results = await self.screener.screen([payment], self.fake_ledger.now_ms, math.inf)
         return results[payment.digest].is_hit if results else None
 
     async def read_alerts(self) -> list:

@@ -1,20 +1,17 @@
 """The service's one attestation per payment, as the ledger enforces it at protocol level 4."""
 
 from hashlib import sha256
-from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts.aml.measures.assessments import MONITORING, SCREENING
-from tallystick.network.proofs.governance_records import ATTESTER
+from tallystick.contracts.aml.measures.assessments import SCREENING
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     ChangePolicy,
     Instruction,
-    NewRole,
     Restrict,
     Subject,
 )
@@ -28,95 +25,21 @@ from tallystick.network.wire.transactions.controls import (
 from tallystick.network.wire.transactions.envelope import NO_ACCOUNT
 from tallystick.network.wire.transactions.instructions import Leg
 from tallystick.services.books.compliance.screening.hits import confirm_hit
-from tallystick.services.db.connections import open_database
-from tallystick.services.fraud import score_requests
-from tallystick.services.fraud.attestations import SCORE_VALIDITY_MS, ScoreAttester
-from tallystick.services.fraud.monitoring.monitor import FEATURE_VERSION, RuleMonitor
-from tallystick.services.fraud.scorer import PaymentScorer
-from tallystick.wallet.keys.signers import LocalSigner
-from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger, make_test_genesis
-from tests.sim.crypto import derive_spend_key
-from tests.unit.services.fraud.made import strict_model
+from tallystick.services.fraud.attestations import SCORE_VALIDITY_MS
+from tests.books.ledgers import ALDER
+from tests.unit.services.fraud.rule_files import build_rule_file, parse_text
+from tests.unit.services.fraud.screening.assessment_bank import REJECT, env, sign_transaction
 from tests.unit.services.fraud.screening.screening_bank import (
     VARNIK,
     blocked_payments,
-    screening_bank,
 )
-from tests.unit.services.fraud.test_monitoring_rules import build_rule_file, parse_text
+from tests.unit.services.fraud.trained_models import strict_model
 
-HOLD, REJECT = 2, 3
-
-
-def sign_transaction(town: FakeLedger, kind, sender, **fields) -> bytes:
-    return town.purse.sign(kind(**town._next_common_fields(sender), **fields), sender.key)
-
-
-@pytest.fixture
-async def env(tmp_path, monkeypatch):
-    """Alder Bank, whose attester is the service. Its customer has 100.00 USD."""
-    monkeypatch.setattr(score_requests, "TIME_BUDGET_S", 60)
-    ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
-    payer, attester, listed, other, stranger = (
-        ledger.open(bank_id) for bank_id in (ALDER, ALDER, BIRCH, BIRCH, BIRCH)
-    )
-    ledger.seal(ledger.make_issue(payer, 100_00))
-    database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
-    async with screening_bank(database, ledger, tmp_path) as bank:
-        for level in (2, 3, 4):
-            ledger.raise_level(level)
-        rows = (
-            LimitRow(SCREENING.number, 0, False, 0, REJECT),
-            LimitRow(MONITORING.number, 0, False, 0, HOLD),
-        )
-        policy = {
-            "roles": (NewRole(ATTESTER, attester.account, 0, ZERO),),
-            "limit_sets": (LimitSet("USD", 2, NO_ACCOUNT, rows, ZERO),),
-        }
-        change = sign_transaction(
-            ledger,
-            ChangePolicy,
-            ledger.get_root_holder(ALDER),
-            for_bank=True,
-            limits=(),
-            tiers=(),
-            assets=(),
-            **policy,
-        )
-        assert ledger.seal(change)[0].status == Status.SETTLED
-        await bank.name(listed, "Oskel Varnik")
-        await bank.name(other, "Corner Bakery")
-        await bank.publish_list(VARNIK)
-        scorer, monitor = PaymentScorer(strict_model()), RuleMonitor()
-        scorer.history.require_version(FEATURE_VERSION)
-        score_attester = ScoreAttester(
-            ledger.genesis, attester.account, LocalSigner(derive_spend_key(attester.key).secret)
-        )
-        handler = score_requests.ScoreRequestHandler(
-            bank.books, scorer, score_attester, monitor, bank.screener
-        )
-
-        async def submit(raw: bytes):
-            (attestation,) = await handler.score_payments([raw], ledger.now_ms, assess=True)
-            assert await handler.score_payments([raw], ledger.now_ms, assess=True) == [attestation]
-            assert [result.status for result in ledger.seal(attestation)] == [Status.SETTLED]
-            return Assessment.from_value(TRANSACTION.decode(attestation).value), ledger.seal(raw)[0]
-
-        yield SimpleNamespace(
-            town=ledger,
-            bank=bank,
-            payer=payer,
-            listed=listed,
-            other=other,
-            stranger=stranger,
-            handler=handler,
-            monitor=monitor,
-            submit=submit,
-        )
-    await database.close()
+__all__ = ["env"]  # fixtures
 
 
 async def test_screening_hit_blocks_amount_until_cleared_and_released(env):
-    ledger, database = env.town, env.bank.database
+    ledger, database = env.fake_ledger, env.bank.database
     assessment, outcome = await env.submit(ledger.make_transfer(env.payer, env.listed, 60_00))
     assert (assessment[1:], outcome.reason) == ((True, None), RejectReason.DECLINED.number)
     assert assessment.score is not None
@@ -142,7 +65,7 @@ async def test_screening_hit_blocks_amount_until_cleared_and_released(env):
 
 
 async def test_bank_can_release_hit_on_its_root_account(env):
-    ledger, root = env.town, env.town.get_root_holder(ALDER)
+    ledger, root = env.fake_ledger, env.fake_ledger.get_root_holder(ALDER)
     rows = (LimitRow(SCREENING.number, 0, False, 0, REJECT),)
     unchanged = dict.fromkeys(("limits", "tiers", "assets", "roles"), ())
     limit_sets = (LimitSet("USD", 3, NO_ACCOUNT, rows, ZERO),)
@@ -183,8 +106,8 @@ async def test_bank_can_release_hit_on_its_root_account(env):
 
 async def test_repeated_request_is_screened_against_current_list(env):
     await env.bank.name(env.other, "Marta Quill")
-    raw = env.town.make_transfer(env.payer, env.other, 1_00)
-    (unordered,) = await env.handler.score_payments([raw], env.town.now_ms, assess=True)
+    raw = env.fake_ledger.make_transfer(env.payer, env.other, 1_00)
+    (unordered,) = await env.handler.score_payments([raw], env.fake_ledger.now_ms, assess=True)
     first = Assessment.from_value(TRANSACTION.decode(unordered).value)
     assert first.screening_hit is False
     await env.bank.publish_list(VARNIK, replace(VARNIK, id="8", name="QUILL, Marta"))
@@ -193,7 +116,7 @@ async def test_repeated_request_is_screened_against_current_list(env):
 
 
 async def test_payer_cannot_bypass_screening_hit_by_waiting_for_expiry(env):
-    ledger = env.town
+    ledger = env.fake_ledger
     transactions = [
         ledger.make_transfer(env.payer, payee, 1_00) for payee in (env.listed, env.other)
     ]
@@ -212,7 +135,7 @@ async def test_payer_cannot_bypass_screening_hit_by_waiting_for_expiry(env):
 @pytest.mark.parametrize("is_required", [True, False])
 async def test_required_assessment_cannot_be_saved_for_later(env, is_required):
     """The payer replaces their key, so that the assessed payment does not use up its id."""
-    ledger, new_key = env.town, 999
+    ledger, new_key = env.fake_ledger, 999
     row = LimitRow(SCREENING.number, 0, False, 0, REJECT, if_missing=REJECT)
     sets = (LimitSet("USD", 0, env.payer.account, (row,), ZERO),)
     fields = {"limits": (), "tiers": (), "assets": (), "roles": (), "limit_sets": sets}
@@ -243,17 +166,21 @@ async def test_required_assessment_cannot_be_saved_for_later(env, is_required):
 
 
 async def test_unordered_assessment_is_not_reused_after_expiry(env):
-    raw = env.town.make_transfer(env.payer, env.other, 1_00)
-    first = await env.handler.score_payments([raw], env.town.now_ms, assess=True)
+    raw = env.fake_ledger.make_transfer(env.payer, env.other, 1_00)
+    first = await env.handler.score_payments([raw], env.fake_ledger.now_ms, assess=True)
     assert (
-        await env.handler.score_payments([raw], env.town.now_ms + SCORE_VALIDITY_MS, assess=True)
+        await env.handler.score_payments(
+            [raw], env.fake_ledger.now_ms + SCORE_VALIDITY_MS, assess=True
+        )
         != first
     )
 
 
 async def test_assessment_basis_hash_identifies_sources_but_is_unpredictable(env):
-    transactions = [env.town.make_transfer(env.payer, env.listed, 1_00) for _ in range(2)]
-    attestations = await env.handler.score_payments(transactions, env.town.now_ms, assess=True)
+    transactions = [env.fake_ledger.make_transfer(env.payer, env.listed, 1_00) for _ in range(2)]
+    attestations = await env.handler.score_payments(
+        transactions, env.fake_ledger.now_ms, assess=True
+    )
     first_basis, second_basis = (
         TRANSACTION.decode(attestation).basis for attestation in attestations
     )
@@ -267,8 +194,12 @@ async def test_monitoring_rule_holds_payment(env):
         build_rule_file("amount > 10", fields='asset = "USD"\naction = "hold"', bank=ALDER)
     )
     env.monitor.active = {ALDER: rules}
-    small, settled = await env.submit(env.town.make_holdable_payment(env.payer, env.other, 5_00))
-    large, held = await env.submit(env.town.make_holdable_payment(env.payer, env.other, 20_00))
+    small, settled = await env.submit(
+        env.fake_ledger.make_holdable_payment(env.payer, env.other, 5_00)
+    )
+    large, held = await env.submit(
+        env.fake_ledger.make_holdable_payment(env.payer, env.other, 20_00)
+    )
     assert (small.monitoring_hold, settled.status) == (False, Status.SETTLED)
     assert (large.monitoring_hold, held.status) == (True, Status.HELD)
 
@@ -277,16 +208,16 @@ async def test_every_instruction_leg_is_screened(env):
     legs = tuple(
         Leg(env.payer.account, payee.account, "USD", 1_00) for payee in (env.other, env.listed)
     )
-    raw = sign_transaction(env.town, Instruction, env.payer, legs=legs)
-    (attestation,) = await env.handler.score_payments([raw], env.town.now_ms, assess=True)
+    raw = sign_transaction(env.fake_ledger, Instruction, env.payer, legs=legs)
+    (attestation,) = await env.handler.score_payments([raw], env.fake_ledger.now_ms, assess=True)
     assert Assessment.from_value(TRANSACTION.decode(attestation).value).screening_hit
 
 
 async def test_node_below_level_4_gets_only_scores(env):
     transactions = (
-        env.town.make_transfer(env.payer, env.listed, 1_00),
-        env.town.make_holdable_payment(env.payer, env.listed, 1_00),
+        env.fake_ledger.make_transfer(env.payer, env.listed, 1_00),
+        env.fake_ledger.make_holdable_payment(env.payer, env.listed, 1_00),
     )
-    (attestation,) = await env.handler.score_payments(transactions, env.town.now_ms)
+    (attestation,) = await env.handler.score_payments(transactions, env.fake_ledger.now_ms)
     assert TRANSACTION.decode(attestation).subject == Subject.SCORE
     assert await env.bank.read_alerts() == []

@@ -14,7 +14,7 @@ from tallystick.services.iso.screening.named_parties import extract_parties
 from tests.books.ledgers import ALDER
 from tests.unit.network.iso20022.samples import sample_document
 from tests.unit.services.fraud.screening.screening_bank import VARNIK
-from tests.unit.services.fraud.screening.test_screener import (
+from tests.unit.services.fraud.screening.screening_requests import (
     CREDITOR_IBAN,
     bank,
     parties,

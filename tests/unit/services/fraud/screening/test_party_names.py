@@ -21,10 +21,10 @@ from tallystick.services.fraud.screening.list_import import import_list
 from tallystick.services.fraud.screening.party_names import CertifiedName
 from tallystick.services.fraud.screening.screener import Screener
 from tests.books.ledgers import ALDER, BIRCH
-from tests.unit.services.fraud.screening import test_assessments
+from tests.unit.services.fraud.screening.assessment_bank import env
 from tests.unit.services.fraud.screening.screening_bank import VARNIK
 
-env = test_assessments.env
+__all__ = ["env"]  # fixtures
 
 
 async def screen(env, payee: bytes, certified: CertifiedName | None = None, screener=None):
@@ -32,7 +32,7 @@ async def screen(env, payee: bytes, certified: CertifiedName | None = None, scre
     payment = PaymentToScreen(urandom(32), ALDER, env.payer.account, bytes(32), (payee,), "USD", 5)
     names = {payment.digest: certified} if certified else {}
     results = await (screener or env.bank.screener).screen(
-        [payment], env.town.now_ms, math.inf, names
+        [payment], env.fake_ledger.now_ms, math.inf, names
     )
     return results[payment.digest].is_hit if results else None
 
@@ -52,9 +52,9 @@ async def test_payer_without_name_gets_no_screening_result_if_name_is_required(e
 
 
 async def test_root_account_is_screened_by_name_of_its_bank(env):
-    root = env.town.get_root_holder(BIRCH).account
+    root = env.fake_ledger.get_root_holder(BIRCH).account
     assert await screen(env, root) is False
-    name = next(bank.name for bank in env.town.genesis.participants if bank.id == BIRCH)
+    name = next(bank.name for bank in env.fake_ledger.genesis.participants if bank.id == BIRCH)
     await env.bank.publish_list(VARNIK, ListEntry("8", "organization", name))
     assert await screen(env, root) is True
 
@@ -72,7 +72,7 @@ async def test_credential_counts_only_for_its_payee_and_bank(env):
 
 
 async def test_credential_of_holdable_payment_is_kept_for_rescreening(env):
-    until_ms = env.town.now_ms + 60_000
+    until_ms = env.fake_ledger.now_ms + 60_000
     for payee, name in (env.stranger, "Marta Quill"), (env.other, "Corner Bakery"):
         certified = CertifiedName(payee.account, BIRCH, name, until_ms)
         assert await screen(env, payee.account, certified) is False
@@ -82,8 +82,10 @@ async def test_credential_of_holdable_payment_is_kept_for_rescreening(env):
 
 async def test_hit_is_reported_as_possible_match_until_confirmed(env):
     async def assess() -> int:
-        raw = env.town.make_holdable_payment(env.payer, env.listed, 1_00)
-        (attestation,) = await env.handler.score_payments([raw], env.town.now_ms, assess=True)
+        raw = env.fake_ledger.make_holdable_payment(env.payer, env.listed, 1_00)
+        (attestation,) = await env.handler.score_payments(
+            [raw], env.fake_ledger.now_ms, assess=True
+        )
         return TRANSACTION.decode(attestation).value
 
     assert await assess() & POSSIBLE_MATCH
@@ -96,9 +98,9 @@ async def test_hit_is_reported_as_possible_match_until_confirmed(env):
 async def assess_batch(env, payments, later_ms: int = 0):
     """Return the service's reply to a node, and the screening results in it."""
     polling = validator_polling.ValidatorPolling(
-        SimpleNamespace(), env.handler, None, FraudServiceStatus(), lambda: env.town.now_ms
+        SimpleNamespace(), env.handler, None, FraudServiceStatus(), lambda: env.fake_ledger.now_ms
     )
-    question = Question(env.town.now_ms + later_ms, payments, True, wait_ms=1, batch=7)
+    question = Question(env.fake_ledger.now_ms + later_ms, payments, True, wait_ms=1, batch=7)
     reply = await polling.assess_batch(question)
     values = [TRANSACTION.decode(raw).value for raw in reply.attestations]
     return reply, [Assessment.from_value(value).screening_hit for value in values]
@@ -106,13 +108,13 @@ async def assess_batch(env, payments, later_ms: int = 0):
 
 async def test_batch_screening_returns_unprocessed_payments(env, monkeypatch):
     monkeypatch.setattr(validator_polling, "BATCH_BUDGET_S_MAX", -1)
-    payments = [env.town.make_transfer(env.payer, env.other, 1) for _ in range(21)]
+    payments = [env.fake_ledger.make_transfer(env.payer, env.other, 1) for _ in range(21)]
     reply, hits = await assess_batch(env, payments)
     assert (reply.batch, reply.processed, reply.deferred, hits) == (7, 20, (), [False] * 20)
 
 
 async def test_payment_is_deferred_while_new_list_loads(env):
-    payments = [env.town.make_transfer(env.payer, env.other, 1)]
+    payments = [env.fake_ledger.make_transfer(env.payer, env.other, 1)]
     assert (await assess_batch(env, payments))[1] == [False]
     entries = SanctionsList((VARNIK, ListEntry("8", "organization", "Corner Bakery")))
     await env.bank.database.write_durably(import_list, ALDER, "test", entries, 1)
@@ -125,14 +127,16 @@ async def test_payment_is_deferred_while_new_list_loads(env):
 
 
 async def test_payment_without_payee_name_is_not_deferred(env):
-    reply, hits = await assess_batch(env, [env.town.make_transfer(env.payer, env.stranger, 1)])
+    reply, hits = await assess_batch(
+        env, [env.fake_ledger.make_transfer(env.payer, env.stranger, 1)]
+    )
     assert (reply.deferred, hits) == ((), [None])
 
 
 async def test_new_payer_is_deferred_until_indexed_without_delaying_others(env):
     await env.bank.index_new_blocks()
-    payers = env.town.open(ALDER), env.payer
-    payments = [env.town.make_transfer(payer, env.other, 1) for payer in payers]
+    payers = env.fake_ledger.open(ALDER), env.payer
+    payments = [env.fake_ledger.make_transfer(payer, env.other, 1) for payer in payers]
     reply, hits = await assess_batch(env, payments, 10_000)
     assert (reply.processed, reply.deferred, hits) == (2, (0,), [False])
     await env.bank.index_new_blocks()
@@ -141,7 +145,7 @@ async def test_new_payer_is_deferred_until_indexed_without_delaying_others(env):
 
 
 async def test_new_payer_is_not_deferred_if_books_service_is_down(env):
-    payment = env.town.make_transfer(env.town.open(ALDER), env.other, 1)
+    payment = env.fake_ledger.make_transfer(env.fake_ledger.open(ALDER), env.other, 1)
     reply, hits = await assess_batch(env, [payment], score_requests.BOOKS_LAG_MS_MAX)
     assert (reply.deferred, hits) == ((), [])
 
@@ -155,8 +159,8 @@ async def read_payment_alerts(env) -> list[int]:
 
 
 async def test_only_unscreened_payments_are_screened_retroactively(env):
-    await env.submit(env.town.make_transfer(env.payer, env.other, 1_00))
-    env.town.seal(env.town.make_transfer(env.payer, env.listed, 2_00))
+    await env.submit(env.fake_ledger.make_transfer(env.payer, env.other, 1_00))
+    env.fake_ledger.seal(env.fake_ledger.make_transfer(env.payer, env.listed, 2_00))
     await env.bank.index_new_blocks()
     await env.bank.publish_list(VARNIK, ListEntry("8", "organization", "Corner Bakery"))
     payments = (await env.bank.books.run_query(fetch_payments_after, BEFORE_ALL, 100)).payments
@@ -166,7 +170,7 @@ async def test_only_unscreened_payments_are_screened_retroactively(env):
 
 
 async def test_unscreened_payment_is_found_when_payee_is_named_later(env):
-    await env.submit(env.town.make_transfer(env.payer, env.stranger, 1_00))
+    await env.submit(env.fake_ledger.make_transfer(env.payer, env.stranger, 1_00))
     await env.bank.index_new_blocks()
     await env.bank.name(env.stranger, "Oskel Varnik")
     await env.bank.run_until_idle()

@@ -1,7 +1,5 @@
 """A bank screens its directory and its messages, remembers decisions, and can erase a hit."""
 
-from types import SimpleNamespace
-
 import pytest
 from msgspec.structs import replace
 from prometheus_client import CollectorRegistry, generate_latest
@@ -13,27 +11,19 @@ from tallystick.network.iso20022.messages import iter_messages
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.compliance.screening import hits as screening_hits
 from tallystick.services.books.compliance.screening.lists import mark_lists_for_reimport
-from tallystick.services.books.compliance.screening.requests import (
-    incoming_request_key,
-    outgoing_request_key,
-)
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, LISTS, REQUESTS
 from tallystick.services.books.database.store.case_tables import ACCESS_LOG
 from tallystick.services.books.people.erasure import delete_records, erase_subject
-from tallystick.services.db.connections import open_database
 from tallystick.services.fraud.screening import rescreening
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list, remove_list
-from tallystick.services.iso.messages.data_subjects import resolve_data_subjects
 from tallystick.services.iso.screening.named_parties import extract_parties
-from tallystick.services.iso.screening.screener import MessageScreening, MessageToScreen
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.record_kinds import DataSubject
-from tests.books.ledgers import ALDER, BIRCH, FakeLedger
+from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.network.iso20022.samples import (
     agent_xml,
-    parse_single_message,
     party_xml,
     sample_document,
 )
@@ -42,39 +32,16 @@ from tests.unit.services.fraud.screening.screening_bank import (
     blocked_payments,
     screening_bank,
 )
+from tests.unit.services.fraud.screening.screening_requests import (
+    CREDITOR_IBAN,
+    bank,
+    parties,
+    request_screening,
+)
 
-CREDITOR_IBAN = "FR1420041010050500013M02606"
+__all__ = ["bank", "parties"]  # fixtures
+
 BRINEHOLM = ListEntry("8", "organization", "Brineholm Bank", identifiers=("BRINFRPP",))
-
-
-@pytest.fixture(scope="module")
-def parties():
-    town = FakeLedger()
-    customer, (payee, twin) = town.open(ALDER), (town.open(BIRCH), town.open(BIRCH))
-    roots = {"gateway": town.get_root_holder(ALDER), "birch": town.get_root_holder(BIRCH)}
-    return SimpleNamespace(town=town, own=customer, payee=payee, twin=twin, **roots)
-
-
-@pytest.fixture
-async def bank(parties, tmp_path):
-    database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
-    async with screening_bank(database, parties.town, tmp_path) as instance:
-        yield instance
-    await database.close()
-
-
-async def request_screening(bank, parties, text: str, position: int | None = None) -> None:
-    """Request the screening of a message as the gateway does."""
-    message, account = parse_single_message(text), parties.gateway.account
-    (subjects,) = resolve_data_subjects(bank.vault, [(message.content, message.canonical)], {})
-    key = (
-        outgoing_request_key(account, bytes(32))
-        if position is None
-        else incoming_request_key(position)
-    )
-    until_ms = parties.town.now_ms if position is None else 0
-    request = MessageToScreen(message.canonical, subjects, key, account, position, until_ms)
-    await MessageScreening(bank.database, bank.vault, ALDER, lambda: 0).request([request])
 
 
 async def read_rows(bank, table) -> list:
@@ -82,7 +49,7 @@ async def read_rows(bank, table) -> list:
 
 
 async def test_cleared_hit_recurs_when_entry_or_name_changes(parties, database, tmp_path):
-    async with screening_bank(database, parties.town, tmp_path) as bank:
+    async with screening_bank(database, parties.fake_ledger, tmp_path) as bank:
         await bank.name(parties.payee, "Oskel Varnik", CREDITOR_IBAN)
         await bank.name(parties.twin, "Oskel Varnik", "DE02120300000000202051")
         assert await bank.is_hit(parties.own, parties.payee) is None  # no list, so no result

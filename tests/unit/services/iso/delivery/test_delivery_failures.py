@@ -10,7 +10,7 @@ from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundNot
 from tallystick.services.iso.store import interbank_store
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.network.iso20022.samples import parse_single_message
-from tests.unit.services.iso.delivery.hubs import (
+from tests.unit.services.iso.delivery.gateways import (
     make_outbound_payment,
     open_gateways,
     sample_message,
@@ -21,9 +21,11 @@ class SimulatedCrash(Exception):
     """Raised to simulate the death of the gateway process."""
 
 
-async def test_receiver_returns_same_message_root_after_crash(town, tmp_path, monkeypatch):
-    payment = make_outbound_payment(town, town.get_root_holder(ALDER), town.get_root_holder(BIRCH))
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+async def test_receiver_returns_same_message_root_after_crash(fake_ledger, tmp_path, monkeypatch):
+    payment = make_outbound_payment(
+        fake_ledger, fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    )
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         stored_responses = []
         original = birch.receiver.process_envelope
 
@@ -40,14 +42,18 @@ async def test_receiver_returns_same_message_root_after_crash(town, tmp_path, mo
 
 
 @pytest.mark.parametrize("dies_at", ["stage", "mark_ready", "publish", "mark_delivered"])
-async def test_message_is_delivered_once_despite_crash(town, tmp_path, monkeypatch, dies_at):
+async def test_message_is_delivered_once_despite_crash(fake_ledger, tmp_path, monkeypatch, dies_at):
     """The bank's system collects the file immediately, and would treat a second file as a second
     payment.
     """
-    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
-        town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=root))
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        (root,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee)]
+        )
+        fake_ledger.seal(
+            fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=root)
+        )
 
         def crash_after(original):
             def call_then_crash(*args):
@@ -75,11 +81,15 @@ async def test_message_is_delivered_once_despite_crash(town, tmp_path, monkeypat
         ]
 
 
-async def test_staged_message_of_erased_person_is_deleted(town, tmp_path, monkeypatch):
-    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
-        town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=root))
+async def test_staged_message_of_erased_person_is_deleted(fake_ledger, tmp_path, monkeypatch):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        (root,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee)]
+        )
+        fake_ledger.seal(
+            fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=root)
+        )
 
         def crash(*_):
             raise SimulatedCrash
@@ -97,9 +107,11 @@ async def test_staged_message_of_erased_person_is_deleted(town, tmp_path, monkey
         assert birch.received_files() == []
 
 
-async def test_full_disk_at_sender_postpones_payment(town, tmp_path, monkeypatch):
-    payment = make_outbound_payment(town, town.get_root_holder(ALDER), town.get_root_holder(BIRCH))
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, _):
+async def test_full_disk_at_sender_postpones_payment(fake_ledger, tmp_path, monkeypatch):
+    payment = make_outbound_payment(
+        fake_ledger, fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    )
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, _):
 
         async def raise_disk_full(*_):
             raise OperationalError("the disk is full")
@@ -112,14 +124,18 @@ async def test_full_disk_at_sender_postpones_payment(town, tmp_path, monkeypatch
         assert isinstance((await alder.sender.hand_over(BIRCH, [payment]))[0], bytes)
 
 
-async def test_recall_is_delivered_once_after_its_payment(town, tmp_path):
-    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
+async def test_recall_is_delivered_once_after_its_payment(fake_ledger, tmp_path):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
     recall = OutboundNotice(b"\7" * 32, b"\1" * 32, sample_message("camt.056.001.08"))
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         assert [result.code for result in await alder.sender.tell(BIRCH, [recall])] == ["NOOR"]
-        (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
+        (root,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee)]
+        )
         assert [result.code for result in await alder.sender.tell(BIRCH, [recall])] == [""]
-        town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=root))
+        fake_ledger.seal(
+            fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=root)
+        )
         await birch.index_and_deliver()
         assert await alder.sender.tell(BIRCH, [recall]) == [None]
         assert await alder.sender.tell(BIRCH, [recall]) == [None]

@@ -16,7 +16,7 @@ from tallystick.services.iso.interbank.gateway_keys import GatewayKeys
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import ALDER, BIRCH
 from tests.sim.crypto import derive_spend_key, derive_spend_public_key
-from tests.unit.services.iso.delivery.hubs import open_gateways
+from tests.unit.services.iso.delivery.gateways import open_gateways
 
 ADDRESS = "https://iso.birch.example:7691"
 
@@ -37,8 +37,8 @@ def make_admin(hub, key):
     return GatewayAdmin(settings, config, hub.books, hub.descriptors)
 
 
-async def test_descriptor_file_can_be_trusted_by_other_bank(town, tmp_path):
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+async def test_descriptor_file_can_be_trusted_by_other_bank(fake_ledger, tmp_path):
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         admin = make_admin(birch, BIRCH)
         with pytest.raises(Refused, match="--address is required"):
             await admin.create_descriptor("", new_keys=False, add_to=None)
@@ -53,7 +53,7 @@ async def test_descriptor_file_can_be_trusted_by_other_bank(town, tmp_path):
         )
         assert admin.settings.card_keys.stat().st_mode & 0o777 == 0o600
         assert LocalGateway(file, admin.settings.card_keys).card == descriptor
-        town.now_ms = descriptor.made_ms
+        fake_ledger.now_ms = descriptor.made_ms
         trusted = await make_admin(alder, ALDER).trust_descriptor(file)
         assert trusted == (descriptor, "Birch & Sons <Bank>")
         assert await alder.descriptors.get_approved_descriptor(BIRCH) == descriptor
@@ -71,13 +71,13 @@ async def test_descriptor_file_can_be_trusted_by_other_bank(town, tmp_path):
             await make_admin(birch, 99).create_descriptor(ADDRESS, new_keys=False, add_to=None)
 
 
-async def test_second_signer_completes_descriptor(town, tmp_path, monkeypatch):
+async def test_second_signer_completes_descriptor(fake_ledger, tmp_path, monkeypatch):
     async def two_key_roots(bank):
         return RootKeys(
             (derive_spend_public_key(bank), derive_spend_public_key(55)) if bank == BIRCH else (), 2
         )
 
-    async with open_gateways(tmp_path, town, BIRCH) as (birch,):
+    async with open_gateways(tmp_path, fake_ledger, BIRCH) as (birch,):
         monkeypatch.setattr(birch.descriptors.roots, "fetch_root_keys", two_key_roots)
         admin, second_admin = make_admin(birch, BIRCH), make_admin(birch, 55)
         partial, file, missing = await admin.create_descriptor(ADDRESS, new_keys=False, add_to=None)
@@ -90,8 +90,8 @@ async def test_second_signer_completes_descriptor(town, tmp_path, monkeypatch):
         assert not file.exists()
 
 
-async def test_key_file_with_loose_permissions_is_refused(town, tmp_path):
-    async with open_gateways(tmp_path, town, BIRCH) as (birch,):
+async def test_key_file_with_loose_permissions_is_refused(fake_ledger, tmp_path):
+    async with open_gateways(tmp_path, fake_ledger, BIRCH) as (birch,):
         keys = birch.folder / "hub-keys.json"
         keys.chmod(0o640)
         with pytest.raises(OperationalError, match="chmod 600"):

@@ -15,7 +15,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.iso.delivery.message_proofs import prove
 from tests.books.ledgers import ALDER, BIRCH
-from tests.unit.services.iso.delivery.hubs import (
+from tests.unit.services.iso.delivery.gateways import (
     make_outbound_payment,
     open_gateways,
     sample_message,
@@ -23,13 +23,21 @@ from tests.unit.services.iso.delivery.hubs import (
 
 
 @pytest.mark.control("AML R20", "either bank can prove which message belongs to a payment")
-async def test_both_banks_prove_same_message_and_tampering_fails(town, tmp_path):
-    payer, payee, id_ = town.get_root_holder(ALDER), town.get_root_holder(BIRCH), b"\1" * 32
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
+async def test_both_banks_prove_same_message_and_tampering_fails(fake_ledger, tmp_path):
+    payer, payee, id_ = (
+        fake_ledger.get_root_holder(ALDER),
+        fake_ledger.get_root_holder(BIRCH),
+        b"\1" * 32,
+    )
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        (root,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee)]
+        )
         with pytest.raises(Refused, match="no interbank message for a settled payment"):
             await alder.books.run_query(prove, alder.vault, [id_])
-        town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root))
+        fake_ledger.seal(
+            fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root)
+        )
         await alder.index_and_deliver()
         await birch.index_and_deliver()
         proofs = {
@@ -40,14 +48,14 @@ async def test_both_banks_prove_same_message_and_tampering_fails(town, tmp_path)
 
     proof = proof_from_bytes(content)
     assert proof.document == sample_message().canonical
-    verifier = Verifier(town.genesis)
+    verifier = Verifier(fake_ledger.genesis)
     assert verify_message(verifier, proof).ok
     tampered = sample_message(**{"Boulangerie Petit": "Anna Blau"}).canonical
     verdict = verify_message(verifier, MessageProof(tampered, proof.salt, proof.receipt))
     assert (verdict.ok, verdict.failed.name) == (False, "message")
 
     genesis, file = tmp_path / "genesis.json", tmp_path / "message.json"
-    genesis.write_bytes(genesis_to_json(town.genesis))
+    genesis.write_bytes(genesis_to_json(fake_ledger.genesis))
     file.write_bytes(content)
     result = CliRunner().invoke(app, ["verify", str(file), "--genesis", str(genesis)])
     assert result.exit_code == 0, result.output

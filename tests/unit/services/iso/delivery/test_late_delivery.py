@@ -6,73 +6,80 @@ from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.iso.delivery import inbound_delivery
 from tests.books.ledgers import ALDER, BIRCH
-from tests.unit.services.iso.delivery.hubs import make_outbound_payment, open_gateways
+from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
 
 HOUR_MS = 3_600_000
 
 
-async def test_queued_payment_is_delivered_after_announced_deadline(town, tmp_path):
+async def test_queued_payment_is_delivered_after_announced_deadline(fake_ledger, tmp_path):
     for level in range(2, 7):
-        town.raise_level(level)
-    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
-    town.seal(
-        town.make_transfer(payer, town.get_root_holder(BIRCH), town.balance(payer, "EUR"), "EUR")
+        fake_ledger.raise_level(level)
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    fake_ledger.seal(
+        fake_ledger.make_transfer(
+            payer, fake_ledger.get_root_holder(BIRCH), fake_ledger.balance(payer, "EUR"), "EUR"
+        )
     )
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        (root,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee)]
+        )
         queued = Instruction(
-            **town._next_common_fields(payer, b"\1" * 32),
+            **fake_ledger._next_common_fields(payer, b"\1" * 32),
             legs=(Leg(payer.account, payee.account, "EUR", 1250_75),),
-            settle_by_ms=town.now_ms + 24 * HOUR_MS,
+            settle_by_ms=fake_ledger.now_ms + 24 * HOUR_MS,
             request=root,
             options=int(InstructionOption.MAY_QUEUE),
         )
-        town.seal(town.purse.sign(queued, payer.key))
-        town.now_ms += 5 * HOUR_MS
-        town.seal()
+        fake_ledger.seal(fake_ledger.purse.sign(queued, payer.key))
+        fake_ledger.now_ms += 5 * HOUR_MS
+        fake_ledger.seal()
         await birch.index_and_deliver()
         assert birch.received_files() == []
-        town.seal(town.make_issue(payer, 1250_75, "EUR"))
-        town.now_ms += 2_000
-        town.seal()
+        fake_ledger.seal(fake_ledger.make_issue(payer, 1250_75, "EUR"))
+        fake_ledger.now_ms += 2_000
+        fake_ledger.seal()
         await birch.index_and_deliver()
         assert len(birch.received_files()) == 1
 
 
-async def test_idle_delivery_resumes_when_a_message_is_stored(town, tmp_path, monkeypatch):
+async def test_idle_delivery_resumes_when_a_message_is_stored(fake_ledger, tmp_path, monkeypatch):
     monkeypatch.setattr(inbound_delivery, "IDLE_POLL_S", 3_600)
-    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         idle_wait = asyncio.create_task(birch.delivery._wait_for_message())
         await asyncio.wait([idle_wait], timeout=0.1)
         assert not idle_wait.done()
-        await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
+        await alder.sender.hand_over(BIRCH, [make_outbound_payment(fake_ledger, payer, payee)])
         async with asyncio.timeout(30):
             await idle_wait
             await birch.delivery._wait_for_message()  # the message is still undelivered
 
 
-async def test_backlog_is_not_deleted_during_delivery(town, tmp_path, monkeypatch):
+async def test_backlog_is_not_deleted_during_delivery(fake_ledger, tmp_path, monkeypatch):
     monkeypatch.setattr(inbound_delivery, "DELIVERY_BATCH_MAX", 1)
     payer, payee, ids = (
-        town.get_root_holder(ALDER),
-        town.get_root_holder(BIRCH),
+        fake_ledger.get_root_holder(ALDER),
+        fake_ledger.get_root_holder(BIRCH),
         (b"\1" * 32, b"\2" * 32),
     )
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         roots = await alder.sender.hand_over(
-            BIRCH, [make_outbound_payment(town, payer, payee, payment_id[0]) for payment_id in ids]
+            BIRCH,
+            [make_outbound_payment(fake_ledger, payer, payee, payment_id[0]) for payment_id in ids],
         )
         for id_, root in zip(ids, roots, strict=True):
-            town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root))
-        town.now_ms += 5 * HOUR_MS
-        town.seal()
+            fake_ledger.seal(
+                fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root)
+            )
+        fake_ledger.now_ms += 5 * HOUR_MS
+        fake_ledger.seal()
         await birch.index_and_deliver()
         await birch.index_and_deliver()
         assert len(birch.received_files()) == 2
 
 
-async def test_delivery_does_not_scan_earlier_payments_or_messages(town, tmp_path):
+async def test_delivery_does_not_scan_earlier_payments_or_messages(fake_ledger, tmp_path):
     def explain_query(snapshot):
         connection, tables = snapshot.connection, snapshot.tables
         query = inbound_delivery._select_settled_payments(
@@ -81,7 +88,7 @@ async def test_delivery_does_not_scan_earlier_payments_or_messages(town, tmp_pat
         values = tuple(query.params[name] for name in query.positiontup)
         return [row[3] for row in connection.exec_driver_sql(f"EXPLAIN QUERY PLAN {query}", values)]
 
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (_, birch):
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (_, birch):
         await birch.index_and_deliver()
         first_step, *steps = await birch.books.run_query(explain_query)
     assert "INDEX passed_messages_until" in first_step or "INDEX passed_messages_open" in first_step

@@ -9,7 +9,7 @@ from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.network.iso20022.samples import UETR
-from tests.unit.services.iso.delivery.hubs import make_outbound_payment, open_gateways
+from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
 
 
 async def lose_messages(hub) -> None:
@@ -19,36 +19,41 @@ async def lose_messages(hub) -> None:
     await hub.database.write_durably(interbank_store.delete_rows, keys)
 
 
-async def announce_and_settle(town, alder, attempt: int = 1) -> None:
+async def announce_and_settle(fake_ledger, alder, attempt: int = 1) -> None:
     payer, payee, id_ = (
-        town.get_root_holder(ALDER),
-        town.get_root_holder(BIRCH),
+        fake_ledger.get_root_holder(ALDER),
+        fake_ledger.get_root_holder(BIRCH),
         derive_payment_id("pacs.008", UETR, attempt),
     )
     (root,) = await alder.sender.hand_over(
-        BIRCH, [make_outbound_payment(town, payer, payee, payment=id_)]
+        BIRCH, [make_outbound_payment(fake_ledger, payer, payee, payment=id_)]
     )
-    town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root))
+    fake_ledger.seal(
+        fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root)
+    )
 
 
 @pytest.mark.parametrize("sharded", [False, True])
-async def test_lost_messages_are_delivered_once(town, tmp_path, monkeypatch, sharded):
+async def test_lost_messages_are_delivered_once(fake_ledger, tmp_path, monkeypatch, sharded):
     monkeypatch.setattr(lost_messages, "PAGE_MAX", 1)
-    async with open_gateways(tmp_path, town, ALDER, BIRCH, sharded=sharded) as (alder, birch):
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH, sharded=sharded) as (
+        alder,
+        birch,
+    ):
         for attempt in (1, 2):
-            await announce_and_settle(town, alder, attempt)
+            await announce_and_settle(fake_ledger, alder, attempt)
         await lose_messages(birch)
         assert await birch.index_and_deliver() == 0
         await birch.lost_messages.recover()
         assert await birch.index_and_deliver() == 2
-        town.now_ms += lost_messages.RETRY_MS
+        fake_ledger.now_ms += lost_messages.RETRY_MS
         await birch.lost_messages.recover()
         assert await birch.index_and_deliver() == 0
 
 
-async def test_request_survives_an_outage_and_a_restart(town, tmp_path):
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        await announce_and_settle(town, alder)
+async def test_request_survives_an_outage_and_a_restart(fake_ledger, tmp_path):
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        await announce_and_settle(fake_ledger, alder)
         await lose_messages(birch)
         await birch.index_and_deliver()
         receiver, alder.receiver = alder.receiver, None  # the payer's gateway answers with an error
@@ -61,9 +66,9 @@ async def test_request_survives_an_outage_and_a_restart(town, tmp_path):
         assert await birch.index_and_deliver() == 1
 
 
-async def test_erased_message_is_not_requested_again(town, tmp_path):
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        await announce_and_settle(town, alder)
+async def test_erased_message_is_not_requested_again(fake_ledger, tmp_path):
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        await announce_and_settle(fake_ledger, alder)
         assert await birch.index_and_deliver() == 1
         await birch.lost_messages.recover()
         await lose_messages(birch)
@@ -72,9 +77,9 @@ async def test_erased_message_is_not_requested_again(town, tmp_path):
         assert await birch.index_and_deliver() == 0
 
 
-async def test_request_for_message_that_payer_lacks_is_refused_permanently(town, tmp_path):
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        await announce_and_settle(town, alder)
+async def test_request_for_message_that_payer_lacks_is_refused_permanently(fake_ledger, tmp_path):
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        await announce_and_settle(fake_ledger, alder)
         await lose_messages(alder)
         (reply,) = await birch.sender.request_resend(ALDER, [derive_payment_id("pacs.008", UETR)])
         assert reply.code == "NOOR"

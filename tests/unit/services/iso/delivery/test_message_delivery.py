@@ -9,7 +9,7 @@ from tallystick.services.iso.delivery.message_proofs import prove
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
 from tests.unit.network.iso20022.samples import parse_single_message
-from tests.unit.services.iso.delivery.hubs import (
+from tests.unit.services.iso.delivery.gateways import (
     make_outbound_payment,
     open_gateways,
     sample_message,
@@ -17,14 +17,18 @@ from tests.unit.services.iso.delivery.hubs import (
 
 
 @pytest.mark.control("AML R20", "the payee's bank receives the payer's message with the payment")
-async def test_message_is_delivered_only_after_settlement(town, tmp_path):
-    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
+async def test_message_is_delivered_only_after_settlement(fake_ledger, tmp_path):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        (root,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee)]
+        )
         assert isinstance(root, bytes)
         assert await birch.index_and_deliver() == 0
-        town.seal(
-            town.make_transfer(payer, payee, 1250_75, "EUR", bytes([1]) * 32, payload_root=root)
+        fake_ledger.seal(
+            fake_ledger.make_transfer(
+                payer, payee, 1250_75, "EUR", bytes([1]) * 32, payload_root=root
+            )
         )
         assert await birch.index_and_deliver() == 1
         (file,) = birch.received_files()
@@ -33,58 +37,70 @@ async def test_message_is_delivered_only_after_settlement(town, tmp_path):
         assert birch.disputed == []
 
 
-async def test_delivery_works_with_postgresql_store(town, tmp_path, server):
-    payer, payee, id_ = town.get_root_holder(ALDER), town.get_root_holder(BIRCH), b"\1" * 32
+async def test_delivery_works_with_postgresql_store(fake_ledger, tmp_path, server):
+    payer, payee, id_ = (
+        fake_ledger.get_root_holder(ALDER),
+        fake_ledger.get_root_holder(BIRCH),
+        b"\1" * 32,
+    )
     stores = [server.create_database() for _ in range(2)]
-    async with open_gateways(tmp_path, town, ALDER, BIRCH, stores=stores) as (alder, birch):
-        payment = make_outbound_payment(town, payer, payee)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH, stores=stores) as (alder, birch):
+        payment = make_outbound_payment(fake_ledger, payer, payee)
         (root,) = await alder.sender.hand_over(BIRCH, [payment])
         assert await alder.sender.hand_over(BIRCH, [payment]) == [root]
-        town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root))
-        assert [await birch.index_and_deliver() for _ in range(2)] == [1, 0]
-        town.now_ms += 3 * 3_600_000
-        (second_root,) = await alder.sender.hand_over(
-            BIRCH, [make_outbound_payment(town, payer, payee, 2)]
+        fake_ledger.seal(
+            fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root)
         )
-        town.now_ms += 3 * 3_600_000
-        town.seal()
+        assert [await birch.index_and_deliver() for _ in range(2)] == [1, 0]
+        fake_ledger.now_ms += 3 * 3_600_000
+        (second_root,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee, 2)]
+        )
+        fake_ledger.now_ms += 3 * 3_600_000
+        fake_ledger.seal()
         await birch.index_and_deliver()
         assert (
             await birch.books.run_query(prove, birch.vault, [id_])
         ).document == sample_message().canonical
         assert await alder.sender.hand_over(
-            BIRCH, [make_outbound_payment(town, payer, payee, 2)]
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee, 2)]
         ) != [second_root]
 
 
-async def test_duplicate_message_gets_same_root_and_modified_message_is_refused(town, tmp_path):
-    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, _):
+async def test_duplicate_message_gets_same_root_and_modified_message_is_refused(
+    fake_ledger, tmp_path
+):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, _):
         first_roots = await alder.sender.hand_over(
-            BIRCH, [make_outbound_payment(town, payer, payee)]
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee)]
         )
         alder.start()  # restart before the root was recorded
-        repeated = make_outbound_payment(town, payer, payee, until_ms=town.now_ms + 900_000)
+        repeated = make_outbound_payment(
+            fake_ledger, payer, payee, until_ms=fake_ledger.now_ms + 900_000
+        )
         assert await alder.sender.hand_over(BIRCH, [repeated]) == first_roots
         changed = make_outbound_payment(
-            town, payer, payee, message=sample_message(Blau="Rot", Petit="Grand")
+            fake_ledger, payer, payee, message=sample_message(Blau="Rot", Petit="Grand")
         )
         (failure,) = await alder.sender.hand_over(BIRCH, [changed])
         assert failure == DeliveryFailure(
             "AM05", "a different message was already accepted for this payment"
         )
         assert (
-            await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
+            await alder.sender.hand_over(BIRCH, [make_outbound_payment(fake_ledger, payer, payee)])
             == first_roots
         )
 
 
-async def test_batched_payments_get_individual_results(town, tmp_path, monkeypatch):
-    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, _):
+async def test_batched_payments_get_individual_results(fake_ledger, tmp_path, monkeypatch):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, _):
         monkeypatch.setattr("tallystick.services.iso.interbank.bounds.PAYMENTS_MAX", 3)
-        payments = [make_outbound_payment(town, payer, payee, number) for number in range(1, 8)]
-        payments[4] = make_outbound_payment(town, payer, payee, 5, amount_minor=1250_74)
+        payments = [
+            make_outbound_payment(fake_ledger, payer, payee, number) for number in range(1, 8)
+        ]
+        payments[4] = make_outbound_payment(fake_ledger, payer, payee, 5, amount_minor=1250_74)
         roots = await alder.sender.hand_over(BIRCH, payments)
         assert roots[4] == DeliveryFailure(
             "AM09", "the message is for 1250.75 EUR, but the payment is for 1250.74 EUR"
@@ -104,64 +120,68 @@ async def test_batched_payments_get_individual_results(town, tmp_path, monkeypat
         ("<PstlAdr><TwnNm>Bonn</TwnNm><Ctry>DE</Ctry></PstlAdr>", "RR02"),
     ],
 )
-async def test_message_missing_party_details_is_refused(town, tmp_path, lacking, code):
-    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, _):
+async def test_message_missing_party_details_is_refused(fake_ledger, tmp_path, lacking, code):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, _):
         # Within the EEA no address is required, so the payee's bank is in Switzerland.
         incomplete = sample_message(
             **{lacking: "<Cdtr>" if "<Cdtr>" in lacking else ""}, BANKFRPP="BANKCHZZ"
         )
         (failure,) = await alder.sender.hand_over(
-            BIRCH, [make_outbound_payment(town, payer, payee, message=incomplete)]
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee, message=incomplete)]
         )
         assert failure.code == code
         assert "is missing" in failure.message
 
 
-async def test_payment_with_mismatched_accounts_is_refused(town, tmp_path):
-    payer, payee, other_payee = town.get_root_holder(ALDER), town.open(BIRCH), town.open(BIRCH)
-    async with open_gateways(tmp_path, town, ALDER, BIRCH, CEDAR) as (alder, birch, _):
+async def test_payment_with_mismatched_accounts_is_refused(fake_ledger, tmp_path):
+    payer, payee, other_payee = (
+        fake_ledger.get_root_holder(ALDER),
+        fake_ledger.open(BIRCH),
+        fake_ledger.open(BIRCH),
+    )
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH, CEDAR) as (alder, birch, _):
         birch.directory = {"FR1420041010050500013M02606": payee.account}
 
         async def send_for_code(**changes):
             (result,) = await alder.sender.hand_over(
-                BIRCH, [make_outbound_payment(town, payer, payee, **changes)]
+                BIRCH, [make_outbound_payment(fake_ledger, payer, payee, **changes)]
             )
             return result.code if isinstance(result, DeliveryFailure) else "taken"
 
         assert await send_for_code() == "taken"
         assert await send_for_code(payment=b"2" * 32, payee=other_payee.account) == "AC03"
         assert (
-            await send_for_code(payment=b"3" * 32, payee=town.get_root_holder(CEDAR).account)
+            await send_for_code(payment=b"3" * 32, payee=fake_ledger.get_root_holder(CEDAR).account)
             == "AC03"
         )
         assert (
-            await send_for_code(payment=b"4" * 32, payer=town.get_root_holder(CEDAR).account)
+            await send_for_code(payment=b"4" * 32, payer=fake_ledger.get_root_holder(CEDAR).account)
             == "AC02"
         )
         assert await send_for_code(payment=b"5" * 32, payee=b"\x99" * 20) == ""
         birch.directory = {}
         assert await send_for_code(payment=b"6" * 32) == "AC03"
         assert (
-            await send_for_code(payment=b"7" * 32, payee=town.get_root_holder(BIRCH).account)
+            await send_for_code(payment=b"7" * 32, payee=fake_ledger.get_root_holder(BIRCH).account)
             == "taken"
         )
 
 
-async def test_each_payment_in_envelope_is_checked_against_payee(town, tmp_path):
+async def test_each_payment_in_envelope_is_checked_against_payee(fake_ledger, tmp_path):
     payer, root, petit, blau = (
-        town.get_root_holder(ALDER),
-        town.get_root_holder(BIRCH),
-        town.open(BIRCH),
-        town.open(BIRCH),
+        fake_ledger.get_root_holder(ALDER),
+        fake_ledger.get_root_holder(BIRCH),
+        fake_ledger.open(BIRCH),
+        fake_ledger.open(BIRCH),
     )
     ibans = "FR1420041010050500013M02606", "DE02120300000000202051", "DE89370400440532013000"
     pairs = [(iban, payee) for iban in ibans for payee in (petit, blau, root)]
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         birch.directory = {ibans[0]: petit.account, ibans[1]: blau.account}
         payments = [
             make_outbound_payment(
-                town, payer, payee, number, message=sample_message(**{ibans[0]: iban})
+                fake_ledger, payer, payee, number, message=sample_message(**{ibans[0]: iban})
             )
             for number, (iban, payee) in enumerate(pairs, 1)
         ]
@@ -174,43 +194,56 @@ async def test_each_payment_in_envelope_is_checked_against_payee(town, tmp_path)
     assert accepted == list(zip(ibans, (petit, blau, root), strict=True))
 
 
-async def test_mismatched_payment_is_disputed_and_correct_one_is_accepted(town, tmp_path):
-    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
-    town.seal(town.make_issue(town.get_root_holder(CEDAR), 5_000_00, "EUR"))
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
-        town.seal(
-            town.make_transfer(
-                town.get_root_holder(CEDAR), payee, 1250_75, "EUR", b"\1" * 32, payload_root=root
+async def test_mismatched_payment_is_disputed_and_correct_one_is_accepted(fake_ledger, tmp_path):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    fake_ledger.seal(fake_ledger.make_issue(fake_ledger.get_root_holder(CEDAR), 5_000_00, "EUR"))
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        (root,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee)]
+        )
+        fake_ledger.seal(
+            fake_ledger.make_transfer(
+                fake_ledger.get_root_holder(CEDAR),
+                payee,
+                1250_75,
+                "EUR",
+                b"\1" * 32,
+                payload_root=root,
             )
         )
         assert (await birch.index_and_deliver(), await birch.index_and_deliver()) == (0, 0)
         (disputed,) = birch.disputed
-        assert disputed.payer == town.get_root_holder(CEDAR).account
-        town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=root))
+        assert disputed.payer == fake_ledger.get_root_holder(CEDAR).account
+        fake_ledger.seal(
+            fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=root)
+        )
         assert await birch.index_and_deliver() == 1
         assert len(birch.received_files()) == 1
 
 
-async def test_unpaid_message_is_deleted_after_deadline(town, tmp_path):
-    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
-    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
-        town.now_ms += 3_600_000
-        town.seal()
+async def test_unpaid_message_is_deleted_after_deadline(fake_ledger, tmp_path):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        (root,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee)]
+        )
+        fake_ledger.now_ms += 3_600_000
+        fake_ledger.seal()
         await birch.index_and_deliver()
-        assert await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)]) == [
-            root
-        ]
-        town.now_ms += 2 * 3_600_000
-        town.seal()
+        assert await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee)]
+        ) == [root]
+        fake_ledger.now_ms += 2 * 3_600_000
+        fake_ledger.seal()
         await birch.index_and_deliver()
         (new_root,) = await alder.sender.hand_over(
-            BIRCH, [make_outbound_payment(town, payer, payee)]
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee)]
         )
         assert new_root != root
-        town.seal(
-            town.make_transfer(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=new_root)
+        fake_ledger.seal(
+            fake_ledger.make_transfer(
+                payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=new_root
+            )
         )
         await alder.index_and_deliver()
         proof = await alder.books.run_query(prove, alder.vault, [b"\1" * 32])

@@ -11,7 +11,7 @@ from tallystick.services.iso.inquiries.recall_responses import (
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
 from tests.unit.network.iso20022.samples import agent_xml, parse_single_message
-from tests.unit.services.iso.delivery.hubs import (
+from tests.unit.services.iso.delivery.gateways import (
     make_outbound_payment,
     open_gateways,
     sample_message,
@@ -27,9 +27,9 @@ def make_recall_response(status: str):
     return sample_message("camt.029.001.09", RJCR=status, **{"<Sts>": CASE, "M-1": status})
 
 
-async def test_only_payee_bank_can_decline_matching_recall(town, tmp_path):
-    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
-    async with open_gateways(tmp_path, town, ALDER, BIRCH, CEDAR) as (alder, birch, cedar):
+async def test_only_payee_bank_can_decline_matching_recall(fake_ledger, tmp_path):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH, CEDAR) as (alder, birch, cedar):
 
         async def build_notices(sent):
             return await birch.books.run_query(
@@ -37,16 +37,18 @@ async def test_only_payee_bank_can_decline_matching_recall(town, tmp_path):
             )
 
         async def find_refusal(recalled=RECALLED, later_ms=0):
-            since_ms = town.now_ms + later_ms
+            since_ms = fake_ledger.now_ms + later_ms
             return await find_recall_refusal(
                 alder.database, alder.vault, BIRCH, ID, recalled, since_ms
             )
 
         assert "No payment with the UETR" in await build_notices(make_recall_response("RJCR"))
         (root,) = await alder.sender.hand_over(
-            BIRCH, [make_outbound_payment(town, payer, payee, payment=ID)]
+            BIRCH, [make_outbound_payment(fake_ledger, payer, payee, payment=ID)]
         )
-        town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", ID, payload_root=root))
+        fake_ledger.seal(
+            fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", ID, payload_root=root)
+        )
         await birch.index_and_deliver()
 
         (third_party_result,) = await cedar.sender.tell(

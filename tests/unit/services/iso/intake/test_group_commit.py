@@ -14,7 +14,7 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.tables import ANSWERS, MESSAGES
 from tallystick.services.iso.worker import ERROR_RETRY_MS
 from tests.unit.network.iso20022.samples import UETR, sample_document
-from tests.unit.services.iso.stage import make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from tallystick.services.db.connections import open_database
 from tallystick.services.iso.intake import inbox, open_files
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.intake.open_files import WriterState, detect_writer
-from tests.unit.services.iso.stage import make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 
 FIRST, SECOND = make_uetrs(2)
 BOTH_PAID = {FIRST: "ACSC", SECOND: "ACSC"}

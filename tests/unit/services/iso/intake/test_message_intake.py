@@ -10,7 +10,7 @@ from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.iso.messages.message_ids import derive_message_key, derive_uetr
 from tallystick.services.iso.payment.amounts import resolve_ledger_amount
 from tests.unit.network.iso20022.samples import HEADER, UETR, parse_single_message, sample_document
-from tests.unit.services.iso.stage import make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 
 
 async def test_each_payment_in_file_is_paid_and_answered_once(tmp_path, database):

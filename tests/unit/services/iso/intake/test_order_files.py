@@ -11,7 +11,7 @@ from tallystick.services.iso.messages.message_ids import derive_legacy_key, deri
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import encrypt_messages
 from tests.unit.network.iso20022.samples import account_xml, sample_document
-from tests.unit.services.iso.stage import make_uetrs, running_gateway
+from tests.unit.services.iso.harness import make_uetrs, running_gateway
 
 FILE = sample_document("pain.001.001.09")
 OTHER_CUSTOMER = FILE.replace(

@@ -16,7 +16,7 @@ from tests.unit.network.iso20022.samples import (
     parse_single_message,
     sample_document,
 )
-from tests.unit.services.iso.stage import make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 
 ZURICH = ZoneInfo("Europe/Zurich")
 NOW = datetime(2027, 1, 29, 0, 30, tzinfo=ZURICH)

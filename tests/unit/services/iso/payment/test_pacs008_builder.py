@@ -9,9 +9,9 @@ from tallystick.services.iso.interbank.travel_rule import find_missing_fields
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.payment.pacs008_builder import build_pacs008
 from tests.unit.network.iso20022.samples import agent_xml, sample_document
-from tests.unit.network.iso20022.test_status_writer import NOW, judged
+from tests.unit.network.iso20022.status_samples import NOW, validate_xml
 
-__all__ = ["judged"]
+__all__ = ["validate_xml"]
 
 WRITER = RespondingBank("BANKDEFF", None, None, None)
 PARIS, MILAN = (Agent(bic, None, None, None, None) for bic in ("BANKFRPP", "BANKITMM"))
@@ -25,7 +25,7 @@ def forward_order(text: str, *agents: Agent | None) -> Message:
     return message
 
 
-def test_payment_type_and_intermediary_are_forwarded(judged) -> None:
+def test_payment_type_and_intermediary_are_forwarded(validate_xml) -> None:
     level, purpose = "<SvcLvl><Cd>SEPA</Cd></SvcLvl>", "<CtgyPurp><Cd>SALA</Cd></CtgyPurp>"
     intermediary = agent_xml("IntrmyAgt1", "BANKITMM")
     text = (
@@ -35,28 +35,28 @@ def test_payment_type_and_intermediary_are_forwarded(judged) -> None:
         .replace("</Amt>", f"</Amt>{intermediary}{agent_xml('CdtrAgt', 'BANKFRPP')}")
     )
     message = forward_order(text, MILAN)
-    judged(message.canonical)
+    validate_xml(message.canonical)
     assert f"<PmtTpInf>{level}{purpose}</PmtTpInf>".encode() in message.canonical
     assert intermediary.encode() in message.canonical
     assert (message.content.instructed, message.content.creditor_agent) == (MILAN, PARIS)
 
 
 @pytest.mark.parametrize("bank", ["<Othr><Id>NOTPROVIDED</Id></Othr>", ""])
-def test_order_without_bics_or_structured_address_is_forwarded(judged, bank: str) -> None:
+def test_order_without_bics_or_structured_address_is_forwarded(validate_xml, bank: str) -> None:
     text = (
         sample_document("pain.001.001.03")
         .replace("<BIC>BANKDEFF</BIC>", bank)
         .replace("<TwnNm>Bonn</TwnNm><Ctry>DE</Ctry>", "<Ctry>DE</Ctry><AdrLine>Bonn</AdrLine>")
     )
     message = forward_order(text, None, PARIS)
-    judged(message.canonical)
+    validate_xml(message.canonical)
     payment = message.content
     assert (payment.debtor_agent, payment.creditor_agent) == (WRITER.agent, PARIS)
     assert payment.instructed == PARIS
     assert find_missing_fields(payment) == ()
 
 
-def test_elements_of_2009_message_version_are_converted(judged) -> None:
+def test_elements_of_2009_message_version_are_converted(validate_xml) -> None:
     initiator = (
         "<PstlAdr><AdrTp>BIZZ</AdrTp><TwnNm>Köln</TwnNm><Ctry>DE</Ctry></PstlAdr>"
         "<Id><OrgId><BICOrBEI>MUELDEFF</BICOrBEI></OrgId></Id><CtctDtls><Othr>ask Eva</Othr></CtctDtls>"
@@ -75,6 +75,6 @@ def test_elements_of_2009_message_version_are_converted(judged) -> None:
         .replace("</CdtTrfTxInf>", f"{details}</CdtTrfTxInf>")
     )
     message = forward_order(text, None, PARIS).canonical
-    judged(message)
+    validate_xml(message)
     for value in ("BIZZ", "Köln", "MUELDEFF", "ask Eva", "NRW", "a@example.org", "Ulm", "2.00"):
         assert f">{value}<".encode() in message

@@ -24,9 +24,9 @@ from tests.unit.network.iso20022.samples import (
     parse_single_message,
     sample_document,
 )
-from tests.unit.services.iso.delivery.conftest import town
+from tests.unit.services.iso.delivery.conftest import fake_ledger
 
-__all__ = ["town"]
+__all__ = ["fake_ledger"]
 
 OWN_AGENT = Agent("BANKDEFF", None, None, None, None)
 LISTED_IBAN = "FR1420041010050500013M02606"
@@ -37,23 +37,25 @@ RETURNED_UETR = UETR.replace("3f", "4f")
 
 
 @pytest.fixture
-async def route_payee(town, tmp_path):
+async def route_payee(fake_ledger, tmp_path):
     """Return a function that names the account that Alder pays for a message, or the reason."""
     roots = {
-        "birch": town.get_root_holder(BIRCH),
-        "cedar": town.get_root_holder(CEDAR),
-        "customer": town.open(BIRCH),
+        "birch": fake_ledger.get_root_holder(BIRCH),
+        "cedar": fake_ledger.get_root_holder(CEDAR),
+        "customer": fake_ledger.open(BIRCH),
     }
-    town.seal(town.make_issue(roots["birch"], 10_000_00, "EUR"))
+    fake_ledger.seal(fake_ledger.make_issue(roots["birch"], 10_000_00, "EUR"))
     for id_ in (
         derive_message_key(parse_single_message(sample_document())),
         derive_message_key(parse_single_message(make_pacs004("BANKFRPP", RETURNED_UETR))),
     ):
-        town.seal(
-            town.make_transfer(roots["birch"], town.get_root_holder(ALDER), 1250_75, "EUR", id_)
+        fake_ledger.seal(
+            fake_ledger.make_transfer(
+                roots["birch"], fake_ledger.get_root_holder(ALDER), 1250_75, "EUR", id_
+            )
         )
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
-    books = await load_books(database, town)
+    books = await load_books(database, fake_ledger)
     settings = SimpleNamespace(people_keys="sqlite:///keys.sqlite")
     vault = open_vault(settings, tmp_path / "books.toml")
     await database.write_durably(pair_with_key_database, vault)
@@ -70,7 +72,7 @@ async def route_payee(town, tmp_path):
     ) -> str:
         message = next(iter_messages([text.encode()]))
         assert message.faults == ()
-        router = DirectoryRouter(books, vault, ALDER, lambda: town.now_ms, own, codes)
+        router = DirectoryRouter(books, vault, ALDER, lambda: fake_ledger.now_ms, own, codes)
         (route,) = await router.resolve_routes([message])
         return names[route.payee] if isinstance(route, Route) else route.reason
 

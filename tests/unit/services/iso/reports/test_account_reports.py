@@ -16,7 +16,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.iso.reports.report_entries import NoReportData
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger
-from tests.books.lively import (
+from tests.books.statement_scenario import (
     build_statement_scenario,
     get_open_day,
     list_closed_days,
@@ -27,8 +27,8 @@ from tests.unit.services.books.queries.conftest import PopulatedBooks
 from tests.unit.services.iso.statements import ZONE, fetch_pages
 
 
-def town() -> FakeLedger:
-    return build_statement_scenario().town
+def fake_ledger() -> FakeLedger:
+    return build_statement_scenario().fake_ledger
 
 
 def today() -> date:
@@ -41,14 +41,14 @@ def days() -> list[date]:
 
 @pytest.mark.parametrize("entries_max", [2, 1_000])
 def test_daily_statements_reconcile_opening_and_closing(
-    filled: PopulatedBooks, entries_max: int
+    populated_books: PopulatedBooks, entries_max: int
 ) -> None:
     page_count = 0
     for holder in build_statement_scenario().people[1 : 2 if entries_max < 1_000 else 4]:
         balances: dict[str, int] = defaultdict(int)
         for day in days():
             reported: dict[str, int] = defaultdict(int)
-            for page in fetch_pages(filled, holder, day, entries_max=entries_max):
+            for page in fetch_pages(populated_books, holder, day, entries_max=entries_max):
                 page_count += 1
                 opening = page.balances["OPBD" if page.number == 1 else "OPBD INTM"]
                 closing = page.balances["CLBD" if page.is_last else "CLBD INTM"]
@@ -66,39 +66,46 @@ def test_daily_statements_reconcile_opening_and_closing(
     assert page_count > 30
 
 
-def test_reserved_funds_are_booked_but_not_available(filled: PopulatedBooks) -> None:
+def test_reserved_funds_are_booked_but_not_available(populated_books: PopulatedBooks) -> None:
     """Reserved funds are still part of the booked balance, because they have not been paid yet."""
     differing_count = 0
     for holder in build_statement_scenario().people[:2]:
         for day in days():
-            for page in fetch_pages(filled, holder, day):
+            for page in fetch_pages(populated_books, holder, day):
                 differing_count += page.balances["CLAV"] != page.balances["CLBD"]
                 assert page.balances["CLAV"] <= page.balances["CLBD"]
     assert differing_count
-    current_balance = town().balance(build_statement_scenario().alice)
-    report_pages = fetch_pages(filled, build_statement_scenario().alice, today(), INTRADAY_REPORT)
+    current_balance = fake_ledger().balance(build_statement_scenario().alice)
+    report_pages = fetch_pages(
+        populated_books, build_statement_scenario().alice, today(), INTRADAY_REPORT
+    )
     assert [page.balances["ITAV"] for page in report_pages if page.currency == "USD"] == [
         current_balance
     ]
 
 
-def test_open_day_has_intraday_report_but_no_statement(filled: PopulatedBooks) -> None:
+def test_open_day_has_intraday_report_but_no_statement(populated_books: PopulatedBooks) -> None:
     with pytest.raises(Refused) as caught:
-        fetch_pages(filled, build_statement_scenario().alice, today())
+        fetch_pages(populated_books, build_statement_scenario().alice, today())
     assert "not ended yet in the books service. Request a camt.052" in caught.value.detail
-    for page in fetch_pages(filled, build_statement_scenario().alice, today(), INTRADAY_REPORT):
+    for page in fetch_pages(
+        populated_books, build_statement_scenario().alice, today(), INTRADAY_REPORT
+    ):
         assert page.balances["OPBD"] + sum(page.moved) == page.balances["ITBD"]
     with pytest.raises(Refused) as caught:
         fetch_pages(
-            filled, build_statement_scenario().alice, today() + timedelta(days=1), INTRADAY_REPORT
+            populated_books,
+            build_statement_scenario().alice,
+            today() + timedelta(days=1),
+            INTRADAY_REPORT,
         )
     assert "has not started yet" in caught.value.detail
 
 
-def test_other_banks_accounts_are_refused(filled: PopulatedBooks) -> None:
+def test_other_banks_accounts_are_refused(populated_books: PopulatedBooks) -> None:
     alice = build_statement_scenario().alice
     with pytest.raises(Refused) as caught:
-        fetch_pages(filled, AccountHolder(alice.account, BIRCH, alice.key), days()[0])
+        fetch_pages(populated_books, AccountHolder(alice.account, BIRCH, alice.key), days()[0])
     assert caught.value.reason is RejectReason.FOREIGN_ACCOUNT
 
 
@@ -124,7 +131,7 @@ class FakeMessageStore(NoReportData):
 
 @pytest.mark.parametrize("name", [INTRADAY_REPORT, STATEMENT, NOTIFICATION])
 def test_reports_match_published_schemas(
-    filled: PopulatedBooks, shared_vectors: Path, name: str
+    populated_books: PopulatedBooks, shared_vectors: Path, name: str
 ) -> None:
     folder = shared_vectors / "iso20022" / "xsd"
     if not folder.is_dir():
@@ -135,7 +142,7 @@ def test_reports_match_published_schemas(
     for report_data in (NoReportData(), FakeMessageStore(*payment_types)):
         for day in days()[:5]:
             for page in fetch_pages(
-                filled,
+                populated_books,
                 build_statement_scenario().alice,
                 day,
                 name,
@@ -147,12 +154,12 @@ def test_reports_match_published_schemas(
     assert entry_count > 20
 
 
-def test_entry_includes_payment_message_details(filled: PopulatedBooks) -> None:
+def test_entry_includes_payment_message_details(populated_books: PopulatedBooks) -> None:
     store = FakeMessageStore("pacs.008.001.08")
     entries = [
         entry
         for day in days()
-        for page in fetch_pages(filled, build_statement_scenario().alice, day, known=store)
+        for page in fetch_pages(populated_books, build_statement_scenario().alice, day, known=store)
         for entry in page.root.iter("{*}Ntry")
     ]
     payment_entries = [
@@ -168,14 +175,14 @@ def test_entry_includes_payment_message_details(filled: PopulatedBooks) -> None:
     assert store.lookup_count <= 3 * len(days()), "the store is asked once for a page"
 
 
-def test_entry_without_message_uses_ledger_accounts(filled: PopulatedBooks) -> None:
+def test_entry_without_message_uses_ledger_accounts(populated_books: PopulatedBooks) -> None:
     alice, accounts = (
         build_statement_scenario().alice,
         {holder.account.hex() for holder in build_statement_scenario().people},
     )
     counterparties = set()
     for day in days():
-        for page in fetch_pages(filled, alice, day):
+        for page in fetch_pages(populated_books, alice, day):
             assert page.root.findtext(".//{*}Acct/{*}Prxy/{*}Id") == alice.account.hex()
             assert page.root.findtext(".//{*}Acct/{*}Id/{*}Othr/{*}Id") == f"{ALDER}-1"
             for entry in page.root.iter("{*}Ntry"):
@@ -189,10 +196,10 @@ def test_entry_without_message_uses_ledger_accounts(filled: PopulatedBooks) -> N
     assert None in counterparties, "new money comes from nobody's account"
 
 
-def test_repeated_report_has_same_ids(filled: PopulatedBooks) -> None:
+def test_repeated_report_has_same_ids(populated_books: PopulatedBooks) -> None:
     def message_ids() -> list[str]:
         report_pages = fetch_pages(
-            filled, build_statement_scenario().alice, days()[1], entries_max=2
+            populated_books, build_statement_scenario().alice, days()[1], entries_max=2
         )
         return [page.root.findtext(".//{*}MsgId") for page in report_pages]
 

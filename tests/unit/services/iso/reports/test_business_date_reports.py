@@ -16,7 +16,7 @@ from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.outbox import FolderOutbox
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger
-from tests.unit.network.iso20022.test_status_writer import find_texts
+from tests.unit.network.iso20022.status_samples import find_texts
 from tests.unit.services.iso.statements import WRITER, ZONE, fetch_pages
 
 MINUTE_MS = 60_000
@@ -25,7 +25,7 @@ NEXT = TODAY + timedelta(days=3)
 
 
 @cache
-def town() -> FakeLedger:
+def fake_ledger() -> FakeLedger:
     """A ledger on which the USD day closes after a minute, and `NEXT` opens a minute later."""
     ledger = FakeLedger()
     for level in range(2, 7):
@@ -65,32 +65,38 @@ def town() -> FakeLedger:
     return ledger
 
 
-def test_statement_is_available_at_close_of_business_day(filled):
+def test_statement_is_available_at_close_of_business_day(populated_books):
     (dollar,) = fetch_pages(
-        filled, town().get_root_holder(ALDER), TODAY
+        populated_books, fake_ledger().get_root_holder(ALDER), TODAY
     )  # the euro day lasts until midnight
     assert (dollar.currency, dollar.moved, dollar.balances["CLBD"]) == ("USD", [10_00], 10_00)
-    euro, latest = fetch_pages(filled, town().get_root_holder(ALDER), None)
+    euro, latest = fetch_pages(populated_books, fake_ledger().get_root_holder(ALDER), None)
     assert latest.balances == dollar.balances
     assert latest.moved == [10_00]
     assert set(find_texts(euro.root, "Dt")) - {None} == {(TODAY - timedelta(days=1)).isoformat()}
 
 
-def test_entries_after_close_get_next_business_date(filled):
-    euro, dollar = fetch_pages(filled, town().get_root_holder(ALDER), None, INTRADAY_REPORT)
+def test_entries_after_close_get_next_business_date(populated_books):
+    euro, dollar = fetch_pages(
+        populated_books, fake_ledger().get_root_holder(ALDER), None, INTRADAY_REPORT
+    )
     assert (euro.moved, dollar.moved, dollar.balances["OPBD"]) == ([10_00, -4_00], [-3_00], 10_00)
     assert dollar.root.findtext(".//{*}BookgDt/{*}Dt") == NEXT.isoformat()
 
 
-def test_queued_payment_is_pending_only_for_payer(filled):
-    _, payer = fetch_pages(filled, town().get_root_holder(ALDER), None, INTRADAY_REPORT)
-    _, payee = fetch_pages(filled, town().get_root_holder(BIRCH), None, INTRADAY_REPORT)
+def test_queued_payment_is_pending_only_for_payer(populated_books):
+    _, payer = fetch_pages(
+        populated_books, fake_ledger().get_root_holder(ALDER), None, INTRADAY_REPORT
+    )
+    _, payee = fetch_pages(
+        populated_books, fake_ledger().get_root_holder(BIRCH), None, INTRADAY_REPORT
+    )
     assert (payer.pending, payer.balances["ITAV"], payee.pending) == ([-50_00], 7_00, [])
 
 
-def test_notification_has_business_date(filled, tmp_path):
-    reporter = Reporter(filled.books, BIRCH, WRITER, ZONE)
-    filled.run(
+def test_notification_has_business_date(populated_books, tmp_path):
+    reporter = Reporter(populated_books.books, BIRCH, WRITER, ZONE)
+    populated_books.run(
         Notifier(reporter, FolderOutbox(tmp_path / "out"), begin=LedgerPosition(0, 0)).run(
             once=True
         )

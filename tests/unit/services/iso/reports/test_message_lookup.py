@@ -25,7 +25,7 @@ from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import Vault
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger
-from tests.books.lively import build_statement_scenario, list_closed_days
+from tests.books.statement_scenario import build_statement_scenario, list_closed_days
 from tests.unit.network.iso20022.samples import IBAN, UETR, parse_single_message, sample_document
 from tests.unit.services.books.queries.conftest import PopulatedBooks
 from tests.unit.services.iso.statements import ZONE, StatementPage, fetch_pages
@@ -33,14 +33,16 @@ from tests.unit.services.iso.statements import ZONE, StatementPage, fetch_pages
 BIC = "BANKDEFF"
 
 
-def town() -> FakeLedger:
-    return build_statement_scenario().town
+def fake_ledger() -> FakeLedger:
+    return build_statement_scenario().fake_ledger
 
 
 @pytest.fixture(scope="module")
-def vault(filled: PopulatedBooks, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Vault]:
+def vault(
+    populated_books: PopulatedBooks, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Vault]:
     vault = Vault(open_key_database("sqlite:///keys.sqlite", tmp_path_factory.mktemp("keys")))
-    filled.write(lambda connection: pair_with_key_database(connection, vault))
+    populated_books.write(lambda connection: pair_with_key_database(connection, vault))
     yield vault
     vault.close()
 
@@ -57,13 +59,13 @@ class RecordingStore(NoReportData):
 
 
 def fetch_statements(
-    filled: PopulatedBooks, report_data: NoReportData | StoredMessages
+    populated_books: PopulatedBooks, report_data: NoReportData | StoredMessages
 ) -> list[StatementPage]:
     alice = build_statement_scenario().alice
     return [
         page
         for day in list_closed_days(ZONE)
-        for page in fetch_pages(filled, alice, day, STATEMENT, known=report_data)
+        for page in fetch_pages(populated_books, alice, day, STATEMENT, known=report_data)
     ]
 
 
@@ -89,9 +91,9 @@ def make_interbank_message(paid: ReportedPayment) -> NewMessage:
     return NewMessage(key, b"\1" * 32, message.content, content, acknowledgement, None, State.ENDED)
 
 
-def test_entries_include_interbank_messages(filled: PopulatedBooks, vault: Vault) -> None:
+def test_entries_include_interbank_messages(populated_books: PopulatedBooks, vault: Vault) -> None:
     recorder = RecordingStore()
-    fetch_statements(filled, recorder)
+    fetch_statements(populated_books, recorder)
     interbank_payments = sorted(
         payment
         for payment in recorder.requested
@@ -101,12 +103,13 @@ def test_entries_include_interbank_messages(filled: PopulatedBooks, vault: Vault
     first, *rest = [make_interbank_message(payment) for payment in interbank_payments]
     mismatched = replace(first.message, amount_minor=first.message.amount_minor + 1)
     rows = interbank_store.encrypt_messages(vault, [first._replace(message=mismatched), *rest], {})
-    filled.write(lambda connection: interbank_store.insert_rows(connection, rows))
+    populated_books.write(lambda connection: interbank_store.insert_rows(connection, rows))
 
     payer_names = [
         entry.findtext(".//{*}RltdPties/{*}Dbtr/{*}Pty/{*}Nm")
         for page in fetch_statements(
-            filled, StoredMessages(vault, ALDER, build_statement_scenario().alice.account, BIC)
+            populated_books,
+            StoredMessages(vault, ALDER, build_statement_scenario().alice.account, BIC),
         )
         for entry in page.root.iter("{*}Ntry")
         if entry.findtext(".//{*}UETR") == UETR
@@ -114,9 +117,11 @@ def test_entries_include_interbank_messages(filled: PopulatedBooks, vault: Vault
     assert payer_names == ["Müller & Söhne"] * len(rest)
 
 
-def test_entries_include_messages_paid_by_own_gateway(filled: PopulatedBooks, vault: Vault) -> None:
+def test_entries_include_messages_paid_by_own_gateway(
+    populated_books: PopulatedBooks, vault: Vault
+) -> None:
     recorder = RecordingStore()
-    fetch_statements(filled, recorder)
+    fetch_statements(populated_books, recorder)
     alice = build_statement_scenario().alice.account
     internal_payments = [
         payment
@@ -133,29 +138,31 @@ def test_entries_include_messages_paid_by_own_gateway(filled: PopulatedBooks, va
         replace_field(row, key=payment.id)
         for row, payment in zip(rows, (matching, mismatched), strict=True)
     ]
-    filled.write(lambda connection: message_store.add_messages(connection, 1, new_rows, 1))
+    populated_books.write(lambda connection: message_store.add_messages(connection, 1, new_rows, 1))
 
     amounts = [
         entry.findtext("{*}Amt")
-        for page in fetch_statements(filled, StoredMessages(vault, ALDER, alice, BIC))
+        for page in fetch_statements(populated_books, StoredMessages(vault, ALDER, alice, BIC))
         for entry in page.root.iter("{*}Ntry")
         if entry.findtext(".//{*}UETR") == UETR[:-1] + "7"
     ]
     assert amounts == [format_amount(matching.amount_minor, 2)], "another amount is another payment"
 
 
-def test_accounts_use_directory_identifiers(filled: PopulatedBooks, vault: Vault) -> None:
+def test_accounts_use_directory_identifiers(populated_books: PopulatedBooks, vault: Vault) -> None:
     alice, friend = (AccountId(holder.account) for holder in build_statement_scenario().people[:2])
     payees = [Payee("Alice", alice, IBAN), Payee("A friend", friend, "", BIC, "4711")]
-    filled.write(lambda connection: add_payees(connection, vault, ALDER, payees, (), "a clerk", 1))
+    populated_books.write(
+        lambda connection: add_payees(connection, vault, ALDER, payees, (), "a clerk", 1)
+    )
     report_data = StoredMessages(vault, ALDER, build_statement_scenario().alice.account, BIC)
-    page = fetch_statements(filled, report_data)[-1]
+    page = fetch_statements(populated_books, report_data)[-1]
     assert page.root.findtext(".//{*}Acct/{*}Id/{*}IBAN") == IBAN
     assert page.root.findtext(".//{*}Acct/{*}Prxy/{*}Id") == alice.hex()
 
     def find_account(snapshot: Any, iban: str | None, number: str | None) -> bytes | None:
         return report_data.account(snapshot.connection, Account(iban, number, None))
 
-    assert filled.ask(find_account, IBAN, None) == alice
-    assert filled.ask(find_account, None, "4711") == friend
-    assert filled.ask(find_account, None, "4712") is None
+    assert populated_books.ask(find_account, IBAN, None) == alice
+    assert populated_books.ask(find_account, None, "4711") == friend
+    assert populated_books.ask(find_account, None, "4712") is None

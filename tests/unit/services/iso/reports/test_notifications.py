@@ -22,14 +22,14 @@ from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.outbox import POSITION_FILE, FolderOutbox
 from tests.books.ledgers import ALDER, FakeLedger
-from tests.books.lively import build_statement_scenario
+from tests.books.statement_scenario import build_statement_scenario
 from tests.unit.services.books.queries.conftest import PopulatedBooks
 
 START_POSITION = LedgerPosition(0, 0)
 
 
-def town() -> FakeLedger:
-    return build_statement_scenario().town
+def fake_ledger() -> FakeLedger:
+    return build_statement_scenario().fake_ledger
 
 
 class SimulatedCrash(Exception):
@@ -171,9 +171,9 @@ def make_notifier(
 
 
 def test_each_bank_entry_gets_one_notification(
-    filled: PopulatedBooks, tmp_path: Path, shared_vectors: Path
+    populated_books: PopulatedBooks, tmp_path: Path, shared_vectors: Path
 ) -> None:
-    filled.run(make_notifier(filled, tmp_path).run(once=True))
+    populated_books.run(make_notifier(populated_books, tmp_path).run(once=True))
     files = sorted(tmp_path.glob("*.xml"))
     notified: Counter[tuple[str, str, int]] = Counter()
     for file in files:
@@ -192,7 +192,7 @@ def test_each_bank_entry_gets_one_notification(
     assert notified == Counter((account.hex(), asset, minor) for _, account, asset, minor in booked)
     assert len(files) > 30
 
-    filled.run(make_notifier(filled, tmp_path).run(once=True))
+    populated_books.run(make_notifier(populated_books, tmp_path).run(once=True))
     assert sorted(tmp_path.glob("*.xml")) == files, "a restart tells nothing again"
 
     folder = shared_vectors / "iso20022" / "xsd"
@@ -203,16 +203,20 @@ def test_each_bank_entry_gets_one_notification(
         assert schema.validate(etree.parse(file)), schema.error_log
 
 
-def test_new_folder_starts_at_current_position(filled: PopulatedBooks, tmp_path: Path) -> None:
-    filled.run(make_notifier(filled, tmp_path, begin=None).run(once=True))
+def test_new_folder_starts_at_current_position(
+    populated_books: PopulatedBooks, tmp_path: Path
+) -> None:
+    populated_books.run(make_notifier(populated_books, tmp_path, begin=None).run(once=True))
     assert list(tmp_path.glob("*.xml")) == []
-    assert (tmp_path / POSITION_FILE).read_text().startswith(f"{len(town().blocks)}-")
+    assert (tmp_path / POSITION_FILE).read_text().startswith(f"{len(fake_ledger().blocks)}-")
 
 
-def test_only_selected_accounts_are_notified(filled: PopulatedBooks, tmp_path: Path) -> None:
+def test_only_selected_accounts_are_notified(
+    populated_books: PopulatedBooks, tmp_path: Path
+) -> None:
     alice = build_statement_scenario().alice.account
-    filtered = make_notifier(filled, tmp_path)
+    filtered = make_notifier(populated_books, tmp_path)
     filtered.accounts = frozenset({alice})
-    filled.run(filtered.run(once=True))
+    populated_books.run(filtered.run(once=True))
     count = sum(account == alice for _, account, *_ in build_statement_scenario().bookings)
     assert len(list(tmp_path.glob("*.xml"))) == count

@@ -13,7 +13,7 @@ from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.db.connections import open_database
 from tests.books.ledgers import ALDER, load_books
-from tests.books.lively import build_statement_scenario, get_open_day, list_closed_days
+from tests.books.statement_scenario import build_statement_scenario, get_open_day, list_closed_days
 
 ZONE = load_time_zone("Europe/Zurich")
 
@@ -22,7 +22,9 @@ ZONE = load_time_zone("Europe/Zurich")
 def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The books.toml of a populated books database."""
     folder = tmp_path_factory.mktemp("books")
-    (folder / "genesis.json").write_bytes(genesis_to_json(build_statement_scenario().town.genesis))
+    (folder / "genesis.json").write_bytes(
+        genesis_to_json(build_statement_scenario().fake_ledger.genesis)
+    )
     node = {"name": "node-0", "url": "https://127.0.0.1:1", "tls_key_hash": "00" * 32}
     network = {"name": "town", "genesis": "genesis.json", "endpoints": [node]}
     (folder / "network.json").write_text(json.dumps(network))
@@ -33,7 +35,7 @@ def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
     async def populate() -> None:
         database = open_database(f"sqlite:///{folder / 'books.sqlite'}")
-        await load_books(database, build_statement_scenario().town)
+        await load_books(database, build_statement_scenario().fake_ledger)
         await database.close()
 
     asyncio.run(populate())

@@ -15,7 +15,7 @@ from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.report_entries import NoReportData
 from tallystick.services.iso.reports.report_requests import DAYS_MAX, generate_requested_reports
 from tests.books.ledgers import ALDER, FakeLedger
-from tests.books.lively import build_statement_scenario, get_open_day, list_closed_days
+from tests.books.statement_scenario import build_statement_scenario, get_open_day, list_closed_days
 from tests.unit.network.iso20022.samples import (
     IBAN,
     parse_single_message,
@@ -28,8 +28,8 @@ NOW = datetime(2026, 12, 24, 12, tzinfo=UTC)
 ZONE = load_time_zone("Europe/Zurich")
 
 
-def town() -> FakeLedger:
-    return build_statement_scenario().town
+def fake_ledger() -> FakeLedger:
+    return build_statement_scenario().fake_ledger
 
 
 class FakeReportData(NoReportData):
@@ -73,12 +73,12 @@ def make_request(
 
 
 def test_each_report_kind_covers_requested_days(
-    filled: PopulatedBooks, shared_vectors: Path
+    populated_books: PopulatedBooks, shared_vectors: Path
 ) -> None:
     first, last = list_closed_days(ZONE)[1], list_closed_days(ZONE)[3]
     folder = shared_vectors / "iso20022" / "xsd"
     for kind in ("camt.052.001.08", "camt.053.001.08", "camt.054.001.08", "camt.053"):
-        responses = fetch_responses(filled, make_request(kind, first, last))
+        responses = fetch_responses(populated_books, make_request(kind, first, last))
         assert {name[:8] for name, _ in responses} == {kind[:8]}
         days = {body.findtext(".//{*}FrDtTm")[:10] for _, body in responses}
         assert days == {str(first + timedelta(days=n)) for n in range(3)}
@@ -90,25 +90,25 @@ def test_each_report_kind_covers_requested_days(
                 assert schema.validate(etree.fromstring(etree.tostring(body))), schema.error_log
 
 
-def test_request_with_header_gets_response_with_header(filled: PopulatedBooks) -> None:
+def test_request_with_header_gets_response_with_header(populated_books: PopulatedBooks) -> None:
     request = sample_with_header("camt.060.001.05").replace(
         "2026-12-23", str(list_closed_days(ZONE)[1])
     )
-    responses = fetch_responses(filled, request)
+    responses = fetch_responses(populated_books, request)
     assert responses
     for name, body in responses:
         assert body.getprevious().findtext(".//{*}MsgDefIdr") == name
         assert body.getprevious().findtext(".//{*}BizMsgIdr") == body.findtext(".//{*}MsgId")
 
 
-def test_account_is_found_by_ledger_number_or_alias(filled: PopulatedBooks) -> None:
+def test_account_is_found_by_ledger_number_or_alias(populated_books: PopulatedBooks) -> None:
     alias = build_statement_scenario().people[1].account.hex()
     for account_xml in (
         f"<Othr><Id>{ALDER}-2</Id></Othr></Id>",
         f"<Othr><Id>any</Id></Othr></Id><Prxy><Id>{alias}</Id></Prxy>",
     ):
         responses = fetch_responses(
-            filled, make_request().replace(f"<IBAN>{IBAN}</IBAN></Id>", account_xml)
+            populated_books, make_request().replace(f"<IBAN>{IBAN}</IBAN></Id>", account_xml)
         )
         assert [name for name, _ in responses] == ["camt.053.001.08"] * len(responses)
         assert {body.findtext(".//{*}Acct/{*}Prxy/{*}Id") for _, body in responses} == {alias}
@@ -159,9 +159,9 @@ def test_account_is_found_by_ledger_number_or_alias(filled: PopulatedBooks) -> N
     ],
 )
 def test_unsupported_report_request_is_refused_with_reason(
-    filled: PopulatedBooks, asked: Any, code: str, said: str
+    populated_books: PopulatedBooks, asked: Any, code: str, said: str
 ) -> None:
-    [(name, body)] = fetch_responses(filled, asked())
+    [(name, body)] = fetch_responses(populated_books, asked())
     assert name == "admi.002.001.01"
     assert body.findtext(".//{*}Ref") == "M-1"
     assert body.findtext(".//{*}RjctgPtyRsn") == code

@@ -2,8 +2,6 @@
 that names them.
 """
 
-import sqlite3
-from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -13,15 +11,18 @@ from tallystick.services.db.connections import open_database
 from tallystick.services.iso.delivery.responses import Reply
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
-from tallystick.services.iso.store.stored_messages import ANSWER_PURPOSE, PURPOSE, split_subject_ids
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.unit.network.iso20022.samples import IBAN, UETR, account_xml, party_xml, sample_document
-from tests.unit.services.iso.stage import make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.store.personal_records import (
+    NAME,
+    REASON_WITH_NAME,
+    SUBJECT_PAYMENT,
+    decrypt_records,
+    read_encrypted_records,
+)
 
-NAME = "Erika Mustermann"
-SUBJECT_PAYMENT = sample_document().replace("Müller &amp; Söhne", NAME)
 ORIGINAL_REFERENCE = f"<OrgnlTxRef><Dbtr><Pty><Nm>{NAME}</Nm></Pty></Dbtr>{account_xml('DbtrAcct')}</OrgnlTxRef></TxInf>"
-REASON_WITH_NAME = f"</Rsn><AddtlInf>{NAME} asks for it</AddtlInf>"
 FILES = {
     "her payment": [SUBJECT_PAYMENT],
     "her orders": [sample_document("pain.001.001.09").replace("Müller", NAME)],
@@ -46,21 +47,6 @@ async def gateway(tmp_path):
     async with running_gateway(tmp_path, database) as harness:
         yield harness
     await database.close()
-
-
-def read_encrypted_records(gateway):
-    """Return all encrypted records in the store."""
-    with closing(sqlite3.connect(gateway.folder / "books.sqlite")) as connection:
-        messages = connection.execute("SELECT people, sealed, ? FROM iso_messages", [PURPOSE])
-        responses = connection.execute(
-            "SELECT people, a.sealed, ? FROM iso_answers a JOIN iso_messages ON number = message",
-            [ANSWER_PURPOSE],
-        )
-        return [(split_subject_ids(people), *rest) for people, *rest in [*messages, *responses]]
-
-
-def decrypt_records(gateway, records) -> bytes:
-    return b"".join(filter(None, gateway.vault.decrypt_many(records)))
 
 
 async def forget(gateway, identifier: str) -> None:

@@ -9,7 +9,7 @@ from tallystick.services.db.connections import open_database
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.store import message_store, store_ownership
 from tallystick.services.iso.store.store_ownership import LEASE_MS
-from tests.unit.services.iso.stage import make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 
 A, B, A_SECOND = Identity(1, b"a" * 20), Identity(2, b"b" * 20), Identity(1, b"s" * 20)
 NOW_MS = 1_798_000_000_000

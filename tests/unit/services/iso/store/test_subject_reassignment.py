@@ -10,8 +10,8 @@ from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.keys import share_one_key
 from tests.unit.network.iso20022.samples import IBAN, sample_document
-from tests.unit.services.iso.stage import make_uetrs, payment_xml, running_gateway
-from tests.unit.services.iso.store.test_erasure import (
+from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.store.personal_records import (
     NAME,
     REASON_WITH_NAME,
     SUBJECT_PAYMENT,

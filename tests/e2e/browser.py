@@ -1,0 +1,65 @@
+"""Helpers for tests in a real browser: accessibility checks, and a wallet extension's stand-in."""
+
+import json
+from pathlib import Path
+
+from eth_account import Account
+from playwright.sync_api import Page, expect
+
+AXE = Path(__file__).with_name("axe") / "node_modules" / "axe-core" / "axe.min.js"
+PHONE = {"width": 320, "height": 640}
+DESKTOP = {"width": 1280, "height": 900}
+
+
+def find_axe_violations(tab: Page) -> list[str]:
+    """Return the accessibility violations that axe-core finds on the page."""
+    report = tab.evaluate(
+        f"{AXE.read_text('utf-8')}; axe.run(document, {{resultTypes: ['violations']}})"
+    )
+    return [
+        f"{tab.url}: {violation['id']}: {node['html'][:200]}"
+        for violation in report["violations"]
+        if violation["impact"] in {"serious", "critical"}
+        for node in violation["nodes"]
+    ]
+
+
+WALLET_SCRIPT = """
+window.ethereum = {
+  request: async ({ method, params = [] }) => {
+    const answer = JSON.parse(await window.walletAsked(method, JSON.stringify(params)));
+    if (answer.error) throw answer.error;
+    return answer.result;
+  },
+};
+"""
+
+
+class BrowserWallet:
+    """Simulates a browser wallet's responses to a page, following the vendor's documentation."""
+
+    def __init__(self, secret, chain):
+        self.account = Account.from_key(secret)
+        self.chain = chain
+        self.signed_messages = []
+
+    def handle_request(self, method, params):
+        args = json.loads(params)
+        match method:
+            case "eth_chainId":
+                return json.dumps({"result": self.chain})
+            case "eth_requestAccounts":
+                return json.dumps({"result": [self.account.address]})
+            case "eth_signTypedData_v4" if args[0] == self.account.address:
+                document = json.loads(args[1])
+                self.signed_messages.append(document["message"])
+                signed = self.account.sign_typed_data(full_message=document)
+                return json.dumps({"result": signed.signature.to_0x_hex()})
+        return json.dumps({"error": {"code": 4902, "message": f"no {method} here"}})
+
+
+def sign_and_pay(tab):
+    """Click the pay button once the page has detected the wallet, and wait for the payment page."""
+    expect(tab.locator("#said")).to_be_empty()
+    tab.click("text=Sign and pay")
+    tab.wait_for_url("**/payments/*")

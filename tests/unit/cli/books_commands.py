@@ -1,0 +1,15 @@
+"""Runs `tallystick books init` for a test network."""
+
+from typer.testing import CliRunner
+
+from tallystick.cli.books.commands import books_app
+
+
+def run_books_init(made, folder, **files):
+    options = {
+        "--network": made / "network.json",
+        "--token-file": made / "tokens" / "regulator.jwt",
+        "--jwks": made / "tokens" / "jwks.json",
+    } | {f"--{name.replace('_', '-')}": path for name, path in files.items()}
+    args = [str(arg) for pair in options.items() for arg in pair]
+    return CliRunner().invoke(books_app, ["init", str(folder), *args, "--port", "7999"])

@@ -1,0 +1,77 @@
+"""A fake node whose rules require fraud scores."""
+
+from collections.abc import Sequence
+from hashlib import sha256
+from types import SimpleNamespace
+
+from msgspec.structs import replace
+from prometheus_client import CollectorRegistry
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Attest, Subject, Witness
+from tallystick.node.api.assessment_rules import LedgerAssessmentRules
+from tallystick.node.core.effects import Answer
+from tallystick.node.core.events import Wait
+from tests.unit.contracts.ledger import make_checked
+from tests.unit.contracts.scoring_harness import ScoringHarness
+
+ENVELOPE = {
+    "chain": 7,
+    "lane": 0,
+    "account": b"a" * 20,
+    "id": b"i" * 32,
+    "valid_until_ms": 1,
+    "payload_root": bytes(32),
+}
+SIGNED = {"witnesses": (Witness(1, b"\x02" * 33, b"s" * 64),)}
+SCORE = Attest(**ENVELOPE, subject=int(Subject.SCORE), value=120, basis=bytes(32), **SIGNED)
+
+
+def find_waits(rules: LedgerAssessmentRules, bodies: Sequence[bytes], bank: int | None):
+    return {raw: need.wait_ms for raw, need in rules.find_needs(bodies, bank).items()}
+
+
+class FakeNode:
+    """A fake node that records its submissions."""
+
+    has_capacity = True
+
+    def __init__(self) -> None:
+        self.submissions: list[tuple[Sequence[bytes], int | None]] = []
+        self.refuses_attestations = False
+        self.answer = Answer("final", b"")
+        self.timeout_s = 0.0
+        self.registry = CollectorRegistry()
+
+    def score_count(self, result: str) -> float | None:
+        return self.registry.get_sample_value("tallystick_scores_total", {"result": result})
+
+    async def submit(
+        self, bodies: Sequence[bytes], wait: Wait, participant: int | None, timeout_s: float
+    ) -> tuple[Answer, ...]:
+        self.submissions.append((bodies, participant))
+        if self.refuses_attestations and participant is None:
+            raise Refused(RejectReason.OVERLOADED)
+        self.timeout_s = timeout_s
+        return tuple(replace(self.answer, body_id=sha256(body).digest()) for body in bodies)
+
+
+def make_scoring_rules(scoring: ScoringHarness) -> LedgerAssessmentRules:
+    ledger = scoring.ledger
+
+    def locate(account: bytes, id_: bytes) -> SimpleNamespace | None:
+        row = ledger.ids.get(account + id_)
+        return row and SimpleNamespace(digest=row[1])
+
+    def reader() -> SimpleNamespace:
+        return SimpleNamespace(
+            height=ledger.height,
+            time_ms=ledger.time_ms,
+            account=ledger.account,
+            record=ledger.record,
+            may_need_assessments=False,
+            locate=locate,
+        )
+
+    return LedgerAssessmentRules(reader, lambda transaction: make_checked(transaction).digest)

@@ -1,0 +1,48 @@
+"""Runs the commands that change validators and their keys, and waits for the new epoch."""
+
+import json
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from typer.testing import CliRunner
+
+from tallystick.__main__ import app
+from tallystick.network.wire.genesis import Parameters
+from tallystick.testing import RunningNetwork
+
+PARAMETERS = Parameters(idle_block_ms=300, checkpoint_ms=500)
+
+
+def run_cli(network: RunningNetwork, bank: str, *args: object) -> tuple[int, Any]:
+    env = {"TALLYSTICK_NETWORK": str(network.folder), "TALLYSTICK_AS": bank}
+    result = CliRunner().invoke(app, [*map(str, args), "--json"], env=env, catch_exceptions=False)
+    return result.exit_code, json.loads(result.stdout)
+
+
+def get_config(network: RunningNetwork, name: str) -> Path:
+    return network.folder / "nodes" / name / "node.toml"
+
+
+def rotate(network: RunningNetwork, name: str, *args: object, bank: str = "") -> tuple[int, Any]:
+    command = "members", "rotate-keys", "--config", get_config(network, name)
+    return run_cli(network, bank or name, *command, *args)
+
+
+TIMEOUT_S = 120.0
+
+
+def read_epochs(network: RunningNetwork, *names: str) -> set[int]:
+    return {network._nodes[name].driver.status().epoch for name in names}
+
+
+def wait_until(condition: Callable[[], bool], message: str) -> None:
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, message
+        time.sleep(0.05)
+
+
+def wait_for_epoch(network: RunningNetwork, epoch: int, *names: str) -> None:
+    wait_until(lambda: read_epochs(network, *names) == {epoch}, f"{names} are not in epoch {epoch}")

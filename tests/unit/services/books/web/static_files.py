@@ -1,0 +1,13 @@
+"""The static files that the books service's pages may load."""
+
+OWN_FILES = {
+    "asked.js",
+    "books.css",
+    "books.js",
+    "cases.css",
+    "controls.css",
+    "mark.svg",
+    "notices.css",
+    "pay.js",
+    "queue.css",
+}

@@ -1,0 +1,54 @@
+"""Fixtures for a screening bank and its parties, and a helper that requests a screening."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from tallystick.services.books.compliance.screening.requests import (
+    incoming_request_key,
+    outgoing_request_key,
+)
+from tallystick.services.db.connections import open_database
+from tallystick.services.iso.messages.data_subjects import resolve_data_subjects
+from tallystick.services.iso.screening.screener import MessageScreening, MessageToScreen
+from tests.books.ledgers import ALDER, BIRCH, FakeLedger
+from tests.unit.network.iso20022.samples import parse_single_message
+from tests.unit.services.fraud.screening.screening_bank import screening_bank
+
+CREDITOR_IBAN = "FR1420041010050500013M02606"
+
+
+@pytest.fixture(scope="module")
+def parties():
+    fake_ledger = FakeLedger()
+    customer, (payee, twin) = (
+        fake_ledger.open(ALDER),
+        (fake_ledger.open(BIRCH), fake_ledger.open(BIRCH)),
+    )
+    roots = {
+        "gateway": fake_ledger.get_root_holder(ALDER),
+        "birch": fake_ledger.get_root_holder(BIRCH),
+    }
+    return SimpleNamespace(fake_ledger=fake_ledger, own=customer, payee=payee, twin=twin, **roots)
+
+
+@pytest.fixture
+async def bank(parties, tmp_path):
+    database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
+    async with screening_bank(database, parties.fake_ledger, tmp_path) as instance:
+        yield instance
+    await database.close()
+
+
+async def request_screening(bank, parties, text: str, position: int | None = None) -> None:
+    """Request the screening of a message as the gateway does."""
+    message, account = parse_single_message(text), parties.gateway.account
+    (subjects,) = resolve_data_subjects(bank.vault, [(message.content, message.canonical)], {})
+    key = (
+        outgoing_request_key(account, bytes(32))
+        if position is None
+        else incoming_request_key(position)
+    )
+    until_ms = parties.fake_ledger.now_ms if position is None else 0
+    request = MessageToScreen(message.canonical, subjects, key, account, position, until_ms)
+    await MessageScreening(bank.database, bank.vault, ALDER, lambda: 0).request([request])

@@ -1,0 +1,26 @@
+"""A payment with personal data, and helpers that read the gateway's encrypted records."""
+
+import sqlite3
+from contextlib import closing
+
+from tallystick.services.iso.store.stored_messages import ANSWER_PURPOSE, PURPOSE, split_subject_ids
+from tests.unit.network.iso20022.samples import sample_document
+
+NAME = "Erika Mustermann"
+SUBJECT_PAYMENT = sample_document().replace("Müller &amp; Söhne", NAME)
+REASON_WITH_NAME = f"</Rsn><AddtlInf>{NAME} asks for it</AddtlInf>"
+
+
+def read_encrypted_records(gateway):
+    """Return all encrypted records in the store."""
+    with closing(sqlite3.connect(gateway.folder / "books.sqlite")) as connection:
+        messages = connection.execute("SELECT people, sealed, ? FROM iso_messages", [PURPOSE])
+        responses = connection.execute(
+            "SELECT people, a.sealed, ? FROM iso_answers a JOIN iso_messages ON number = message",
+            [ANSWER_PURPOSE],
+        )
+        return [(split_subject_ids(people), *rest) for people, *rest in [*messages, *responses]]
+
+
+def decrypt_records(gateway, records) -> bytes:
+    return b"".join(filter(None, gateway.vault.decrypt_many(records)))
