@@ -68,6 +68,7 @@ FAULT_ROWS = {
     "hostile: withholder": "F18",
     "hostile: liar-in-catch-up": "F18",
     "hostile: stuffer": "F18",
+    "hostile: forger": "F18",
     "hostile: overfiller": "F24",
     "bad submissions": "F21",
     "hostile: wrong-clock-ahead": "F23",

@@ -459,9 +459,16 @@ class Kernel(Timeline):
             hostile = self.hostile.get(host.node)
             frames = [frame] if hostile is None else hostile.tamper(peer, frame)
             for sent in frames:
-                if hostile is not None and sent[:1] == BODIES and sent != frame:
-                    self.holders.on_frame_sent(host.node, sent, is_honest=False)
-                self._transmit(host.node, peer, sent)
+                if sent == frame:
+                    self._transmit(host.node, peer, sent)
+                else:
+                    self.send_as_byzantine(host.node, peer, sent)
+
+    def send_as_byzantine(self, sender: NodeId, to: int, frame: bytes) -> None:
+        """Send a frame that the sender's core did not produce."""
+        if frame[:1] == BODIES:
+            self.holders.on_frame_sent(sender, frame, is_honest=False)
+        self._transmit(sender, to, frame)
 
     def _transmit(self, sender: NodeId, to: int, frame: bytes) -> None:
         for at_ms in self.net.arrival_times(sender, to, self.now_ms):

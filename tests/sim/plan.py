@@ -76,6 +76,14 @@ QUORUM_READS_FROM = 40_000
 stream).
 """
 
+FORGERY_SEEDS = range(900_000, 1_000_000)
+"""The PBFT seeds in which f of four or seven validators alter fields of messages and then go silent
+(separate random stream).
+"""
+
+FORGER = "forger"
+"""A Byzantine validator of `FORGERY_SEEDS`; see `forgers`."""
+
 ROLLBACK_SEEDS = range(1_000_000, 2_000_000)
 """The Raft seeds in which one validator's whole machine is rolled back (separate random stream)."""
 
@@ -271,6 +279,8 @@ class Plan:
 
 def build_plan(seed: int, engine: Engine = "pbft") -> Plan:
     """Return the plan for `seed`, with everything that is decided before the run starts."""
+    if engine == "pbft" and seed in FORGERY_SEEDS:
+        return _build_forgery_plan(seed)
     plan = _build_base_plan(seed, engine)
     if seed >= QUORUM_READS_FROM:
         plan = _with_reads_and_handovers(plan)
@@ -293,6 +303,36 @@ def build_plan(seed: int, engine: Engine = "pbft") -> Plan:
         plan = _with_accidents(plan)
     if seed >= BUSY_FROM:
         plan = _with_steady_traffic(plan)
+    return plan
+
+
+def _build_forgery_plan(seed: int) -> Plan:
+    """Return a short run with f forgers. Traffic is light and other faults are few, so that the
+    forgers get many rounds.
+    """
+    rng = Random(f"plan/forgery/{seed}")
+    members = 7 if seed % 4 == 3 else 4
+    forgers = dict.fromkeys(rng.sample(range(members), max_byzantine_faults(members)), FORGER)
+    plan = _draw_base_plan(rng, seed, "pbft", members, forgers)
+    plan = replace(
+        plan,
+        parameters=with_fields(plan.parameters, idle_block_ms=600, block_work_max=40_000),
+        real_keys=seed % 100 == 0,
+        observer=rng.random() < 0.1,
+        submissions_every_ms=400,
+        chaos_ms=rng.choice((1_500, 2_500)),
+        quorum_read_every_ms=rng.choice((0, 400)),
+    )
+    if rng.random() < 0.7:
+        faults = rng.choice(((), ("crash",)))
+        plan = replace(
+            plan, weather=IDEAL_CONDITIONS, disk_ms=(0, 1), faults=faults, fault_every_ms=500
+        )
+    match rng.randrange(16):
+        case 0:
+            return _with_member_changes(plan)
+        case 1:
+            return replace(_with_maintenance(plan), hostile=forgers)
     return plan
 
 

@@ -38,6 +38,7 @@ from tests.sim.checkers.queues import QueueChecker
 from tests.sim.consortium import ConsortiumWorkload
 from tests.sim.crypto import TransactionSigner
 from tests.sim.disk import SimStore
+from tests.sim.forgers import Coalition
 from tests.sim.hostile import ByzantineValidator
 from tests.sim.key_rotation import KeyRotationDriver, follow_rotations
 from tests.sim.maintenance_driver import MaintenanceDriver
@@ -47,6 +48,7 @@ from tests.sim.plan import (
     BUSY_FROM,
     CONSORTIUM_FROM,
     EPOCH_MS,
+    FORGER,
     HOLDS_FROM,
     IDEAL_CONDITIONS,
     KEY_ROTATIONS_FROM,
@@ -168,6 +170,8 @@ class Simulation:
                 self.world.genesis,
                 self._make_far_future_payment,
             )
+        has_forgers = FORGER in plan.hostile.values()
+        self.forgers = Coalition(self.world, self.clients, self.nemesis) if has_forgers else None
 
     def _add_settling_workload(self, holds: held_payments.HeldPaymentWorkload) -> None:
         plan, workload_class = self.plan, workload_for_seed(self.plan.seed)
@@ -185,6 +189,8 @@ class Simulation:
 
     def _on_outcome(self, height: int, transaction: Transaction, outcome: Outcome) -> None:
         self.clients.on_outcome(height, transaction, outcome)
+        if self.forgers is not None:
+            self.forgers.on_outcome(transaction, outcome)
         self.world.history.on_outcome(height, transaction, outcome, self.world.next_sequence())
 
     def _read_balance(self) -> None:
@@ -289,6 +295,8 @@ class Simulation:
             KeyRotationDriver(self.world, self.clients, self.nemesis).begin()
         if self.upgrader is not None:
             self.upgrader.begin()
+        if self.forgers is not None:
+            self.forgers.begin()
         world.run(plan.chaos_ms)
 
     def _begin_faults(self) -> None:
@@ -313,6 +321,8 @@ class Simulation:
         if self.upgrader is not None:
             self.upgrader.heal()
         world.heal()
+        if self.forgers is not None:
+            self.forgers.heal()
         deadline_ms = world.now_ms + self.recovery_limit_ms
         target_height = max(world.chain.height, 0) + 3
         self.clients.plan = self.plan
@@ -352,6 +362,8 @@ class Simulation:
             pool_size = len(host.core.pool) if isinstance(host.core, Replica) else 0
             if pool_size:
                 return f"{host.name} has {pool_size} transactions that are not final"
+        if self.forgers is not None and not self.forgers.has_settled_after_healing:
+            return "no payment has settled since the forgers went silent"
         if self.upgrader is not None and self.upgrader.missing:
             return self.upgrader.missing
         views = [core.status().view for core in self._voting_replicas()]
