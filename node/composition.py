@@ -77,6 +77,7 @@ from tallystick.node.runtime.signature_workers import (
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.token_vote_signer import TokenVoteSigner
 from tallystick.node.runtime.upgrade_readiness import ReadinessSigner
+from tallystick.node.runtime.validator_survey import Surveyor
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.expiry_monitor import install_expiry_monitor
@@ -155,10 +156,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         cleanup.callback(store.close)
         now_ms = clock.monotonic_ms()
         replica = _load_replica(lambda: Replica(genesis, store, signer, guard, now_ms))
-        check_not_removed(config, replica.ledger)
-        signer.adopt_staged_keys(replica.ledger.members)
-        checkpoint_key = None if signer.checkpoint is None else signer.checkpoint.public_key
-        check_members(config, replica.ledger, signer.vote.public_key, checkpoint_key)
+        _match_keys_to_ledger(config, replica.ledger, signer)
         shared.attach_ledger(replica.ledger)
         replica.checkpoints.signer = signer.checkpoint
         replica.select_keys = signer.select_keys
@@ -184,6 +182,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             read_signer=ReadSigner(signer, replica.ledger, lambda: driver.halted is not None),
             confidential=config.confidential,
             leading=driver.leadership,
+            survey_validators=shared.build_surveyor(replica.ledger, signer, driver).survey,
             arrivals=driver.final_blocks,
             ledger_rows=partial(store.export, BACKED_UP, WIRE_CHUNK_BYTES),
             waits=lambda account, payment_id: replica.pool.has_key(account + payment_id),
@@ -198,6 +197,14 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             Component("scores", _noop, scoring_submitter.close),
         )
         return shared.assemble_node(driver, listener, cleanup.pop_all(), extras, driver.wait_halted)
+
+
+def _match_keys_to_ledger(config: NodeConfig, ledger: Ledger, keys: ValidatorKeys) -> None:
+    """Adopt staged keys that the ledger lists. Raises `OperationalError` if the keys differ."""
+    check_not_removed(config, ledger)
+    keys.adopt_staged_keys(ledger.members)
+    checkpoint_key = None if keys.checkpoint is None else keys.checkpoint.public_key
+    check_members(config, ledger, keys.vote.public_key, checkpoint_key)
 
 
 def _build_validator_app(dependencies: ApiDependencies, replica: Replica) -> web.Application:
@@ -317,6 +324,12 @@ class _SharedComponents:
             diagnosis_folder=self.config.data / "diagnosis",
             signer=signer,
         )
+
+    def build_surveyor(
+        self, ledger: Ledger, keys: ValidatorKeys, driver: Driver[Any, Any]
+    ) -> Surveyor:
+        own_node = keys.node, ledger, self.connections, self._tls_key_hash
+        return Surveyor(*own_node, keys.list_usable_keys, lambda: driver.halted is not None)
 
     def _build_common_dependencies(self) -> dict[str, Any]:
         """Build the API components that depend only on the configuration."""

@@ -17,6 +17,7 @@ from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.transport.tls import Identity
 from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.ids import NodeId
+from tallystick.network.wire.validator_survey import SigningKeys
 from tallystick.node.config import NodeConfig
 from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
 from tallystick.node.runtime.token_vote_signer import TokenVoteSigner, VoteKeyUnavailable
@@ -152,6 +153,23 @@ class ValidatorKeys:
         self.vote.seal()
         if self.checkpoint is not None:
             self.checkpoint.seal()
+
+    def list_usable_keys(self) -> tuple[SigningKeys, ...]:
+        """Return the current public keys unless their token is failing, and the staged ones if this
+        process can open them. Reads files, and may be called from any thread.
+        """
+        if isinstance(self.vote, TokenVoteSigner) and self.vote.list_problems():
+            return ()
+        staged_signers = None
+        try:
+            staged_signers = open_staged_keys(self._config, self._files)
+        except (OperationalError, OSError) as error:
+            _log.warning("cannot open the staged keys", why=str(error))
+        signers = [(self.vote, self.checkpoint), *([staged_signers] if staged_signers else [])]
+        return tuple(
+            SigningKeys(vote.public_key.hex(), checkpoint.public_key.hex() if checkpoint else "")
+            for vote, checkpoint in signers
+        )
 
     def adopt_staged_keys(self, members: MemberSet) -> bool:
         """Switch to the staged keys if `members` lists them for this node.

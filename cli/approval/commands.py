@@ -45,13 +45,17 @@ from tallystick.cli.wallet_support.output import (
     show_json,
     show_pairs,
 )
+from tallystick.cli.wallet_support.quorum_check import ForceChange, check_quorum
 from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.transactions import (
+    ActivateSpare,
     ChangeAsset,
     ChangeBank,
+    ChangeMembers,
     Instruction,
+    LiftEpochLimit,
     Payment,
     RaiseLevel,
     ReplaceSeed,
@@ -70,6 +74,8 @@ app.command("list")(listed.list_approvals)
 app.command("status")(listed.show_status)
 app.command("approve")(listed.approve)
 app.command("decline")(listed.decline)
+
+_VALIDATOR_GOVERNANCE = ChangeMembers | ActivateSpare | LiftEpochLimit
 
 File = Annotated[
     Path,
@@ -117,8 +123,17 @@ def sign(
 
 @app.command("send")
 @expand_option_groups
-def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
-    """Submit a transaction that has all required signatures."""
+def send_(
+    file: File,
+    reader: Reader,
+    timeout: Timeout = TIMEOUT_S,
+    json: Json = False,
+    force: ForceChange = False,
+) -> None:
+    """Submit a transaction that has all required signatures.
+
+    A validator set change is refused if the new set would have no quorum.
+    """
 
     async def submit(wallet: "Wallet") -> "Outcome":
         from tallystick.wallet.core import approvals
@@ -131,6 +146,8 @@ def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json =
         await wallet.check_endorsement(transaction)
         # An authorization or the first side of a deal can stay pending for days.
         wait: Wait = "ordered" if isinstance(transaction, Instruction) else "final"
+        if isinstance(transaction, ChangeMembers | ActivateSpare):
+            await check_quorum(wallet, transaction, force)
         if isinstance(transaction, RaiseLevel):
             await warn_of_outdated_clients(wallet, transaction.level)
         if isinstance(transaction, Transfer | Payment | Instruction) and _has_payload_commitment(
@@ -161,7 +178,7 @@ def endorse(file: File, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json
         description_lines = list(
             describe_transaction_change(transaction, wallet.terms, wallet.network.genesis)
         )
-        if not description_lines:
+        if not description_lines or isinstance(transaction, _VALIDATOR_GOVERNANCE):
             raise BadFile(f"{file} needs no endorsement", hint="Use `tallystick approval sign`.")
         typer.echo("\n".join(map(escape_controls, description_lines)), err=json)
         return await wallet.endorse(transaction, timeout_s=timeout)
@@ -239,7 +256,8 @@ def _show_approval(approval: "Approval", wallet: "Wallet", json: bool) -> None:
         for time_field in ("customer_cutoff_ms", "interbank_cutoff_ms", "close_ms"):
             fields.pop(time_field, None)
         typer.echo("\n".join(map(escape_controls, description_lines)) + "\n")
-    if isinstance(approval.transaction, ChangeBank | ChangeAsset):  # described above
+    if isinstance(approval.transaction, ChangeBank | ChangeAsset | _VALIDATOR_GOVERNANCE):
+        # The sentences above cover every other field.
         fields = {name: fields[name] for name in ("kind", "account", "id", "valid_until_ms")}
     _format_fields_in_place(fields)
     fields["signatures"] = f"{len(signers)} of {approval.threshold}"

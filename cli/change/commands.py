@@ -142,11 +142,14 @@ def describe_transaction_change(
     from tallystick.network.wire import transactions as kinds
     from tallystick.wallet.core.bank_changes import describe_bank_change
     from tallystick.wallet.core.change_description import NameFormatter, describe_change
+    from tallystick.wallet.core.validator_changes import describe_validator_change
 
     if isinstance(transaction, kinds.Change | kinds.ChangePolicy):
         yield from describe_change(transaction, terms, NameFormatter(genesis))
     elif isinstance(transaction, kinds.ChangeBank | kinds.ChangeAsset):
         yield from describe_bank_change(transaction, terms, NameFormatter(genesis))
+    elif isinstance(transaction, kinds.ChangeMembers | kinds.ActivateSpare | kinds.LiftEpochLimit):
+        yield from describe_validator_change(transaction, NameFormatter(genesis))
     elif isinstance(
         transaction,
         kinds.LinkCustomer

@@ -5,6 +5,7 @@ it. The governor (the participant that administers the network) can add or remov
 """
 
 import json
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,22 +14,19 @@ import typer
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.output import is_interactive
-from tallystick.cli.wallet_support.submission import Sending
+from tallystick.cli.wallet_support.quorum_check import ForceChange, check_quorum
+from tallystick.cli.wallet_support.submission import Sender, Sending
 from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:
     from tallystick.network.wire.membership import CheckpointKey
     from tallystick.network.wire.transactions import Transaction
     from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Outcome
+    from tallystick.wallet.core.validator_changes import ValidatorChange
 
 DESCRIPTOR_BYTES_MAX = 64 * 1024
 """Maximum size of a node descriptor file. A typical one is about 2,000 bytes."""
-
-_LIFT_LIMIT_WARNING = (
-    "This permanently permits more than 64 validator set changes. After the 65th, wallets and "
-    "verifiers that support only protocol level 6 or earlier refuse all new receipts, and offline "
-    "verification needs trust.json. `tallystick network level clients` lists outdated clients."
-)
 
 app = top_level_group("members")
 
@@ -52,12 +50,14 @@ def activate_spare(
         ),
     ] = "",
     *,
+    force: ForceChange = False,
     sender: Sending,
 ) -> None:
     """Replace your bank's validator with a new node that uses the spare validator id reserved for
     your bank.
 
-    Your bank's root account signs. No approval from other banks is needed.
+    Your bank's root account signs. No approval from other banks is needed. The command refuses if
+    the new validator set would have no quorum.
     """
     from tallystick.wallet.core import tx_builder
     from tallystick.wallet.core.tx_builder import parse_id
@@ -69,7 +69,7 @@ def activate_spare(
         key, possession = _split_fields(checkpoint_key, count=2)
         checkpoint_keys.append(_parse_checkpoint_key(spare, key, possession))
 
-    def build_transaction(wallet: "Wallet") -> "Transaction":
+    def build_transaction(wallet: "Wallet") -> "ValidatorChange":
         return tx_builder.build_activate_spare(
             wallet.terms,
             account=wallet.account,
@@ -82,7 +82,7 @@ def activate_spare(
             now_ms=wallet.now_ms(),
         )
 
-    sender.sign_and_send(build_transaction)
+    _check_and_send(sender, build_transaction, force)
 
 
 @app.command("change")
@@ -104,12 +104,14 @@ def change(
         typer.Option(help="New spare id to approve, as ID:PARTICIPANT. May be repeated."),
     ] = None,
     *,
+    force: ForceChange = False,
     sender: Sending,
 ) -> None:
     """Change the validator set. The change starts a new epoch (a period with a fixed validator
     set).
 
-    The governor's root account must sign.
+    The governor's root account must sign. The command refuses if the new validator set would have
+    no quorum.
     """
     from tallystick.network.wire.ids import NodeId, ParticipantId
     from tallystick.network.wire.membership import MemberEntry, SpareEntry
@@ -133,7 +135,7 @@ def change(
         for spare_id, participant_id in pairs
     ]
 
-    def build_transaction(wallet: "Wallet") -> "Transaction":
+    def build_transaction(wallet: "Wallet") -> "ValidatorChange":
         return tx_builder.build_validator_set_change(
             wallet.terms,
             account=wallet.account,
@@ -145,7 +147,7 @@ def change(
             now_ms=wallet.now_ms(),
         )
 
-    sender.sign_and_send(build_transaction)
+    _check_and_send(sender, build_transaction, force)
 
 
 @app.command("lift-limit")
@@ -162,10 +164,12 @@ def lift_limit(
     """
     from tallystick.network.wire.transactions import LiftEpochLimit
     from tallystick.wallet.core.tx_builder import build_envelope, parse_id
+    from tallystick.wallet.core.validator_changes import LIFT_LIMIT_EFFECT
 
     def build_transaction(wallet: "Wallet") -> "Transaction":
         if not yes:
-            typer.echo(_LIFT_LIMIT_WARNING, err=True)
+            advice = "`tallystick network level clients` lists outdated clients."
+            typer.echo(f"{LIFT_LIMIT_EFFECT} {advice}", err=True)
             if not (is_interactive() and typer.confirm("Lift the limit?", err=True)):
                 raise BadFile("not confirmed; nothing was signed", hint="Pass --yes to confirm.")
         id_ = parse_id(sender.id)
@@ -173,6 +177,17 @@ def lift_limit(
         return LiftEpochLimit(*envelope)
 
     sender.sign_and_send(build_transaction)
+
+
+def _check_and_send(
+    sender: Sender, build: "Callable[[Wallet], ValidatorChange]", force: bool
+) -> None:
+    async def send(wallet: "Wallet") -> "Outcome":
+        transaction = build(wallet)
+        await check_quorum(wallet, transaction, force)
+        return await wallet.send(wallet.sign(transaction), timeout_s=sender.timeout_s)
+
+    sender.send(send)
 
 
 def _resolve_joining_argument(text: str) -> str:

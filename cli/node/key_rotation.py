@@ -13,6 +13,7 @@ import typer
 from tallystick.cli.operator_support.options import Config, load_node_settings
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.output import show_json
+from tallystick.cli.wallet_support.quorum_check import ForceChange, check_quorum
 from tallystick.cli.wallet_support.submission import Sender, Sending
 from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.wallet.errors import BadFile, NotFound
@@ -28,7 +29,7 @@ _RESUME_HINT: Final = "Keep the .next key files, and run the same command again.
 
 
 @expand_option_groups
-def rotate_keys(config: Config, *, sender: Sending) -> None:
+def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) -> None:
     """Replace your validator's vote key and checkpoint key while it runs.
 
     Run this as the node's user, on its machine. Your bank's root account signs. The old keys are
@@ -43,7 +44,7 @@ def rotate_keys(config: Config, *, sender: Sending) -> None:
         try:
             files = RotationFiles(settings)
             with files.lock():
-                return await _Rotation(wallet, sender, files, settings.id).run()
+                return await _Rotation(wallet, sender, files, settings.id, force).run()
         except OperationalError as error:
             raise BadFile(str(error), hint="Correct this and run the command again.") from None
 
@@ -52,9 +53,10 @@ def rotate_keys(config: Config, *, sender: Sending) -> None:
 
 class _Rotation:
     def __init__(
-        self, wallet: "Wallet", sender: Sender, files: "RotationFiles", member: int
+        self, wallet: "Wallet", sender: Sender, files: "RotationFiles", member: int, force: bool
     ) -> None:
         self._wallet, self._sender, self._files, self._member = wallet, sender, files, member
+        self._force = force
 
     async def run(self) -> "Outcome":
         """Complete the rotation and exit, or return the outcome of a transaction that failed."""
@@ -115,6 +117,7 @@ class _Rotation:
             id=parse_id(self._sender.id),
             now_ms=wallet.now_ms(),
         )
+        await check_quorum(wallet, transaction, self._force)
         return await wallet.send(wallet.sign(transaction), timeout_s=self._sender.timeout_s)
 
     async def _check_preconditions(self, entry: "MemberEntry") -> None:

@@ -28,12 +28,18 @@ DIAL_SECONDS_MAX = 3.0
 """The timeout for TCP, TLS and the WebSocket upgrade together. Healthy nodes take about 7 ms."""
 
 
-async def connect(session: ClientSession, host: str, port: int) -> ClientWebSocketResponse[bool]:
+async def connect(
+    session: ClientSession,
+    host: str,
+    port: int,
+    path: str = PATH,
+    message_bytes_max: int = bounds.FRAME_BYTES_MAX,
+) -> ClientWebSocketResponse[bool]:
     """Open a WebSocket to `host` and `port`. Raises `ClientError`, `OSError` or `TimeoutError`."""
     async with asyncio.timeout(DIAL_SECONDS_MAX):
         return await session.ws_connect(
-            f"wss://{HostPort(host, port)}{PATH}",
-            max_msg_size=bounds.FRAME_BYTES_MAX + 1,
+            f"wss://{HostPort(host, port)}{path}",
+            max_msg_size=message_bytes_max + 1,
             heartbeat=HEARTBEAT_SECONDS,
             compress=0,
             timeout=ClientWSTimeout(ws_close=CLOSE_SECONDS_MAX),

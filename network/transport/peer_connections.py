@@ -11,7 +11,7 @@ dropped and counted; the core repeats its requests after reconnection.
 
 import asyncio
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from itertools import count
 from random import Random
@@ -48,6 +48,7 @@ from tallystick.network.transport.connection import (
 )
 from tallystick.network.transport.dialer import DIAL_SECONDS_MAX, PATH, connect, explain_dial_error
 from tallystick.network.transport.listen_socket import listen as begin_to_listen
+from tallystick.network.transport.peer_reports import REPORT_ROUTE, receive_report, send_report
 from tallystick.network.transport.tls import (
     Identity,
     create_client_context,
@@ -165,6 +166,8 @@ class PeerConnections:
         self.port = 0
         self.counters = ConnectionCounters()
         self._is_admitted: Callable[[NodeId, bytes], bool] = lambda node, tls_key_hash: True
+        self.build_report: Callable[[NodeId], Awaitable[bytes]] | None = None
+        """Returns a report on this node or a peer. None in maintenance, when reports are empty."""
 
     # Lifecycle
 
@@ -324,6 +327,16 @@ class PeerConnections:
         """Return the number of bytes queued for each connected peer."""
         return {str(node): connection.outbox.size for node, connection in self._connections.items()}
 
+    def find_peer(self, node: NodeId) -> Peer | None:
+        """Return the configured peer with this id, if it is usable."""
+        return self._peers.get(node)
+
+    async def fetch_report(self, peer: Peer, subject: NodeId) -> bytes | None:
+        """Return a peer's report on `subject`, or None if it cannot be dialled or sends none."""
+        if self._session is None or not peer.host:
+            return None
+        return await receive_report(self._session, peer.host, peer.port, peer.tls_key_hash, subject)
+
     # Dialling
 
     async def _dial_forever(self, node: NodeId) -> None:
@@ -400,6 +413,7 @@ class PeerConnections:
         """Start the TLS server for incoming peer connections, and return its port."""
         app = web.Application()
         app.router.add_get(PATH, self._accept)
+        app.router.add_get(REPORT_ROUTE, self._serve_report)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=CLOSE_SECONDS_MAX)
         await self._runner.setup()
         protocol_factory = require_present(
@@ -416,11 +430,26 @@ class PeerConnections:
         port: int = self._server.sockets[0].getsockname()[1]
         return port
 
-    async def _accept(self, request: web.Request) -> web.StreamResponse:
-        """Identify an incoming peer by its TLS key, and run its connection until it ends."""
+    def _identify(self, request: web.Request) -> NodeId | None:
+        """Return the id of the configured peer whose TLS key made the request, if any."""
         transport = request.transport
         key_hash = get_peer_key_hash(transport.get_extra_info("ssl_object")) if transport else None
-        node = self._nodes_by_key_hash.get(key_hash) if key_hash is not None else None
+        return self._nodes_by_key_hash.get(key_hash) if key_hash is not None else None
+
+    async def _serve_report(self, request: web.Request) -> web.StreamResponse:
+        """Send a report to a validator or joining node."""
+        node = self._identify(request)
+        if node is None or not self._is_validator(node):
+            raise web.HTTPForbidden(text="only a validator may request a report")
+        if not self._is_admitted(node, self._peers[node].tls_key_hash):
+            raise web.HTTPGone(text="this key is no longer in the validator set")
+        subject = NodeId(int(request.match_info["subject"]))
+        report = await self.build_report(subject) if self.build_report else b""
+        return await send_report(request, report)
+
+    async def _accept(self, request: web.Request) -> web.StreamResponse:
+        """Identify an incoming peer by its TLS key, and run its connection until it ends."""
+        node = self._identify(request)
         if node is not None and not self._is_admitted(node, self._peers[node].tls_key_hash):
             self.counters.refused += 1
             self._log_once(node, "peer refused", "its key is no longer in the validator set")

@@ -20,6 +20,7 @@ from tallystick.node.api import (
     root_keys,
     status_handlers,
     submission,
+    validator_survey,
 )
 from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, ApiDependencies
@@ -56,6 +57,7 @@ HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
         "links": checkpoints.get_block_hashes,
         "status": status_handlers.status,
         "clients": status_handlers.list_clients,
+        "validators": validator_survey.survey_validators,
         "why_stalled": diagnostics.get_stall_report,
         "hand_over": status_handlers.transfer_leadership,
         "ready": status_handlers.sign_level_readiness,

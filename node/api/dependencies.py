@@ -1,6 +1,6 @@
 """The dependencies of the API handlers, supplied by `node.composition` or by test fakes."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
@@ -15,6 +15,7 @@ from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.network.wire.transactions import Transaction
+from tallystick.network.wire.validator_survey import ValidatorSurvey
 from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.metrics import NodeRequestMetrics
 from tallystick.node.api.ports import (
@@ -136,6 +137,8 @@ class ApiDependencies:
     """None on an observer, which has no vote key."""
     confidential: bool = False
     """Whether callers without `read:all` get signed records instead of state proofs."""
+    survey_validators: Callable[[], Awaitable[ValidatorSurvey]] | None = None
+    """Collects the reports of the connected peers. None on an observer."""
 
 
 DEPENDENCIES = web.AppKey("parts", ApiDependencies)

@@ -22,6 +22,7 @@ from tallystick.node.api.route_terms import (
     SUBMITTERS,
 )
 from tallystick.node.api.state_routes import STATE_ROUTES
+from tallystick.node.api.validator_survey import VALIDATORS_ROUTE
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.client_levels import CLIENTS_ROUTE
@@ -291,6 +292,7 @@ ROUTES: tuple[Route, ...] = (
         schemas.StatusResponse,
     ),
     CLIENTS_ROUTE,
+    VALIDATORS_ROUTE,
     Route(
         "why_stalled",
         "GET",

@@ -47,7 +47,9 @@ class GuardFile:
         except FileNotFoundError:
             raise OperationalError(
                 f"double-sign guard file {path} is missing. Without it, this validator could "
-                "sign conflicting votes. Restore the file, or replace this validator with a "
+                "sign conflicting votes. Check that its volume is mounted and that `guard` in "
+                "node.toml is correct. If the file is lost, never substitute a copy or a blank "
+                "file: it would lack the latest votes. Replace this validator with a "
                 "new one under the bank's spare id (`tallystick node prepare-spare`). If the "
                 "network has lost its quorum, use `tallystick recover`."
             ) from None

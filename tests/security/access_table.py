@@ -133,6 +133,7 @@ NODE = {
     "POST /v1/accounts/{account}/ids": allow(OWN_BANK | SUPERVISORS),
     **for_routes(
         allow(NETWORK),
+        "GET /v1/validators",
         "GET /v1/banks/{bank}/keys",
         "GET /v1/accounts/{account}/keys/{key}",
         "GET /v1/checkpoints/latest",

@@ -55,6 +55,7 @@ from tallystick.network.wire.ids import AccountId, BodyId, NodeId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Payment, Ready, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_id, encode, kind_number
+from tallystick.network.wire.validator_survey import ValidatorSurvey
 from tallystick.node.api.app import make_app
 from tallystick.node.api.dependencies import ApiDependencies, Network
 from tallystick.node.api.metrics import NodeGauges, NodeRequestMetrics
@@ -154,6 +155,10 @@ def signed_holdable_payment(account: AccountId, creditor: AccountId, number: int
     )
     witness = examples.sign_digest(examples.spend_key(1), NETWORK.digest(draft))
     return encode(replace(draft, witnesses=(witness,)))
+
+
+async def survey_no_validators() -> ValidatorSurvey:
+    return ValidatorSurvey(0, (), ())
 
 
 class FakeLedger:
@@ -530,6 +535,7 @@ class NodeApiHarness:
             meters=NodeRequestMetrics(registry),
             audit=(lambda: self.audit) if observer else None,
             leading=None if observer else self.leadership,
+            survey_validators=None if observer else survey_no_validators,
             ledger_rows=None if observer else lambda: iter([[(b"m/final", bytes(40))]]),
         )
 

@@ -183,6 +183,7 @@ def iter_get_requests(network: RealNetwork) -> Iterator[tuple[str, str]]:
             "/v1/why-stalled",
             "/v1/status",
             "/v1/clients",
+            "/v1/validators",
             "/v1/genesis",
             "/metrics",
             f"/v1/receipts/{settled_path}",

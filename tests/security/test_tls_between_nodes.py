@@ -37,6 +37,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.frames import Channel, pack, pack_frames, unpack_frames
 from tallystick.network.wire.ids import NodeId
+from tallystick.network.wire.validator_survey import REPORT_BYTES_MAX
 from tests.security.peer_cluster import PeerCluster, RecordingSink, WebSocket, _await_dial
 
 OBSERVER = NodeId(1_000)
@@ -580,3 +581,24 @@ async def test_old_and_new_certificates_work_during_renewal(
     files.certificate.write_bytes(new if renews_first else old)
     await cluster.start(1, (2,))
     await sink.wait_until(lambda: sink.up == [1])
+
+
+async def test_report_is_exchanged_only_between_admitted_validators(cluster: PeerCluster) -> None:
+    server, _ = await cluster.start(2, (0, 1, OBSERVER))
+    server.set_admission_rule(lambda node, _: node != 1)
+    validator, _ = await cluster.start(0, (2,))
+    removed, _ = await cluster.start(1, (2,))
+    observer, _ = await cluster.start(OBSERVER, (2,), listens=False)
+    peer = cluster.peers[NodeId(2)]
+    assert await validator.fetch_report(peer, peer.node) == b""
+
+    async def build_report(subject: NodeId) -> bytes:
+        return bytes(subject)
+
+    server.build_report = build_report
+    largest = NodeId(REPORT_BYTES_MAX)
+    assert await validator.fetch_report(peer, largest) == bytes(REPORT_BYTES_MAX)
+    assert await validator.fetch_report(peer, NodeId(largest + 1)) is None
+    assert await validator.fetch_report(replace(peer, tls_key_hash=bytes(32)), peer.node) is None
+    assert await removed.fetch_report(peer, peer.node) is None
+    assert await observer.fetch_report(peer, peer.node) is None

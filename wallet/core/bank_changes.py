@@ -157,12 +157,13 @@ def describe_bank_change(
     """Describe what a transaction asks for. The sentences do not say whether it settled."""
     if isinstance(change, ChangeAsset):
         cap = format_grouped_amount(change.supply_cap_minor, change.asset, terms)
-        issuer = _format_bank_label(change.issuer, names.bank_name(change.issuer))
+        issuer = names.label_bank(change.issuer)
         return [f"Make {issuer} the only issuer of {change.asset}, with a supply cap of {cap}."]
     template = _ACTION_DESCRIPTIONS[BankAction(change.action)]
     if change.action == BankAction.APPOINT_ENDORSER and change.endorser == NO_ACCOUNT:
         template = _REMOVE_ENDORSER
-    bank = _format_bank_label(change.bank, change.name or names.bank_name(change.bank))
+    admitted_bank = f"{change.name} (participant {change.bank})"
+    bank = admitted_bank if change.name else names.label_bank(change.bank)
     return [
         template.format(bank=bank, endorser=change.endorser.hex()),
         *describe_root_keys(change.keys, change.threshold),
@@ -175,9 +176,3 @@ def describe_root_keys(keys: Sequence[bytes], threshold: int) -> list[str]:
         return []
     heading = f"Root keys ({threshold} of {len(keys)} must sign):"
     return [heading, *(f"  {key.hex()}" for key in keys)]
-
-
-def _format_bank_label(bank_id: int, name: str) -> str:
-    """Return the name with the id, because only the id is signed."""
-    participant = f"participant {bank_id}"
-    return participant if name == participant else f"{name} ({participant})"

@@ -118,6 +118,11 @@ class NameFormatter:
     def bank_name(self, number: int) -> str:
         return self._bank_names.get(number, f"participant {number}")
 
+    def label_bank(self, number: int) -> str:
+        """Return a bank's name with its number, because only the number is signed."""
+        name = self._bank_names.get(number)
+        return f"{name} (participant {number})" if name else f"participant {number}"
+
     def short_name(self, account: bytes) -> str:
         """Return the bank's name for a root account, or an abbreviated hex id for any other
         account.

@@ -146,7 +146,9 @@ def test_slot_copied_over_other_slot_is_ignored(tmp_path: Path) -> None:
 
 def test_open_fails_on_missing_or_truncated_file(tmp_path: Path) -> None:
     path = tmp_path / "guard"
-    with pytest.raises(OperationalError, match=r"guard file .* is missing"):
+    with pytest.raises(
+        OperationalError, match=r"guard file .* is missing.*never substitute a copy"
+    ):
         GuardFile(path)
     path.write_bytes(_create_guard_file(tmp_path / "whole", b"one")[:-1])
     with pytest.raises(OperationalError, match="is truncated"):

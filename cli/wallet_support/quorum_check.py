@@ -1,0 +1,90 @@
+"""The check that a validator set change leaves a working quorum, and its `--force` option."""
+
+import time
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from tallystick.cli.wallet_support.output import escape_controls
+from tallystick.wallet.errors import WalletError
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.quorum_forecast import QuorumForecast
+    from tallystick.wallet.core.validator_changes import ValidatorChange
+
+GRACE_PERIOD_S: Final = 10.0
+"""How long the check is repeated before it refuses. A node that has just been started or added as a
+peer needs a few seconds to connect.
+"""
+RETRY_INTERVAL_S: Final = 0.5
+
+ForceChange = Annotated[
+    bool,
+    typer.Option(
+        "--force", help="Change the validator set even if the new set would have no quorum."
+    ),
+]
+
+
+class NoQuorumAfterChange(WalletError):
+    """The change would stop the network, so it was not sent."""
+
+    code = "NO_QUORUM_AFTER_CHANGE"
+    hint = (
+        "Nothing was sent. Start the missing nodes, add them as peers of every validator, let them "
+        "catch up, and run the command again. --force skips this check, but only a quorum of the "
+        "new set can undo the change."
+    )
+
+
+async def check_quorum(wallet: "Wallet", change: "ValidatorChange", force: bool) -> None:
+    """Warn on stderr unless every validator of the new set is known to be ready.
+
+    Raises:
+        NoQuorumAfterChange: The network would stop, and `force` is not set.
+    """
+    try:
+        forecast = await _wait_for_quorum(wallet, change, 0.0 if force else GRACE_PERIOD_S)
+    except WalletError as error:
+        _warn(f"cannot check whether the new validator set has a quorum ({error.message})")
+        return
+    if forecast is None or not forecast.obstacles:
+        return
+    if forecast.would_stop and not force:
+        raise NoQuorumAfterChange(f"this change would stop the network. {forecast.describe()}")
+    if forecast.would_stop:
+        _warn(f"this change will stop the network. {forecast.describe()}")
+    elif forecast.ready_count < forecast.quorum:
+        _warn(f"cannot tell whether the network will continue. {forecast.describe()}")
+    else:
+        _warn(f"not every validator is known to be ready. {forecast.describe()}")
+
+
+async def _wait_for_quorum(
+    wallet: "Wallet", change: "ValidatorChange", timeout_s: float
+) -> "QuorumForecast | None":
+    """Return the first forecast in which the network may continue, or else the last one."""
+    import asyncio
+    from contextlib import suppress
+
+    from tallystick.wallet.core.quorum_forecast import forecast_quorum
+    from tallystick.wallet.reads.validator_survey import fetch_validator_survey
+
+    engine = wallet.network.genesis.engine
+
+    async def fetch_forecast() -> "QuorumForecast | None":
+        survey = await fetch_validator_survey(wallet.endpoints, engine)
+        return forecast_quorum(survey, change, engine)
+
+    forecast = await fetch_forecast()
+    deadline_s = time.monotonic() + timeout_s
+    while forecast is not None and forecast.would_stop and time.monotonic() < deadline_s:
+        await asyncio.sleep(RETRY_INTERVAL_S)
+        with suppress(WalletError):  # a failed retry must not turn a refusal into a warning
+            forecast = await fetch_forecast()
+    return forecast
+
+
+def _warn(message: str) -> None:
+    typer.secho(f"warning: {escape_controls(message)}", fg="yellow", err=True)

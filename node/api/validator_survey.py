@@ -1,0 +1,90 @@
+"""Serves the survey of validators with which a client checks a validator set change.
+
+The models document `network.wire.validator_survey` in the OpenAPI document.
+"""
+
+import msgspec
+from aiohttp import web
+from pydantic import BaseModel, ConfigDict
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.validator_survey import Contact
+from tallystick.node.api.dependencies import DEPENDENCIES
+from tallystick.node.api.route_terms import ANYBODY_KNOWN
+from tallystick.server.http.route import Route
+from tallystick.server.http.schemas import Hex
+
+
+class _Model(BaseModel):
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+
+class SigningKeys(_Model):
+    """Public keys whose private keys a node has opened. `checkpoint_key` is empty in a network
+    without checkpoints.
+    """
+
+    vote_key: Hex
+    checkpoint_key: Hex
+
+
+class NodeReport(_Model):
+    """What a node reports about itself. `keys` includes those that a rotation has staged."""
+
+    epoch: int
+    height: int
+    block_time_ms: int
+    halted: bool
+    keys: list[SigningKeys]
+    peers_up: list[int]
+
+
+class SurveyedNode(_Model):
+    """The responding node, a peer, or a peer of a peer. `report` is null if it is downloading a
+    snapshot or being repaired (`maintenance`), or did not send one (`no_report`).
+    """
+
+    id: int
+    tls_key_hash: Hex
+    contact: Contact
+    report: NodeReport | None
+
+
+class ListedValidator(_Model):
+    """A current validator and the keys that the ledger lists for it."""
+
+    id: int
+    name: str
+    vote_key: Hex
+    tls_key_hash: Hex
+
+
+class ValidatorsResponse(_Model):
+    """The current validators, and the running nodes that are or could become validators."""
+
+    node: int
+    validators: list[ListedValidator]
+    nodes: list[SurveyedNode]
+
+
+VALIDATORS_ROUTE = Route(
+    "validators",
+    "GET",
+    "/v1/validators",
+    ANYBODY_KNOWN,
+    "Ask the connected validators and joining nodes for their heights, keys and connections. "
+    "Commands use this route to check a validator set change before they send it.",
+    ValidatorsResponse,
+    refusals=(RejectReason.NOT_READY,),
+    served_by_observer=False,
+)
+
+
+async def survey_validators(request: web.Request) -> web.Response:
+    """Respond with a new survey, which takes a few seconds if a peer does not respond."""
+    survey = request.app[DEPENDENCIES].survey_validators
+    if survey is None:
+        raise Refused(RejectReason.NOT_READY, "This node has no peer connections to survey.")
+    response = ValidatorsResponse.model_validate(msgspec.to_builtins(await survey()))
+    return web.Response(text=response.model_dump_json(), content_type="application/json")

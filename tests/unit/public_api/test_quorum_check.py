@@ -1,0 +1,101 @@
+"""Tests with real nodes that a validator set change is sent only if the network can continue."""
+
+import json
+import time
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from tallystick.__main__ import app
+from tallystick.cli.bootstrap.spare_node import prepare_spare
+from tallystick.cli.wallet_support import quorum_check
+from tallystick.network.handshake import Role, get_role
+from tallystick.node.config import load_config
+from tallystick.testing import RunningNetwork, free_base_port
+
+
+def wait_until(condition) -> None:
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, "the nodes did not connect"
+        time.sleep(0.05)
+
+
+def wait_for_connections(network: RunningNetwork) -> None:
+    """Wait until the validators of banks A and C are connected to exactly the running ones."""
+    running_ids = {network.node(name).config.id for name in network.running}
+    ids = {node_id for node_id in running_ids if get_role(node_id) is Role.MEMBER}
+    nodes = network.node("bank-a"), network.node("bank-c")
+
+    def list_connected(node) -> set[int]:
+        return {node.config.id, *node.driver.status().peers_up}
+
+    wait_until(lambda: all(list_connected(node) == ids for node in nodes))
+
+
+def test_change_is_refused_until_new_set_has_quorum(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With bank D's validator down, the network needs the spare that replaces bank B's."""
+    network = RunningNetwork(tmp_path / "network")
+    nodes, port = network.folder / "nodes", free_base_port(2)
+    spare = prepare_spare(
+        load_config(nodes / "bank-b/node.toml"), 501, nodes / "spare", port, port + 1
+    )
+    for name in ("bank-a", "bank-b", "bank-c", "bank-d"):
+        with (nodes / name / "node.toml").open("a") as file:
+            file.write("\n" + spare.peer)
+    network_file = json.loads((network.folder / "network.json").read_text())
+    network_file["endpoints"] = network_file["endpoints"][
+        1:2
+    ]  # bank B's own node, which is no peer of the spare
+    (network.folder / "own.json").write_text(json.dumps(network_file))
+    env = {"TALLYSTICK_NETWORK": str(network.folder / "own.json"), "TALLYSTICK_AS": "bank-b"}
+
+    def run(*args: object):
+        return CliRunner().invoke(app, list(map(str, args)), env=env, catch_exceptions=False)
+
+    def read_refusal(*args: object) -> str:
+        wait_for_connections(network)
+        with monkeypatch.context() as patch:
+            patch.setattr(quorum_check, "GRACE_PERIOD_S", 0)
+            result = run(*args, "--json")
+        error = json.loads(result.stdout)["error"]
+        assert (result.exit_code, error["code"]) == (4, "NO_QUORUM_AFTER_CHANGE")
+        return error["sentence"]
+
+    activate = ["members", "activate-spare", "--member", 1, "--spare", 501]
+    activate += ["--tls-key-hash", spare.keys.tls_key_hash.hex()]
+    activate += ["--checkpoint-key", spare.keys.checkpoint_argument, "--vote-key"]
+    vote_key, approval = spare.keys.vote_key.hex(), tmp_path / "approval.json"
+    monkeypatch.setattr(quorum_check, "GRACE_PERIOD_S", 120)
+    try:
+        network.start()
+        wait_until(lambda: len(network.node("bank-b").driver.status().peers_up) == 3)
+        network.stop_node("bank-d")
+        network.fund(network.account("bank-a"), "1.00")
+        assert run(*activate, vote_key, "--approvals", approval).exit_code == 0
+        shown = run("approval", "sign", approval).stdout
+        assert "Replace validator 1 with the node that has the spare id 501." in shown
+        assert (vote_key in shown, "{" in shown) == (True, False)
+        assert "cannot sign with the vote key 1111" in read_refusal(*activate, "11" * 32)
+        assert "4 of 5 validators, and has 3 ready" in read_refusal(
+            "members",
+            "change",
+            "--joining",
+            f"7:x:2:{'11' * 32}:{'22' * 32}:{'33' * 48}:{'44' * 96}",
+        )
+
+        network.stop_node("spare")
+        assert "3 of 4 validators, and has 2 ready" in read_refusal("approval", "send", approval)
+
+        network.start_node("spare")
+        env["TALLYSTICK_NETWORK"] = str(network.folder)  # the change retires bank B's own node
+        result = run("approval", "send", approval, "--json")
+        assert (result.exit_code, json.loads(result.stdout)["outcome"]) == (0, "settled")
+        assert "Validator 3 (bank-d) is not running" in result.stderr
+        network.stop_node("bank-b")
+        network.fund(network.account("bank-a"), "1.00")
+    finally:
+        network.close()
