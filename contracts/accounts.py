@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import ROOT_SERIAL, may_replace_keys
 from tallystick.contracts.key_history import read_recovery, record_key_replacement, write_recovery
+from tallystick.contracts.key_origins import is_signed_by_two_people, record_key_origin
 from tallystick.contracts.limit_author import update_notice_for_new_keys
 from tallystick.contracts.outcomes import Decision, settled
 from tallystick.contracts.roles import get_role_holder, is_governor, may_act_for_bank
@@ -62,7 +63,7 @@ def replace_keys(working_set: WorkingSet, transaction: ReplaceKeys, sender: Acco
     if sender is not holder and _takes_over_role(working_set, transaction):
         return outcomes.NOT_PERMITTED
     if holder.threshold > 1 and has_signing_limits(working_set, transaction.holder):
-        if len(transaction.witnesses) < 2:
+        if sender is not holder and not is_signed_by_two_people(working_set, transaction):
             return outcomes.NOT_PERMITTED
         if transaction.threshold == 1:
             working_set.delete(signing_limits_key(transaction.holder))
@@ -71,6 +72,7 @@ def replace_keys(working_set: WorkingSet, transaction: ReplaceKeys, sender: Acco
         new_recovery = recovery.with_keys_replaced(working_set.time_ms)
         if new_recovery != recovery:
             write_recovery(working_set, holder.participant, new_recovery)
+    record_key_origin(working_set, transaction)
     install_keys(working_set, transaction, holder)
     return outcomes.SETTLED
 

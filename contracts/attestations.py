@@ -13,7 +13,12 @@ from collections.abc import Callable
 from tallystick.contracts import outcomes
 from tallystick.contracts.key_history import has_replaced_keys, keys_digest
 from tallystick.contracts.outcomes import Decision
-from tallystick.contracts.reviewers import Signer, can_review, get_signer, is_same_person
+from tallystick.contracts.reviewers import (
+    Signer,
+    are_two_approvers,
+    can_review,
+    get_signer,
+)
 from tallystick.contracts.roles import (
     get_bank_role_holder,
     get_limit_author,
@@ -165,7 +170,7 @@ def is_endorsed(working_set: WorkingSet, transaction: Transaction, endorser: byt
     )
     if has_replaced_keys(working_set, endorser) and record.basis != keys_digest(account):
         return False
-    return not is_same_person(working_set, Signer(endorser, account.keys), get_signer(transaction))
+    return are_two_approvers(working_set, Signer(endorser, account.keys), get_signer(transaction))
 
 
 def has_two_approvals(

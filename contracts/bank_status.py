@@ -7,9 +7,10 @@ it by default. Payments meet the status as a restriction on each account, in `am
 from collections.abc import Iterator
 from typing import Final
 
-from tallystick.contracts.roles import is_governor
+from tallystick.contracts.roles import get_role_holder, is_governor
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.bank_records import BankFlag
+from tallystick.network.proofs.governance_records import GOVERNOR, SUCCESSOR
 from tallystick.network.wire import transactions as kinds
 from tallystick.network.wire.reason_codes import RejectReason
 
@@ -64,10 +65,21 @@ def find_status_error(
         ignored_flags |= BankFlag.LEFT
     if reason := find_inactive_reason(working_set, sender.participant, ignored_flags):
         return reason
+    if working_set.level.binds_grants and _is_takeover(working_set, transaction):
+        return None  # or the network could be left without a governor
     for bank in _iter_appointed_banks(working_set, transaction):
         if reason := find_inactive_reason(working_set, bank):
             return reason
     return None
+
+
+def _is_takeover(working_set: WorkingSet, transaction: kinds.Transaction) -> bool:
+    """Return whether the successor claims the governor's role and nothing else."""
+    if not isinstance(transaction, kinds.Change | kinds.ChangePolicy) or transaction.assets:
+        return False
+    sender_id = transaction.account
+    is_claim = [(role.role, role.holder) for role in transaction.roles] == [(GOVERNOR, sender_id)]
+    return is_claim and sender_id == get_role_holder(working_set, SUCCESSOR)
 
 
 def _is_allowed_while_suspended(transaction: kinds.Transaction) -> bool:

@@ -9,6 +9,7 @@ expiry is also metered: it gets what the transactions leave of their budget, and
 from typing import Final
 
 from tallystick.contracts import deals, holds, pending
+from tallystick.contracts.blocked_amounts import block_returned_funds
 from tallystick.contracts.execution_cost import charge_ended_payments
 from tallystick.contracts.expiry_index import sweep_overdue, unschedule_expiry
 from tallystick.contracts.replay_protection import TRANSACTIONS_PER_EXPIRY
@@ -74,9 +75,13 @@ def settle_resolved_payments(working_set: WorkingSet, start: int = 0) -> list[Re
 
     The funds of the `start` payments have already moved.
     """
-    return [
-        pending.move_funds(working_set, ending)
-        if isinstance(ending, EndingInstruction)
-        else holds.move_funds(working_set, ending)
-        for ending in working_set.ended_payments[start:]
-    ]
+    resolved_payments = []
+    for ending in working_set.ended_payments[start:]:
+        if isinstance(ending, EndingInstruction):
+            resolved = pending.move_funds(working_set, ending)
+        else:
+            resolved = holds.move_funds(working_set, ending)
+        if ending.is_blocked:
+            block_returned_funds(working_set, resolved.transaction, resolved.digest)
+        resolved_payments.append(resolved)
+    return resolved_payments

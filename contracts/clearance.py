@@ -13,7 +13,7 @@ The payee's rows come last and also give DECLINED (`Controls.admit_credits`). Th
 precedes all of these, so a payer cannot tell the two sides apart by sending more than the balance.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -29,6 +29,7 @@ from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT
 from tallystick.contracts.attestations import is_possible_match
 from tallystick.contracts.fraud_score import apply_fraud_score
+from tallystick.contracts.hold_terms import UNCOUNTED, count_hold, derive_hold_terms
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.pauses import pause_new_hold
 from tallystick.contracts.restrictions import block_screening_hit
@@ -172,6 +173,27 @@ def _find_clearable_hit_findings(
     if not is_possible_match(working_set, profile.bank, attempt.digest, for_network):
         return []
     return [finding for _, finding in hits]
+
+
+def record_hold(
+    working_set: WorkingSet,
+    payment: Payment | Instruction,
+    attempts: Mapping[str, Attempt],
+    clearances: Sequence[Clearance],
+) -> None:
+    """Count a payment that has just been held. `clearances` are in the order of `attempts`."""
+    terms = UNCOUNTED
+    if working_set.level.guards_pending:
+        matches = [clearance.possible_match for clearance in clearances if clearance.possible_match]
+        terms = derive_hold_terms(
+            {
+                asset: clearance.findings
+                for asset, clearance in zip(attempts, clearances, strict=True)
+            },
+            [finding for clearance in clearances for finding in clearance.row_findings],
+            [finding for match in matches for finding in match.findings],
+        )
+    count_hold(working_set, payment, attempts, terms)
 
 
 def pause_for_screening_hit(

@@ -20,7 +20,9 @@ from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.rules.per_payment import R01
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.contracts.attestations import is_endorsed
+from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.key_history import confirm_authority_keys, read_recovery, write_recovery
+from tallystick.contracts.key_origins import read_key_origin
 from tallystick.contracts.limit_author import (
     has_taken_over_limit_author,
     update_notice_for_role_changes,
@@ -59,6 +61,7 @@ from tallystick.network.proofs.governance_records import (
     decode_limits,
     latest_limits,
     role_key,
+    role_keys_digest,
     setting_digest,
     tier_key,
 )
@@ -66,7 +69,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy
+from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy, NewRole
 
 REQUIRED_RULES: Final = (R01, R04)
 """The rules that must have a limit. Without one, every payment is rejected."""
@@ -214,9 +217,31 @@ def _find_role_error(
         if working_set.accounts[assignment.holder] is None and not vacates_role:
             return RejectReason.UNKNOWN_HOLDER
         current_record = decode_record(ROLE, working_set.record(role_key(assignment.role)))
-        if assignment.replaces != setting_digest(current_record):
+        if _is_assignment_stale(
+            working_set, transaction, assignment, setting_digest(current_record)
+        ):
             return RejectReason.STALE
     return None
+
+
+def _is_assignment_stale(
+    working_set: WorkingSet, transaction: Change | ChangePolicy, assignment: NewRole, current: bytes
+) -> bool:
+    """Return whether a role, or from level 8 its new holder's keys, are not as the sender saw them.
+
+    An assignment can name the keys. One that does not is meant for the keys at its signing, so it
+    fails if another account of the holder's bank may have replaced them since.
+    """
+    holder = working_set.accounts[assignment.holder] if working_set.level.binds_grants else None
+    if holder is None:
+        return assignment.replaces != current
+    if assignment.replaces != current:
+        return assignment.replaces != role_keys_digest(current, holder.keys, holder.threshold)
+    sender = require_present(working_set.accounts[transaction.account], "a sender has no account")
+    if sender.serial == ROOT_SERIAL and sender.participant == holder.participant:
+        return False
+    replaced_ms = read_key_origin(working_set, assignment.holder).replaced_by_bank_ms
+    return replaced_ms > 0 and working_set.may_predate(transaction, replaced_ms)
 
 
 def _compute_new_limits(

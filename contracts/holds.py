@@ -3,8 +3,8 @@
 A `Payment` is held, with its funds reserved, if a limit row or restriction asks for review, or if
 it fails rule R01 or R04 and the review limit (R02) covers its amount. It is resolved when the
 payer's bank releases or denies it, the payer cancels it, or its deadline passes. Its funds move
-after all of the block's transactions. A released payment does not count towards the AML totals,
-because it was reviewed manually.
+after all of the block's transactions. `tallystick.contracts.hold_terms` decides which limits it
+counts towards.
 
 Reviewers are managed in `tallystick.contracts.reviewers`, and expiry windows are closed in
 `tallystick.contracts.replay_protection`.
@@ -20,15 +20,16 @@ from tallystick.contracts.aml.active_limits import Limits
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.evaluation import apply_review_rule
 from tallystick.contracts.clearance import deliver_credit, is_debit_stopped
+from tallystick.contracts.endings import close_pending_payment
 from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
-from tallystick.contracts.limit_release import build_limit_usage, release_usage
+from tallystick.contracts.limit_release import build_limit_usage
 from tallystick.contracts.outcomes import (
     Decision,
     held_decision,
     interim_decision,
     rejected_decision,
 )
-from tallystick.contracts.pauses import delete_pause, is_paused
+from tallystick.contracts.pauses import is_paused
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.restrictions import may_recall
 from tallystick.contracts.reviewers import approve_release, can_review
@@ -51,7 +52,7 @@ from tallystick.network.proofs.hold_records import (
     held_payment_key,
     select_held_payment_codec,
 )
-from tallystick.network.proofs.pending_records import parse_bank_from_key
+from tallystick.network.proofs.pending_records import PendingState, parse_bank_from_key
 from tallystick.network.proofs.receipts import Cause, Finding, Status
 from tallystick.network.wire.errors import fail_invariant, require_present
 from tallystick.network.wire.ids import TxDigest
@@ -198,16 +199,25 @@ def resolve_held_payment(
 ) -> None:
     """Mark a held payment as resolved. `move_funds` moves its funds later."""
     digest = TxDigest(key[-32:])  # the key ends with the payment's digest
-    working_set.written_records[key] = None
-    if working_set.level.pauses:
-        delete_pause(working_set, decode_held_payment(record).account, digest)
+    if working_set.level.guards_pending:  # a late result can release it in its own block
+        working_set.delete(key)
+    else:
+        working_set.written_records[key] = None
+    usage = None
     if isinstance(record, WaitingRecord2):
         usage = unschedule_expiry(working_set, record.due, parse_bank_from_key(key))
-        if usage is not None and cause != Cause.RELEASED:
-            payment = decode_held_payment(record)
-            unpaid_amounts = [(payment.asset, record.held_minor)]
-            release_usage(working_set, payment.account, usage, unpaid_amounts, was_held=True)
-    working_set.ended_payments.append(PendingResolution(digest, record, int(cause)))
+    payment = decode_held_payment(record)
+    settles = cause == Cause.RELEASED
+    is_blocked = close_pending_payment(
+        working_set,
+        payment.account,
+        digest,
+        PendingState.REVIEW,
+        None if settles else usage,
+        payment.totals_by_asset(),
+        settles=settles,
+    )
+    working_set.ended_payments.append(PendingResolution(digest, record, int(cause), is_blocked))
 
 
 def expire_held_payment(working_set: WorkingSet, key: bytes) -> None:

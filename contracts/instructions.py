@@ -13,12 +13,14 @@ from msgspec.structs import replace
 from tallystick.contracts import deals, outcomes, pending
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.contracts.blocked_amounts import build_attempts
 from tallystick.contracts.clearance import (
     Clearance,
     check_debit,
     debit_immediately,
     deliver_credit,
     pause_for_screening_hit,
+    record_hold,
 )
 from tallystick.contracts.deadlines import is_past_settle_by
 from tallystick.contracts.outcomes import Decision, interim_decision, rejected_decision
@@ -51,7 +53,8 @@ def execute_instruction(
     if error is not None:
         return rejected_decision(error)
 
-    attempts = build_debits_by_asset(working_set, instruction)
+    digest = working_set.used_ids[instruction.account + instruction.id]
+    attempts = build_attempts(instruction, digest)
     may_hold = bool(instruction.options & InstructionOption.MAY_HOLD)
     clearances = [
         check_debit(working_set, instruction, debtor, asset, attempt, may_hold)
@@ -76,6 +79,8 @@ def execute_instruction(
         decision = _apply_cleared_instruction(
             working_set, instruction, debtor, attempts, clearance.action
         )
+    if decision.reason == RejectReason.A_PERSON_DECIDES.number:
+        record_hold(working_set, instruction, attempts, clearances)
     decision = replace(decision, findings=clearance.findings, row_findings=clearance.row_findings)
     return pause_for_screening_hit(working_set, clearances, decision)
 
@@ -91,17 +96,6 @@ def _find_party_error(working_set: WorkingSet, instruction: Instruction) -> Reje
     if instruction.is_authorization and working_set.accounts[instruction.capturer] is None:
         return RejectReason.UNKNOWN_CREDITOR
     return None
-
-
-def build_debits_by_asset(working_set: WorkingSet, instruction: Instruction) -> dict[str, Attempt]:
-    """Return what the sender pays in each asset, as its limit rows see it."""
-    digest = working_set.used_ids[instruction.account + instruction.id]
-    legs = instruction.own_legs
-    attempts = {}
-    for asset, total_minor in instruction.totals_by_asset().items():
-        payees = [leg.creditor for leg in legs if leg.asset == asset]
-        attempts[asset] = Attempt(total_minor, len(payees), payees[0], digest)
-    return attempts
 
 
 def _combine_clearances(clearances: list[Clearance]) -> Clearance:
@@ -169,14 +163,12 @@ def _reserve_funds(
     attempts: Mapping[str, Attempt],
     state: PendingState,
 ) -> Decision:
-    """Count an instruction towards the payer's limits, and store it as pending in `state`."""
+    """Store an instruction as pending in `state`, and count it unless it is held for review."""
     if not working_set.may_reserve(instruction.account, debtor):
         return rejected_decision(RejectReason.TOO_MANY_WAITING)
-    for asset, attempt in attempts.items():
-        profile = working_set.controls.get_or_create_profile(instruction.account, asset)
-        if state is PendingState.REVIEW:
-            profile.record_held_payment(attempt)
-        else:
+    if state is not PendingState.REVIEW:
+        for asset, attempt in attempts.items():
+            profile = working_set.controls.get_or_create_profile(instruction.account, asset)
             profile.record_deferred_payment(attempt)
     pending.store_pending(working_set, instruction, debtor, state, _REASONS[state])
     if state is PendingState.COUNTERPARTY:

@@ -16,10 +16,22 @@ from tallystick.contracts.accounts import install_keys
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.bank_status import get_bank_flags, is_suspended
 from tallystick.contracts.key_history import read_recovery
-from tallystick.contracts.roles import get_governor_bank, is_governor
+from tallystick.contracts.queues.former_accounts import retire_settlement_account
+from tallystick.contracts.reviewers import get_appointment
+from tallystick.contracts.roles import get_governor_bank, is_governor, scoped_role_key
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.bank_records import Endorser, KeyProposal, RecoveryRecord
+from tallystick.network.proofs.governance_records import (
+    APPOINTMENT,
+    ATTESTER,
+    OUTGOING_AUTHOR,
+    ROLE,
+    AppointmentRecord,
+    RoleRecord,
+    appointment_key,
+)
 from tallystick.network.proofs.signing_limits import signing_limits_key
+from tallystick.network.proofs.state_records import KEY_ORIGIN
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
@@ -68,6 +80,32 @@ def install_recovered_keys(working_set: WorkingSet, change: ChangeBank) -> None:
     )
     working_set.delete(signing_limits_key(root_id))
     install_keys(working_set, replacement, root)
+    if working_set.level.binds_grants:
+        working_set.delete(KEY_ORIGIN + root_id)
+        _revoke_grants(working_set, change)
+
+
+def _revoke_grants(working_set: WorkingSet, change: ChangeBank) -> None:
+    """Vacate every role and reviewer that the lost or stolen keys appointed.
+
+    Controls stay in force: restrictions, pauses, limit rows and dual approval thresholds. The
+    attester's record is marked, so that a payment without a screening result cannot settle.
+    """
+    bank = change.bank
+    provenance = working_set.height, change.account, change.id
+    retire_settlement_account(working_set, bank)
+    for role in working_set.level.bank_roles:
+        key = scoped_role_key(bank, role)
+        if working_set.record(key) is not None:
+            recovered_ms = working_set.time_ms if role == ATTESTER else 0
+            vacated = RoleRecord(1, NO_ACCOUNT, recovered_ms, *provenance)
+            working_set.written_records[key] = ROLE.encode(vacated)
+    working_set.delete(scoped_role_key(bank, OUTGOING_AUTHOR))
+    if (appointment := get_appointment(working_set, bank)) is not None:
+        record = AppointmentRecord(1, (), appointment.two_above, *provenance)
+        working_set.written_records[appointment_key(bank)] = APPOINTMENT.encode(record)
+    working_set.controls.invalidate()
+    working_set.queues.stopped_accounts_cache.clear()
 
 
 def _find_appointment_error(working_set: WorkingSet, change: ChangeBank) -> RejectReason | None:

@@ -5,10 +5,10 @@ amount leaves exactly those buckets, if they are still live. The number of payme
 voiding cannot hide attempts from a rule that counts them.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
-from tallystick.contracts.aml.control_state import DEFERRED, HELD, SENT, ControlState
+from tallystick.contracts.aml.control_state import DEFERRED, SENT, ControlState
 from tallystick.contracts.state import WorkingSet
 from tallystick.contracts.work_meter import WORK_COUNTER
 from tallystick.network.proofs.pending_records import CountedRings, LimitUsage
@@ -39,16 +39,19 @@ def release_usage(
     payer: bytes,
     usage: LimitUsage,
     unpaid: Iterable[tuple[str, int]],
-    was_held: bool,
+    flow: int,
+    deferred_assets: Collection[str],
 ) -> None:
-    """Subtract the `unpaid` minor units, by asset in the order of `usage`, from the counters."""
+    """Subtract the `unpaid` minor units, by asset in the order of `usage`, from the counters.
+
+    The payment was counted in `flow`, and towards rule R04 in `deferred_assets`.
+    """
     account, customer = _load_control_states(working_set, payer)
-    flow = HELD if was_held else SENT
     for (asset, amount_minor), rings in zip(unpaid, usage.rings, strict=True):
         if not amount_minor:
             continue
         targets = [(account, flow, rings.account)]
-        if not was_held:
+        if asset in deferred_assets:
             targets.append((account, DEFERRED, _ALL_RINGS))
         if customer is not None:
             # A customer that the account joined later has taken over the account's rings.

@@ -9,9 +9,16 @@ From level 7, a bank can also give its validator new keys under the same id, and
 used again. Both are safe because every vote names its epoch. Verifiers of earlier releases cannot
 follow more than 64 changes, so the 65th requires the governor's `LiftEpochLimit`.
 
+From level 8, a bank cannot defeat a removal by changing its validator first, cannot reserve a key
+that it may have copied, and has only its share of the first 64 changes.
+
 Stopping consensus at the end of an epoch is handled in `tallystick.consensus` and
 `tallystick.node.core`.
 """
+
+from collections.abc import Collection, Sequence
+
+from msgspec.structs import replace
 
 from tallystick.contracts import outcomes, validator_keys
 from tallystick.contracts.authorization import ROOT_SERIAL
@@ -29,11 +36,16 @@ from tallystick.contracts.state import (
     participant_key,
 )
 from tallystick.contracts.validator_keys import (
+    CLAIMED_CHECKPOINT_KEY,
+    CLAIMED_TLS_KEY,
+    CLAIMED_VOTE_KEY,
     EPOCH_LIMIT_LIFTED_KEY,
+    MOVED,
     NUMBER_RECORD,
     RETIRED_TLS_KEY,
     RETIRED_VOTE_KEY,
     NumberRecord,
+    is_claimed_only_by_others,
 )
 from tallystick.network.wire import bls, bounds
 from tallystick.network.wire.errors import require_present
@@ -72,11 +84,14 @@ def change_members(working_set: WorkingSet, change: ChangeMembers, _: Account) -
     if not is_governor(working_set, change.account):
         return outcomes.NOT_PERMITTED
     if working_set.membership is not None:
-        return outcomes.EPOCH_CLOSING
+        if not (change.leaving and working_set.is_membership_from_bank):
+            return outcomes.EPOCH_CLOSING
+        membership = replace(working_set.membership, epoch=membership.epoch)
     if _is_at_epoch_limit(working_set, membership):
         return outcomes.TOO_MANY_EPOCHS
     members = {entry.id: entry for entry in membership.members}
-    if not set(change.leaving).issubset(members):
+    leaving_ids = _find_leaving_ids(working_set, change, members)
+    if not set(leaving_ids).issubset(members):
         return outcomes.UNKNOWN_MEMBER
     used_ids = _collect_used_ids(working_set, membership)
     new_ids = [entry.id for entry in change.joining] + [entry.id for entry in change.spares]
@@ -87,20 +102,23 @@ def change_members(working_set: WorkingSet, change: ChangeMembers, _: Account) -
     for participant in banks:
         if working_set.state.record(participant_key(participant)) is None:
             return outcomes.UNKNOWN_PARTICIPANT
-    if not _are_keys_unused(working_set, membership, change.joining):
+    leaving_members = [members.pop(member_id) for member_id in leaving_ids]
+    if not _are_keys_unused(working_set, membership, change.joining, members.values()):
         return outcomes.MEMBER_KEY_USED
     if not all(is_valid_vote_key(entry.vote_key) for entry in change.joining):
         return outcomes.BAD_VOTE_KEY
-    leaving_members = [members.pop(member_id) for member_id in change.leaving]
     next_members = (*members.values(), *change.joining)
     if find_member_count_error(working_set.engine, len(next_members)) is not None:
         return outcomes.MEMBER_COUNT
     if len(membership.spares) + len(change.spares) > bounds.SPARES_MAX:
         return outcomes.TOO_MANY_SPARES
     working_set.meter.work += WORK_CHECKPOINT_KEY * len(change.checkpoint_keys[1:])
-    if not _are_checkpoint_keys_valid(membership, change.checkpoint_keys, len(change.joining)):
+    if not _are_checkpoint_keys_valid(
+        working_set, membership, change.checkpoint_keys, change.joining
+    ):
         return outcomes.BAD_CHECKPOINT_KEY
     record_governor_activity(working_set)
+    _record_joining(working_set, change.joining, change.checkpoint_keys, by_bank=False)
     spares = (*membership.spares, *change.spares)
     return _close_epoch(
         working_set, membership, leaving_members, next_members, spares, change.checkpoint_keys
@@ -132,8 +150,12 @@ def activate_spare(
         return outcomes.EPOCH_CLOSING
     rotates_keys = working_set.level.rotates_validator_keys
     keeps_id = rotates_keys and transaction.spare == old_member.id
-    reserved_epochs = bounds.EPOCHS_RESERVED if keeps_id else 0
-    if _is_at_epoch_limit(working_set, membership, reserved_epochs):
+    is_exhausted = (
+        _has_no_rotations_left(working_set, membership, sender.participant)
+        if keeps_id
+        else _is_at_epoch_limit(working_set, membership)
+    )
+    if is_exhausted:
         return outcomes.TOO_MANY_EPOCHS
     spare_entry = SpareEntry(transaction.spare, old_member.participant)
     if not keeps_id and spare_entry not in membership.spares:
@@ -146,24 +168,53 @@ def activate_spare(
         transaction.tls_key_hash,
     )
     kept_tls_key = old_member.tls_key_hash if keeps_id else None
-    if not _are_keys_unused(working_set, membership, (new_member,), kept_tls_key):
+    if not _are_keys_unused(
+        working_set, membership, (new_member,), membership.members, kept_tls_key
+    ):
         return outcomes.MEMBER_KEY_USED
     if not is_valid_vote_key(transaction.vote_key):
         return outcomes.BAD_VOTE_KEY
     if rotates_keys and validator_keys.was_rekeyed_today(working_set, new_member.id):
         return outcomes.rejected_decision(RejectReason.ROTATION_TOO_SOON)
-    if not _are_checkpoint_keys_valid(membership, transaction.checkpoint_keys, 1):
+    if not _are_checkpoint_keys_valid(
+        working_set, membership, transaction.checkpoint_keys, (new_member,)
+    ):
         return outcomes.BAD_CHECKPOINT_KEY
+    return _replace_validator(
+        working_set, membership, old_member, new_member, transaction.checkpoint_keys
+    )
 
+
+def _replace_validator(
+    working_set: WorkingSet,
+    membership: Membership,
+    old_member: MemberEntry,
+    new_member: MemberEntry,
+    checkpoint_keys: tuple[CheckpointKey, ...],
+) -> Decision:
+    """Apply a bank's validated replacement of its validator."""
+    bank = old_member.participant
+    keeps_id = new_member.id == old_member.id
     other_members = [entry for entry in membership.members if entry.id != old_member.id]
     next_members = (*other_members, new_member)
-    spares = tuple(spare for spare in membership.spares if spare.id != transaction.spare)
-    if rotates_keys:
+    spares = tuple(spare for spare in membership.spares if spare.id != new_member.id)
+    if working_set.level.rotates_validator_keys:
         validator_keys.record_rekeying(working_set, new_member.id)
-        if not keeps_id and not _is_at_epoch_limit(working_set, membership, bounds.EPOCHS_RESERVED):
-            spares += (SpareEntry(old_member.id, old_member.participant),)
+        if not keeps_id and not _has_no_rotations_left(working_set, membership, bank):
+            spares += (SpareEntry(old_member.id, bank),)
+    if working_set.level.shares_validator_changes:
+        _record_joining(
+            working_set,
+            (new_member,),
+            checkpoint_keys,
+            by_bank=True,
+            old_tls_key=old_member.tls_key_hash,
+        )
+        validator_keys.record_rotation(working_set, bank)
+        if not keeps_id:
+            validator_keys.record_move(working_set, old_member.id, new_member.id)
     return _close_epoch(
-        working_set, membership, [old_member], next_members, spares, transaction.checkpoint_keys
+        working_set, membership, [old_member], next_members, spares, checkpoint_keys
     )
 
 
@@ -187,6 +238,56 @@ def _is_at_epoch_limit(working_set: WorkingSet, current: Membership, reserved: i
     return is_exhausted and working_set.record(EPOCH_LIMIT_LIFTED_KEY) is None
 
 
+def _has_no_rotations_left(working_set: WorkingSet, current: Membership, bank: int) -> bool:
+    """Return whether only the reserved changes remain or, from level 8, other banks' shares."""
+    if _is_at_epoch_limit(working_set, current, bounds.EPOCHS_RESERVED):
+        return True
+    if not working_set.level.shares_validator_changes:
+        return False
+    bank_count = len({entry.participant for entry in current.members})
+    share = max(1, (bounds.EPOCHS_PROVEN_MAX - bounds.EPOCHS_RESERVED) // bank_count)
+    is_used_up = validator_keys.count_rotations(working_set, bank) >= share
+    return is_used_up and working_set.record(EPOCH_LIMIT_LIFTED_KEY) is None
+
+
+def _find_leaving_ids(
+    working_set: WorkingSet, change: ChangeMembers, members: Collection[NodeId]
+) -> Sequence[NodeId]:
+    """Return the ids that a change removes. From level 8, it follows validators to spare ids."""
+    if not working_set.level.shares_validator_changes:
+        return change.leaving
+    return sorted(
+        {
+            validator_keys.follow_moves(working_set, change, member, members)
+            for member in change.leaving
+        }
+    )
+
+
+def _record_joining(
+    working_set: WorkingSet,
+    joining: Sequence[MemberEntry],
+    checkpoint_keys: Sequence[CheckpointKey],
+    *,
+    by_bank: bool,
+    old_tls_key: bytes = b"",
+) -> None:
+    """Record who brought the joining validators' keys, from level 8. A kept TLS key is not new."""
+    if not working_set.level.shares_validator_changes:
+        return
+    working_set.is_membership_from_bank = by_bank
+    for entry in joining:
+        working_set.delete(MOVED + b"%d" % entry.id)
+        keys = [
+            CLAIMED_CHECKPOINT_KEY + item.key for item in checkpoint_keys if item.member == entry.id
+        ]
+        keys.append(CLAIMED_VOTE_KEY + entry.vote_key)
+        if entry.tls_key_hash != old_tls_key:
+            keys.append(CLAIMED_TLS_KEY + entry.tls_key_hash)
+        for key in keys:
+            validator_keys.record_claim(working_set, key, entry, by_bank=by_bank)
+
+
 def _read_membership(working_set: WorkingSet) -> Membership:
     """Return the validator set record as it was before this block. The record exists from
     genesis.
@@ -207,42 +308,64 @@ def _are_keys_unused(
     working_set: WorkingSet,
     membership: Membership,
     joining: tuple[MemberEntry, ...],
+    staying: Collection[MemberEntry],
     kept_tls_key: bytes | None = None,
 ) -> bool:
     """Return whether the joining validators' keys are distinct and have never been used before.
 
-    `kept_tls_key` is exempt.
+    `kept_tls_key` is exempt, and from level 8 so is a key that only other banks have claimed. A
+    vote key must still differ from those of the `staying` validators, or verifiers refuse the set.
     """
-    vote_keys = {member.vote_key for member in membership.members}
-    vote_keys |= {member.vote_key for member in membership.retired}
-    tls_keys = {member.tls_key_hash for member in membership.members}
-    tls_keys |= {member.tls_key_hash for member in membership.retired}
+    known: tuple[MemberEntry | RetiredValidator, ...] = (*membership.members, *membership.retired)
+    vote_keys = {member.vote_key for member in known}
+    tls_keys = {member.tls_key_hash for member in known} - {kept_tls_key}
+    next_vote_keys = {member.vote_key for member in staying}
+    joining_tls_keys = set()
     for entry in joining:
-        if entry.vote_key in vote_keys or entry.tls_key_hash in tls_keys - {kept_tls_key}:
+        vote_key, tls_key, bank = entry.vote_key, entry.tls_key_hash, entry.participant
+        if vote_key in next_vote_keys or tls_key in joining_tls_keys:
+            return False
+        next_vote_keys.add(vote_key)
+        joining_tls_keys.add(tls_key)
+        checks_vote_key = not is_claimed_only_by_others(
+            working_set, CLAIMED_VOTE_KEY + vote_key, bank
+        )
+        # A copier may have retired the TLS key that this validator keeps.
+        is_kept = tls_key == kept_tls_key and working_set.level.shares_validator_changes
+        checks_tls_key = not (
+            is_kept or is_claimed_only_by_others(working_set, CLAIMED_TLS_KEY + tls_key, bank)
+        )
+        if (checks_vote_key and vote_key in vote_keys) or (checks_tls_key and tls_key in tls_keys):
             return False
         if working_set.level.rotates_validator_keys and (
-            working_set.record(RETIRED_VOTE_KEY + entry.vote_key) is not None
-            or working_set.record(RETIRED_TLS_KEY + entry.tls_key_hash) is not None
+            (checks_vote_key and working_set.record(RETIRED_VOTE_KEY + vote_key) is not None)
+            or (checks_tls_key and working_set.record(RETIRED_TLS_KEY + tls_key) is not None)
         ):
             return False
-        vote_keys.add(entry.vote_key)
-        tls_keys.add(entry.tls_key_hash)
     return True
 
 
 def _are_checkpoint_keys_valid(
-    membership: Membership, new_checkpoint_keys: tuple[CheckpointKey, ...], joining_count: int
+    working_set: WorkingSet,
+    membership: Membership,
+    new_checkpoint_keys: tuple[CheckpointKey, ...],
+    joining: Sequence[MemberEntry],
 ) -> bool:
     """Return whether each joining validator has a new checkpoint key with a proof of possession.
 
     Always True in a network without checkpoint keys. Call this last, because verifying a proof
-    takes 3 ms.
+    takes 3 ms. The proof names no bank, so it can be copied with its key.
     """
     if not membership.checkpoint_keys:
         return True
-    keys = {entry.key for entry in new_checkpoint_keys}
-    if len(keys) != joining_count or not keys.isdisjoint(membership.checkpoint_keys):
+    if len({item.key for item in new_checkpoint_keys}) != len(joining):
         return False
+    for item, entry in zip(new_checkpoint_keys, joining, strict=False):
+        claim_key = CLAIMED_CHECKPOINT_KEY + item.key
+        if item.key in membership.checkpoint_keys and not is_claimed_only_by_others(
+            working_set, claim_key, entry.participant
+        ):
+            return False
     return all(bls.verify_possession(entry.key, entry.possession) for entry in new_checkpoint_keys)
 
 

@@ -2,6 +2,9 @@
 
 The sender is the bank's attester, which acts on sanctions hits, or its root account. The payment
 is looked up under the sender's bank, so no bank can reach another bank's payments.
+
+This module also releases the holds that need no reviewer: after a possible match is cleared and,
+from level 8, when a missing result arrives late.
 """
 
 from typing import Final
@@ -9,21 +12,31 @@ from typing import Final
 from msgspec.structs import replace
 
 from tallystick.contracts import attestations, holds, outcomes, pending
+from tallystick.contracts.aml.measures import Source
+from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.bank_status import is_suspended
+from tallystick.contracts.blocked_amounts import allow_attester_block, build_attempts
+from tallystick.contracts.hold_terms import (
+    find_awaiting_payment,
+    is_missing_result,
+    read_hold_terms,
+)
 from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.pauses import read_pause, write_pause
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
-from tallystick.contracts.resolutions import complete_release
+from tallystick.contracts.resolutions import complete_release, is_own_payment
 from tallystick.contracts.roles import is_bank_attester
 from tallystick.contracts.state import Account, WorkingSet
+from tallystick.network.proofs.aml_findings import Finding2
 from tallystick.network.proofs.hold_records import held_payment_key
 from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.proofs.pending_records import PauseRecord, PendingState, pending_key
 from tallystick.network.proofs.queue_records import NEVER_MS
 from tallystick.network.proofs.receipts import Cause
 from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Attest, Instruction, Payment, Subject
 from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
@@ -39,7 +52,10 @@ def attest_or_pause(working_set: WorkingSet, transaction: Attest, sender: Accoun
     (for an authorization) and STALE.
     """
     if transaction.subject != Subject.PAUSE:
-        return attestations.attest(working_set, transaction, sender)
+        decision = attestations.attest(working_set, transaction, sender)
+        if working_set.level.guards_pending and not decision.reason:
+            _apply_late_result(working_set, transaction)
+        return decision
     is_root = sender.serial == ROOT_SERIAL
     is_permitted = is_root or is_bank_attester(working_set, transaction.account, sender)
     if not is_permitted or transaction.value not in tuple(PauseAction):
@@ -63,7 +79,7 @@ def _apply_to_held_payment(working_set: WorkingSet, transaction: Attest, bank: i
         return outcomes.STALE
     if transaction.value == PauseAction.END:
         holds.resolve_held_payment(working_set, key, record, Cause.DENIED)
-    elif pause.is_released and _may_release(working_set, payment):
+    elif _may_release(working_set, payment, transaction.basis, pause):
         holds.resolve_held_payment(working_set, key, record, Cause.RELEASED)
     return outcomes.SETTLED
 
@@ -79,6 +95,12 @@ def _apply_to_instruction(working_set: WorkingSet, transaction: Attest, bank: in
     if record is None or not record.state or record.until_ms < working_set.time_ms:
         return _NOT_PENDING
     stops_capture = record.state == PendingState.CAPTURE and transaction.value != PauseAction.RESUME
+    if (
+        stops_capture
+        and working_set.level.guards_pending
+        and is_own_payment(working_set, transaction, payer_id)
+    ):
+        return _NOT_PENDING
     if stops_capture and is_suspended(working_set, bank):
         return rejected_decision(RejectReason.BANK_SUSPENDED)
     pause = _update_pause(working_set, transaction, payer_id, record.digest)
@@ -89,22 +111,95 @@ def _apply_to_instruction(working_set: WorkingSet, transaction: Attest, bank: in
     if transaction.value == PauseAction.END:
         reason = RejectReason.REVOKED if is_queued else RejectReason.DENIED
         pending.reject(working_set, payment, Cause.DENIED, reason)
+        if is_queued and working_set.level.guards_pending:
+            (leg,) = payment.instruction.legs
+            allow_attester_block(working_set, payer_id, leg.asset, leg.amount_minor, record.digest)
     elif is_queued:
         _reschedule_queued(working_set, bank, payment, pause.is_paused)
-    elif pause.is_released and _may_release(working_set, payment.instruction):
+    elif _may_release(working_set, payment.instruction, record.digest, pause):
         complete_release(working_set, payment)
     return outcomes.SETTLED
 
 
-def _may_release(working_set: WorkingSet, payment: Payment | Instruction) -> bool:
-    """Return whether a resumed hold can settle now without a reviewer.
+def _apply_late_result(working_set: WorkingSet, attestation: Attest) -> None:
+    """Release the hold that was waiting for this attestation, if nothing else stops it."""
+    digest = attestation.id
+    awaited = find_awaiting_payment(working_set, digest)
+    if awaited is None:
+        return
+    if attestations.decode_assessment(attestation.subject, attestation.value).screening_hit:
+        return
+    payer = require_present(working_set.accounts[awaited.payer], "a held payment has no payer")
+    pause = read_pause(working_set, awaited.payer, digest)
+    key = held_payment_key(payer.participant, digest)
+    if (held_record := holds.read_held_record(working_set, key)) is not None:
+        payment = holds.decode_held_payment(held_record)
+        is_in_time = working_set.time_ms <= payment.valid_until_ms
+        if is_in_time and _may_release(working_set, payment, digest, pause):
+            holds.resolve_held_payment(working_set, key, held_record, Cause.RELEASED)
+        return
+    key = pending_key(payer.participant, awaited.payer, awaited.id)
+    record = require_present(pending.read_pending_record(working_set, key), "a hold is missing")
+    held = pending.decode_pending(key, record)
+    is_in_time = working_set.time_ms <= record.until_ms
+    if is_in_time and _may_release(working_set, held.instruction, digest, pause):
+        complete_release(working_set, held)
 
-    It cannot if the payer has been placed under manual review since it was held.
+
+def _may_release(
+    working_set: WorkingSet,
+    payment: Payment | Instruction,
+    digest: bytes,
+    pause: PauseRecord | None,
+) -> bool:
+    """Return whether a hold can settle now without a reviewer.
+
+    It cannot if the payer has been placed under manual review since it was held. From level 8, it
+    must also have been counted towards every limit, which a hold from level 7 was not.
     """
+    if pause is not None and pause.is_paused:
+        return False
+    if working_set.level.guards_pending:
+        terms = read_hold_terms(working_set, payment.account, digest)
+        if terms.needs_reviewer:
+            return False
+        if terms.lacks_result and not _are_results_clear(
+            working_set, payment, digest, was_resumed=pause is not None
+        ):
+            return False
+    elif pause is None or not pause.releases:
+        return False
     profiles = (working_set.controls.profiles[leg.debtor, leg.asset] for leg in own_legs(payment))
     if any(profile and profile.flags & RestrictionFlag.REVIEW for profile in profiles):
         return False
     return find_pending_stop_reason(working_set, payment) is None
+
+
+def _are_results_clear(
+    working_set: WorkingSet, payment: Payment | Instruction, digest: bytes, *, was_resumed: bool
+) -> bool:
+    """Return whether the attestations now satisfy every row that reads one.
+
+    Resuming a payment clears the bank's own possible match, but no other result.
+    """
+    for asset, attempt in build_attempts(payment, digest).items():
+        profile = working_set.controls.get_or_create_profile(payment.account, asset)
+        rules = tuple(rule for rule in profile.rules.outgoing if rule.measure.attested)
+        for rule, fields in zip(
+            rules, profile.evaluate_rules(rules, attempt).findings, strict=True
+        ):
+            finding = Finding2(*fields)
+            if finding.outcome < HOLD:
+                continue
+            is_hit = rule.measure.blocks_amount and not is_missing_result(finding)
+            for_network = rule.source is Source.NETWORK
+            if not (
+                is_hit
+                and was_resumed
+                and attestations.is_possible_match(working_set, profile.bank, digest, for_network)
+            ):
+                return False
+    return True
 
 
 def _update_pause(

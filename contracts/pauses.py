@@ -1,7 +1,8 @@
 """The records of pending payments that a sanctions hit has paused.
 
 A paused payment cannot be released, captured, matched or netted. It still expires at its deadline,
-and a reviewer can deny it. `tallystick.contracts.pause_control` pauses and resumes payments.
+and a reviewer can deny it; from level 8 its funds are then blocked (see `endings`).
+`tallystick.contracts.pause_control` pauses and resumes payments.
 """
 
 from tallystick.contracts.seeds import find_seeded_key

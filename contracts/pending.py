@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.clearance import deliver_credit, is_debit_stopped
+from tallystick.contracts.endings import close_pending_payment
 from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
-from tallystick.contracts.limit_release import build_limit_usage, release_usage
-from tallystick.contracts.pauses import delete_pause, is_paused
+from tallystick.contracts.limit_release import build_limit_usage
+from tallystick.contracts.pauses import is_paused
 from tallystick.contracts.seeds import find_approval_key
 from tallystick.contracts.state import (
     Account,
@@ -170,10 +171,16 @@ def _end_instruction(
     )
     expiry_position = schedule_expiry(working_set, until_ms, key, payer.participant)
     usage = unschedule_expiry(working_set, record.due, payer.participant)
-    if usage is not None:
-        unpaid_amounts = _unpaid_amounts(instruction, moved_amounts)
-        was_held = record.state == PendingState.REVIEW
-        release_usage(working_set, instruction.account, usage, unpaid_amounts.items(), was_held)
+    unpaid = _unpaid_amounts(instruction, moved_amounts)
+    is_blocked = close_pending_payment(
+        working_set,
+        instruction.account,
+        record.digest,
+        record.state,
+        usage,
+        unpaid,
+        settles=status is Status.SETTLED,
+    )
     marker = replace(
         record,
         state=0,
@@ -185,7 +192,6 @@ def _end_instruction(
         height=working_set.height,
     )
     working_set.written_records[key] = PENDING_RECORD.encode(marker)
-    delete_pause(working_set, instruction.account, record.digest)
     if record.state == PendingState.REVIEW:
         approval_key = find_approval_key(working_set, instruction.account, payer, record.digest)
         working_set.delete(approval_key)
@@ -200,7 +206,7 @@ def _end_instruction(
     outcome = ResolvedPayment(
         digest, raw_tx, instruction, int(status), reason, int(cause), moved_amounts
     )
-    working_set.ended_payments.append(EndingInstruction(outcome, record.reserved))
+    working_set.ended_payments.append(EndingInstruction(outcome, record.reserved, is_blocked))
 
 
 def _unpaid_amounts(instruction: Instruction, moved: Sequence[int]) -> dict[str, int]:

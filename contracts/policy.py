@@ -13,6 +13,10 @@ from tallystick.contracts.governance import apply_change, find_authority_error
 from tallystick.contracts.incoming_log import ensure_incoming_log
 from tallystick.contracts.limit_author import update_notice_for_role_changes
 from tallystick.contracts.outcomes import Decision, rejected_decision
+from tallystick.contracts.queues.former_accounts import (
+    can_replace_settlement_account,
+    retire_settlement_account,
+)
 from tallystick.contracts.reviewers import can_review, may_manage_account
 from tallystick.contracts.roles import get_limit_author
 from tallystick.contracts.state import Account, WorkingSet, decode_record
@@ -25,7 +29,12 @@ from tallystick.network.proofs.control_records import (
     limit_set_digest,
     policy_key,
 )
-from tallystick.network.proofs.governance_records import ROLE, RoleRecord, setting_digest
+from tallystick.network.proofs.governance_records import (
+    ROLE,
+    SETTLEMENT_ACCOUNT,
+    RoleRecord,
+    setting_digest,
+)
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.reason_codes import RejectReason
@@ -56,6 +65,8 @@ def change_policy(working_set: WorkingSet, transaction: ChangePolicy, sender: Ac
     else:
         update_notice_for_role_changes(working_set, transaction, bank)
         for role in transaction.roles:
+            if role.role == SETTLEMENT_ACCOUNT:
+                retire_settlement_account(working_set, bank)
             role_record = RoleRecord(1, role.holder, 0, *provenance)
             working_set.written_records[bank_role_key(bank, role.role)] = ROLE.encode(role_record)
         working_set.queues.stopped_accounts_cache.clear()
@@ -113,6 +124,10 @@ def _find_bank_change_error(
         role_record = decode_record(ROLE, working_set.record(bank_role_key(bank, role.role)))
         if role.replaces != setting_digest(role_record):
             return RejectReason.STALE
+        if role.role == SETTLEMENT_ACCOUNT and not can_replace_settlement_account(
+            working_set, bank
+        ):
+            return RejectReason.TOO_MANY_ACCOUNTS
     return None
 
 

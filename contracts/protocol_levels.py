@@ -107,6 +107,16 @@ class Level(Struct, array_like=True, frozen=True):
     """Whether validator ids can get new keys (see `tallystick.contracts.validator_keys`)."""
     checks_every_payee_bank: bool = False
     """Whether each bank's rows see its part of a payment, even if another bank stops it."""
+    guards_pending: bool = False
+    """Whether no way of ending a pending payment escapes a limit or a sanctions hit (see
+    `tallystick.contracts.endings`, `hold_terms` and `blocked_amounts`).
+    """
+    binds_grants: bool = False
+    """Whether authority is tied to the keys that granted and received it (see
+    `tallystick.contracts.key_origins`).
+    """
+    shares_validator_changes: bool = False
+    """Whether no bank's validator changes can defeat a removal or another bank's changes."""
 
 
 _FIRST_KINDS: Final = (
@@ -248,6 +258,27 @@ _LEVEL_7: Final = replace(
     checks_every_payee_bank=True,
 )
 
+_LEVEL_8: Final = replace(
+    _LEVEL_7,
+    number=8,
+    records=(
+        *_LEVEL_7.records,
+        ("awaited-result", 1),
+        ("blockable", 1),
+        ("claimed-key", 1),
+        ("former-settlement", 1),
+        ("former-thresholds", 1),
+        ("hold-terms", 1),
+        ("key-origin", 1),
+        ("moved", 1),
+        ("rotations", 1),
+    ),
+    golden="e001a4b3d1d507157ea97332b594136ecf16223cb63da06e834dae55af094fd1",
+    guards_pending=True,
+    binds_grants=True,
+    shares_validator_changes=True,
+)
+
 LEVELS: Final = {
     level.number: level
     for level in (
@@ -289,6 +320,7 @@ LEVELS: Final = {
         _LEVEL_5,
         _LEVEL_6,
         _LEVEL_7,
+        _LEVEL_8,
     )
 }
 """All protocol levels that this release supports, by number."""

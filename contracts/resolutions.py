@@ -16,7 +16,14 @@ from tallystick.contracts.pauses import is_paused
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.restrictions import may_recall
-from tallystick.contracts.reviewers import approve_release, can_review, is_same_customer
+from tallystick.contracts.reviewers import (
+    Signer,
+    approve_release,
+    can_review,
+    get_signer,
+    is_same_customer,
+    is_same_person,
+)
 from tallystick.contracts.seeds import find_approval_key
 from tallystick.contracts.signing_limits import is_authorized
 from tallystick.contracts.state import Account, WorkingSet, decode_record
@@ -31,7 +38,7 @@ from tallystick.network.proofs.pending_records import (
 from tallystick.network.proofs.receipts import Cause
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.network.wire.transactions import Resolve
+from tallystick.network.wire.transactions import Attest, Resolve
 from tallystick.network.wire.transactions.instructions import ResolveAction
 
 _NOT_PENDING: Final = rejected_decision(RejectReason.NOT_PENDING)
@@ -85,6 +92,8 @@ def _apply_action(
     if is_bank_void and is_suspended(working_set, sender.participant):
         return rejected_decision(RejectReason.BANK_SUSPENDED)
     obeys_pause = record.state == PendingState.REVIEW and resolution.action != ResolveAction.DENY
+    if working_set.level.guards_pending and resolution.action == ResolveAction.CANCEL:
+        obeys_pause = record.state != PendingState.CAPTURE  # which can never be cancelled
     if obeys_pause and is_paused(working_set, resolution.payer, record.digest):
         return outcomes.DECLINED
     if resolution.action == ResolveAction.RELEASE:
@@ -117,10 +126,19 @@ def _may_resolve(
     is_same_bank = sender.participant == payer.participant
     if not (is_same_bank and can_review(working_set, resolution.account, sender)):
         return False
-    if record.state == PendingState.CAPTURE:
-        # A reviewer or root account must not take back its own authorization.
-        return not is_same_customer(working_set, resolution.account, resolution.payer)
-    return True
+    is_authorization = record.state == PendingState.CAPTURE
+    return not (is_authorization and is_own_payment(working_set, resolution, resolution.payer))
+
+
+def is_own_payment(working_set: WorkingSet, action: Resolve | Attest, payer_id: bytes) -> bool:
+    """Return whether the sender of an action is the payer, who cannot take an authorization back.
+
+    That includes the accounts of the payer's customer and, from level 8, those with a common key.
+    """
+    if not working_set.level.guards_pending:
+        return is_same_customer(working_set, action.account, payer_id)
+    payer = require_present(working_set.accounts[payer_id], "a pending payment has no payer")
+    return is_same_person(working_set, get_signer(action), Signer(payer_id, payer.keys))
 
 
 def _reject_already_ended(resolution: Resolve, marker: PendingRecord) -> Decision:

@@ -20,16 +20,20 @@ from tallystick.contracts.aml.restriction_changes import (
 from tallystick.contracts.attestations import has_two_approvals
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.bank_status import find_inactive_reason, is_suspended
+from tallystick.contracts.blocked_amounts import charge_for_restrictions, use_attester_block
 from tallystick.contracts.key_history import get_confirmed_authority_keys
+from tallystick.contracts.key_origins import has_established_keys
 from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.reviewers import (
     Signer,
     can_review,
     get_signer,
+    is_same_customer,
     is_same_person,
     may_manage_account,
 )
 from tallystick.contracts.roles import (
+    get_bank_role_holder,
     get_role_holder,
     is_bank_attester,
     is_bank_own_account,
@@ -38,20 +42,22 @@ from tallystick.contracts.roles import (
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.bank_records import BankFlag
 from tallystick.network.proofs.control_records import Restriction
-from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY
+from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Restrict, Seize
+from tallystick.network.wire.transactions.controls import RestrictionFlag
 
 
 def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Account) -> Decision:
     """Add flags to a restriction or lift them.
 
     Rejects with the first that applies of NOT_PERMITTED, UNKNOWN_HOLDER, NO_CUSTOMER,
-    UNKNOWN_ASSET, NO_RESTRICTION and TOO_MANY_RESTRICTIONS.
+    UNKNOWN_ASSET, NO_RESTRICTION and TOO_MANY_RESTRICTIONS. An attester's block on its bank's own
+    account can then get NOT_PERMITTED or INSUFFICIENT_FUNDS.
     """
     holder = _get_target_if_authorized(working_set, transaction, sender)
     is_refused = isinstance(holder, Decision)
@@ -60,6 +66,7 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
         holder = working_set.accounts[transaction.holder] or holder
     if isinstance(holder, Decision):
         return holder
+    charge_for_restrictions(working_set, transaction.holder)
     state = working_set.controls.get_account_state(transaction.holder)
     if transaction.whole_customer:
         if not state.customer:
@@ -81,8 +88,17 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
     is_plain = transaction.reference == ZERO
     always_fits = is_plain and not state.find_restrictions(by_authority=False, reference=ZERO)
     adds_entry = changes[-1].before is None
-    if adds_entry and not (always_fits or state.can_add_restriction(transaction.by_authority)):
+    is_pooled = (
+        working_set.level.guards_pending
+        and not transaction.whole_customer
+        and is_bank_own_account(working_set, transaction.holder)
+    )
+    has_room = always_fits or state.can_add_restriction(transaction.by_authority, is_pooled)
+    if adds_entry and not has_room:
         return rejected_decision(RejectReason.TOO_MANY_RESTRICTIONS)
+    needs_permission = is_attester and is_pooled and transaction.add
+    if needs_permission and (error := use_attester_block(working_set, transaction)):
+        return rejected_decision(error)
     for change in changes:
         state.replace_restriction(*change)
     working_set.controls.invalidate()
@@ -92,17 +108,25 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
 def _may_attester_restrict(working_set: WorkingSet, transaction: Restrict, sender: Account) -> bool:
     """Return whether the sender is the attester of the holder's bank, and acts on a hit.
 
-    It must give a reference, and can change only the restrictions that it made.
+    It must give a reference, and can change only the restrictions that it made. From level 8, it
+    can block an amount on the bank's own accounts, but cannot reach them through a customer.
     """
     holder = working_set.accounts[transaction.holder]
     if not working_set.level.pauses or transaction.by_authority or transaction.reference == ZERO:
         return False
-    return (
-        holder is not None
-        and holder.participant == sender.participant
-        and not is_bank_own_account(working_set, transaction.holder)
-        and is_bank_attester(working_set, transaction.account, sender)
-    )
+    if holder is None or holder.participant != sender.participant:
+        return False
+    if not working_set.level.guards_pending:
+        is_permitted = not is_bank_own_account(working_set, transaction.holder)
+    elif transaction.whole_customer:
+        settlement_id = get_bank_role_holder(working_set, holder.participant, SETTLEMENT_ACCOUNT)
+        is_permitted = not transaction.add or not (
+            settlement_id and is_same_customer(working_set, transaction.holder, settlement_id)
+        )
+    else:
+        only_blocks = transaction.add | transaction.lift == RestrictionFlag.BLOCK_AMOUNT
+        is_permitted = only_blocks or not is_bank_own_account(working_set, transaction.holder)
+    return is_permitted and is_bank_attester(working_set, transaction.account, sender)
 
 
 def _get_target_if_authorized(
@@ -135,7 +159,9 @@ def block_screening_hit(
         working_set.height,
         is_pooled=is_bank_own_account(working_set, profile.name),
         per_asset=working_set.level.binding_orders,
+        overflows=working_set.level.guards_pending,
     )
+    charge_for_restrictions(working_set, profile.name)
     if change is None:
         return
     old_restriction, new_restriction = change
@@ -205,6 +231,7 @@ def seize_funds(working_set: WorkingSet, seizure: Seize, sender: Account) -> Dec
 def _execute_seizure(working_set: WorkingSet, seizure: Seize, holder: Account) -> Decision:
     """Move the funds of an approved seizure, if a restriction and the balance cover them."""
     asset = seizure.asset
+    charge_for_restrictions(working_set, seizure.holder)
     profile = working_set.controls.get_or_create_profile(seizure.holder, asset)
     states = filter(None, (profile.own, profile.customer))
     restricted_state = next((state for state in states if covers_seizure(state, seizure)), None)
@@ -237,11 +264,14 @@ def _execute_seizure(working_set: WorkingSet, seizure: Seize, holder: Account) -
 def _has_trusted_keys(working_set: WorkingSet, seizure: Seize, sender: Account) -> bool:
     """Return whether the sender is the appointing account, or signed with two confirmed keys."""
     if not seizure.by_authority:
-        return sender.serial == ROOT_SERIAL
+        return sender.serial == ROOT_SERIAL and has_established_keys(working_set, seizure.account)
     confirmed = set(get_confirmed_authority_keys(working_set)).intersection(
         get_signer(seizure).keys
     )
-    return len(confirmed) >= 2 or is_governor(working_set, seizure.account)
+    return len(confirmed) >= 2 or (
+        is_governor(working_set, seizure.account)
+        and has_established_keys(working_set, seizure.account)
+    )
 
 
 def _may_cosign(working_set: WorkingSet, seizure: Seize, sender: Account) -> bool:

@@ -9,11 +9,20 @@ from typing import NamedTuple
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.key_history import include_former_keys
+from tallystick.contracts.key_origins import (
+    are_both_the_root,
+    count_as_root,
+    is_signed_by_two_people,
+)
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import (
     APPOINTMENT,
+    FORMER_THRESHOLDS,
+    FORMER_THRESHOLDS_RECORD,
+    NOTICE_MS,
     AppointmentRecord,
+    FormerThresholds,
     appointment_key,
     setting_digest,
 )
@@ -26,6 +35,7 @@ from tallystick.network.wire.transactions import (
     Payment,
     Resolve,
     Transaction,
+    TwoAbove,
 )
 
 
@@ -98,6 +108,13 @@ def is_same_person(working_set: WorkingSet, first: Signer, second: Signer) -> bo
     )
 
 
+def are_two_approvers(working_set: WorkingSet, first: Signer, second: Signer) -> bool:
+    """Return whether two signers satisfy a rule that needs two people."""
+    if is_same_person(working_set, first, second):
+        return False
+    return not are_both_the_root(working_set, first.account, second.account)
+
+
 def approve_release(
     working_set: WorkingSet,
     transaction: Decide | Resolve,
@@ -119,7 +136,12 @@ def approve_release(
     appointment = get_appointment(working_set, sender.participant)
     if appointment is None:
         return None
-    if not any(appointment.requires_dual_approval(asset, amount) for asset, amount in amounts):
+    former = _read_former_thresholds(working_set, sender.participant)
+    if not any(
+        appointment.requires_dual_approval(asset, amount)
+        or (former is not None and amount > former.get(asset, 0))
+        for asset, amount in amounts
+    ):
         return None
     valid_approvals = (
         approval
@@ -130,7 +152,7 @@ def approve_release(
     if first_approval is None:
         return FirstApproval(transaction.account, tuple(reviewer.keys))
     first_reviewer = Signer(first_approval.account, first_approval.keys)
-    if is_same_person(working_set, first_reviewer, reviewer):
+    if not are_two_approvers(working_set, first_reviewer, reviewer):
         return outcomes.SECOND_PERSON
     return None
 
@@ -167,9 +189,55 @@ def appoint_reviewers(working_set: WorkingSet, transaction: Appoint, sender: Acc
         return outcomes.NOT_PERMITTED
     if any(working_set.assets[threshold.asset] is None for threshold in transaction.two_above):
         return outcomes.UNKNOWN_ASSET
-    if transaction.replaces != setting_digest(get_appointment(working_set, sender.participant)):
+    current = get_appointment(working_set, sender.participant)
+    if transaction.replaces != setting_digest(current):
         return outcomes.STALE
+    if current is not None and working_set.level.binds_grants:
+        _protect_dual_approval(working_set, transaction, sender.participant, current)
     provenance = working_set.height, transaction.account, transaction.id
     record = AppointmentRecord(1, transaction.deciders, transaction.two_above, *provenance)
     working_set.written_records[appointment_key(sender.participant)] = APPOINTMENT.encode(record)
     return outcomes.SETTLED
+
+
+def _protect_dual_approval(
+    working_set: WorkingSet, transaction: Appoint, bank: int, current: AppointmentRecord
+) -> None:
+    """Start the notice periods with which one person can change dual approval that is in force.
+
+    Two people need none. Nor does the first appointment after a key recovery, which had its own.
+    """
+    key = FORMER_THRESHOLDS + bank.to_bytes(4, "big")
+    follows_recovery = current.account != transaction.account
+    if follows_recovery or is_signed_by_two_people(working_set, transaction):
+        working_set.delete(key)
+        return
+    former = _read_former_thresholds(working_set, bank)
+    if former is None and not current.two_above:
+        return
+    for account_id in transaction.deciders:
+        if account_id not in current.deciders:
+            count_as_root(working_set, account_id)
+    old, new = _index_by_asset(current.two_above), _index_by_asset(transaction.two_above)
+    if old and (not new or any(minor > old.get(asset, 0) for asset, minor in new.items())):
+        strictest = tuple(
+            TwoAbove(asset, minor if former is None else min(minor, former.get(asset, 0)))
+            for asset, minor in old.items()
+        )
+        record = FormerThresholds(1, strictest, working_set.time_ms + NOTICE_MS)
+        working_set.written_records[key] = FORMER_THRESHOLDS_RECORD.encode(record)
+
+
+def _read_former_thresholds(working_set: WorkingSet, bank: int) -> dict[str, int] | None:
+    """Return the replaced thresholds that still apply, by asset, or None if there are none."""
+    if not working_set.level.binds_grants:
+        return None
+    stored = working_set.record(FORMER_THRESHOLDS + bank.to_bytes(4, "big"))
+    record = decode_record(FORMER_THRESHOLDS_RECORD, stored)
+    if record is None or record.until_ms <= working_set.time_ms:
+        return None
+    return _index_by_asset(record.two_above)
+
+
+def _index_by_asset(thresholds: Iterable[TwoAbove]) -> dict[str, int]:
+    return {threshold.asset: threshold.amount_minor for threshold in thresholds}

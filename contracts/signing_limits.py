@@ -22,6 +22,7 @@ from tallystick.network.proofs.signing_limits import (
     SigningLimitsRecord,
     decode_limit_usages,
     find_signing_limit_error,
+    is_one_key_cancellation,
     signing_limits_key,
 )
 from tallystick.network.wire.digest import Tag
@@ -71,6 +72,9 @@ def is_authorized(
     if not has_single_signer(sender, transaction.witnesses):
         return False
     limits_record = _read_limits(working_set, transaction.account)
+    may_cancel = limits_record is not None and working_set.level.guards_pending
+    if may_cancel and is_one_key_cancellation(transaction, sender.participant, working_set.record):
+        return True
     return find_signing_limit_error(limits_record, transaction, time_ms) is None
 
 

@@ -384,6 +384,8 @@ class EndingInstruction(Struct, frozen=True, gc=False):
 
     outcome: ResolvedPayment
     reserved: tuple[tuple[str, int], ...]
+    is_blocked: bool = False
+    """Whether the reserved funds are blocked as they return."""
 
 
 class PendingResolution(Struct, frozen=True, gc=False):
@@ -393,6 +395,8 @@ class PendingResolution(Struct, frozen=True, gc=False):
     record: WaitingRecord
     cause: int
     """The `Cause` that resolved the payment, as a number."""
+    is_blocked: bool = False
+    """Whether the reserved funds are blocked as they return."""
 
 
 class PassReport(Struct, frozen=True, gc=False):
@@ -531,6 +535,7 @@ class WorkingSet:
         self.founding_assets = block.founding_assets
         self.genesis = block.genesis
         self.window_ms = block.parameters.window_ms
+        self.max_validity_ms = block.parameters.max_validity_ms
         self.id_reserved_ms = id_reservation_ms(block.parameters)
         self.hour = hours_since_epoch(block.time_ms)
         self.rules = active_rules(state.record(RULES_KEY), block.height)
@@ -556,6 +561,8 @@ class WorkingSet:
         """The minor units issued in this block, by asset code."""
         self.membership: Membership | None = None
         """The next epoch's validator set, once a change to it has settled in this block."""
+        self.is_membership_from_bank = False
+        """Whether a bank made that change, and not the governor."""
         self.written_records: dict[bytes, bytes | None] = {}
         """All other records written so far in this block, by key. None means deleted."""
         self.ended_payments: list[PendingResolution | EndingInstruction] = []
@@ -563,6 +570,7 @@ class WorkingSet:
         self.controls = Controls(self, partial(assess, self), state.record, self.meter)
         """The limit rows, customers and restrictions. Use only if `level.controls` is set."""
         self.controls.checks_every_payee_bank = self.level.checks_every_payee_bank
+        self.controls.awaits_attesters = self.level.binds_grants
         if self.level.changes_banks:
             self.controls.load_bank_flags(state.record(BANKS_KEY))
         self.queues = QueueBook(self.state.read_queue_record, block.time_ms)
@@ -599,6 +607,13 @@ class WorkingSet:
         """
         excess = account.began - account.ended - bounds.WAITING_MAX
         return excess < 0 or (self.level.queues and excess < self.queues.count_queued(account_id))
+
+    def may_predate(self, transaction: Transaction, time_ms: int) -> bool:
+        """Return whether a transaction could have been ordered at an earlier block time.
+
+        If so, it may have been signed without knowledge of what happened then.
+        """
+        return transaction.valid_until_ms - self.max_validity_ms <= time_ms
 
     def has_participant(self, number: int) -> bool:
         """Return whether a participant exists, even if this block admitted it."""

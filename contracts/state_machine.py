@@ -23,6 +23,7 @@ from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.bank_status import find_status_error
 from tallystick.contracts.banks import change_bank, scan_leaving_bank_accounts
 from tallystick.contracts.block_end import expire_overdue_payments, settle_resolved_payments
+from tallystick.contracts.blocked_amounts import allow_attester_block
 from tallystick.contracts.deadlines import (
     find_deadline_error,
     get_valid_deadline_range,
@@ -260,6 +261,8 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     entries_max = block.parameters.block_transactions_max
     level = working_set.level
     contracts = _CONTRACTS_BY_LEVEL[level.number]
+    if level.guards_pending:
+        working_set.controls.on_screened_credit = partial(allow_attester_block, working_set)
     if len(block.transactions) == 1 and type(block.transactions[0].transaction) is RaiseLevel:
         # An upgrade block runs no other logic of the current level and has a version 1 receipt.
         if level.lapses:
@@ -426,6 +429,6 @@ def _execute_under_signing_limit(
     working_set.used_ids[checked_tx.key] = checked_tx.digest
     decision = contracts[type(transaction)](working_set, transaction, payer)
     is_settled_or_pending = not decision.reason or decision.status >= _INTERIM
-    if is_settled_or_pending:
+    if is_settled_or_pending and transaction.totals_by_asset():
         record_single_signer_debit(working_set, transaction)
     return decision

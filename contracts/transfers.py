@@ -22,6 +22,7 @@ from tallystick.contracts.clearance import (
     debit_immediately,
     deliver_credit,
     pause_for_screening_hit,
+    record_hold,
 )
 from tallystick.contracts.deadlines import is_past_settle_by
 from tallystick.contracts.fraud_score import apply_fraud_score
@@ -136,7 +137,7 @@ def _pay_under_controls(
     elif clearance.action == HOLD and isinstance(transaction, Payment):
         decision = hold_payment(working_set, transaction, debtor)
         if decision.status == Status.HELD:
-            working_set.controls.get_or_create_profile(payer_id, asset).record_held_payment(attempt)
+            record_hold(working_set, transaction, {asset: attempt}, (clearance,))
     elif working_set.controls.admit_credits((credit,), digest):
         debit_immediately(working_set, payer_id, debtor, asset, attempt)
         deliver_credit(working_set, credit)

@@ -103,10 +103,14 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
         remaining = tuple(entry for entry in self.restrictions if entry is not before)
         self.restrictions = (*remaining, after) if after.flags else remaining
 
-    def can_add_restriction(self, by_authority: bool) -> bool:
-        """Return whether one more restriction fits. A bank cannot use up the authority's share."""
+    def can_add_restriction(self, by_authority: bool, is_pooled: bool = False) -> bool:
+        """Return whether one more restriction fits. A bank cannot use up the authority's share.
+
+        `is_pooled` selects the bank's larger share on its own accounts, which level 8 introduces.
+        """
         used = sum(restriction.by_authority == by_authority for restriction in self.restrictions)
-        return used < bounds.RESTRICTIONS_MAX
+        is_larger = is_pooled and not by_authority
+        return used < (bounds.POOLED_RESTRICTIONS_MAX if is_larger else bounds.RESTRICTIONS_MAX)
 
     def reserve(self, asset: str, change_minor: int) -> None:
         """Increase or decrease the funds that the account's pending payments have reserved."""

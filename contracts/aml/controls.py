@@ -29,9 +29,11 @@ from tallystick.network.proofs.bank_records import decode_bank_flags
 from tallystick.network.proofs.control_records import (
     CONTROLS,
     IncomingFinding,
+    bank_role_key,
     customer_key,
     policy_key,
 )
+from tallystick.network.proofs.governance_records import ATTESTER, ROLE, RoleRecord
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions.controls import Assessment
@@ -118,6 +120,12 @@ class Controls:
         """The `BankFlag` values of each bank that is not active. See `load_bank_flags`."""
         self.checks_every_payee_bank = False
         """See `Level.checks_every_payee_bank`."""
+        self.awaits_attesters = False
+        """Whether `is_awaiting_attester` applies at this level."""
+        self.on_screened_credit: Callable[[bytes, str, int, bytes], None] | None = None
+        """Gets the account, asset, amount and digest of each credit to a screened account."""
+        self.bank_roles: dict[tuple[int, str], RoleRecord | None] = _LazyDict(self._read_bank_role)
+        """By bank and role name. Payments read roles through this cache."""
         self._ledger = ledger
         self._assess = assess
         self._read = parent_record or ledger.record
@@ -133,10 +141,11 @@ class Controls:
         """
 
     def invalidate(self) -> None:
-        """Discard all profiles. Call this after changing rows, tiers, links or restrictions."""
+        """Discard the caches, after a change of rows, roles, tiers, links or restrictions."""
         self.profiles.clear()
         self.unchecked.clear()
         self._policies.clear()
+        self.bank_roles.clear()
 
     def load_bank_flags(self, banks_record: bytes | None) -> None:
         """Apply each bank's status in the `banks` record to all of its accounts."""
@@ -219,6 +228,11 @@ class Controls:
     def assessment(self, bank: int, digest: bytes, for_network: bool) -> Assessment:
         return self._assess(bank, digest, for_network)
 
+    def is_awaiting_attester(self, bank: int) -> bool:
+        """Return whether a key recovery vacated the bank's attester role, and nobody has set it."""
+        role = self.bank_roles[bank, ATTESTER] if self.awaits_attesters else None
+        return role is not None and role.after_ms > 0
+
     def admit_credits(
         self, incoming_credits: Sequence[Credit], digest: bytes, is_payer_stopped: bool = False
     ) -> bool:
@@ -236,7 +250,8 @@ class Controls:
         reports: list[tuple[Profile, Credit, IncomingFinding]] = []
         counted_credits: list[Credit] = []
         refusing_banks: list[int] = []
-        for credit, profile in self._load_payee_profiles(incoming_credits):
+        payees = self._load_payee_profiles(incoming_credits)
+        for credit, profile in payees:
             if profile is not None and (
                 profile.bank in refusing_banks
                 or profile.flags & STOPS_CREDITS
@@ -256,6 +271,9 @@ class Controls:
             return False
         for report in reports:
             self._record_incoming_finding(*report)
+        for credit, profile in payees:
+            if profile is not None and profile.rules.screens and self.on_screened_credit:
+                self.on_screened_credit(credit.creditor, credit.asset, credit.amount_minor, digest)
         return True
 
     def admit_seized_funds(self, credit: Credit, digest: bytes) -> bool:
@@ -296,6 +314,8 @@ class Controls:
             payee.add_to_flow_counters(RECEIVED, amount_minor, 1)
             if payee.customer is not None:
                 payee.customer.add_holdings(asset, amount_minor)
+            if payee.rules.screens and self.on_screened_credit:
+                self.on_screened_credit(creditor, asset, amount_minor, digest)
         if payer is not None:
             payer.add_to_flow_counters(SENT, amount_minor, 1)
             if payer.customer is not None:
@@ -435,6 +455,10 @@ class Controls:
     def _decode(self, stored: bytes) -> ControlState:
         self.meter.work += 1 + len(stored) // CONTROLS_BYTES_PER_UNIT
         return decode_state(stored)
+
+    def _read_bank_role(self, bank_and_role: tuple[int, str]) -> RoleRecord | None:
+        stored = self._ledger.record(bank_role_key(*bank_and_role))
+        return None if stored is None else ROLE.decode_trusted(stored)
 
     def _build_policy_cache(self, asset: str) -> dict[int, Policy]:
         record = self._ledger.record

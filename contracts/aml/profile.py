@@ -20,7 +20,7 @@ from tallystick.contracts.aml.control_state import (
 from tallystick.contracts.aml.counters import SLOT_MS, SPANS, RollingCounter
 from tallystick.contracts.aml.measures import Source
 from tallystick.contracts.aml.measures.definition import Attempt
-from tallystick.contracts.aml.rule_outcome import ALLOW, REJECT
+from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT
 from tallystick.contracts.aml.rule_sets import ACCOUNT, Rings, Rule, RuleSet
 from tallystick.contracts.work_meter import WORK_COUNTER, WorkMeter
 from tallystick.network.proofs.bank_records import BankFlag
@@ -67,6 +67,8 @@ class ProfileContext(Protocol):
     def customer_holdings(self, customer: ControlState, asset: str) -> int: ...
 
     def assessment(self, bank: int, digest: bytes, for_network: bool) -> Assessment: ...
+
+    def is_awaiting_attester(self, bank: int) -> bool: ...
 
 
 class RuleEvaluation(Struct, gc=False):
@@ -179,6 +181,8 @@ class Profile:
                 observed = MISSING
                 outcome = row.if_missing
                 headroom = 0
+                if rule.measure.blocks_amount and self._context.is_awaiting_attester(self.bank):
+                    outcome = max(outcome, HOLD)
             elif observed <= rule.allowed_max:
                 outcome = ALLOW
                 headroom = row.threshold - observed
@@ -249,6 +253,10 @@ class Profile:
     def record_deferred_payment(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits, and is reserved or queued."""
         self.record_sent_payment(attempt)
+        self.count_towards_daily_limit(attempt)
+
+    def count_towards_daily_limit(self, attempt: Attempt) -> None:
+        """Count a pending payment towards rule R04, whose own total has only immediate ones."""
         _add_payment_to_counter(
             ensure_counter_rings(self.scopes[ACCOUNT], DEFERRED, _DAY_RING, self._context.time_ms),
             attempt,

@@ -16,12 +16,16 @@ from tallystick.contracts.aml.control_state import ControlState
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import STOPS_DEBITS
 from tallystick.network.proofs.control_records import Restriction
-from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
+from tallystick.network.wire.digest import ZERO, Tag
 from tallystick.network.wire.transactions import Restrict, Seize
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 
 _BLOCK: Final = int(RestrictionFlag.BLOCK_AMOUNT)
 _UNRESTRICTED: Final = Restriction(False, ZERO, 0, "", 0, 0, b"")
+
+OVERFLOW_REFERENCE: Final = Tag(b"tallystick/overflow-block").hash(b"")
+"""The reference of the block that adds up the amounts for which an account has no more room."""
 
 
 class RestrictionChange(NamedTuple):
@@ -78,6 +82,7 @@ def plan_screening_block(
     *,
     is_pooled: bool,
     per_asset: bool,
+    overflows: bool = False,
 ) -> RestrictionChange | None:
     """Return the change that blocks a payment's amount, as far as `free_minor` covers it, or None
     if nothing changes.
@@ -86,8 +91,11 @@ def plan_screening_block(
     the account has no room for another restriction, all of its debits are stopped.
 
     A bank's own account (`is_pooled`) pays for many customers. Each hit on it gets a restriction of
-    its own, and a hit for which there is no room blocks nothing.
+    its own, and a hit for which there is no room blocks nothing, unless it `overflows` (level 8).
     """
+    if is_pooled and overflows:
+        covered = replace(attempt, amount_minor=min(attempt.amount_minor, free_minor))
+        return plan_payment_block(state, asset, covered, height, is_pooled=True)
     block_key = attempt.counterparty, asset
     candidates = () if is_pooled else state.restrictions
     matches = (entry for entry in candidates if (entry.creditor, entry.asset) == block_key)
@@ -114,6 +122,32 @@ def plan_screening_block(
         base_entry = old_entry or _UNRESTRICTED
         new_entry = replace(base_entry, flags=base_entry.flags | int(RestrictionFlag.NO_DEBITS))
     return RestrictionChange(old_entry, replace(new_entry, height=height))
+
+
+def plan_payment_block(
+    state: ControlState, asset: str, attempt: Attempt, height: int, *, is_pooled: bool
+) -> RestrictionChange | None:
+    """Return the change that blocks one payment's amount under its digest, unless it is blocked.
+
+    From level 8, this serves paused payments that end, and hits on a bank's own account. An amount
+    that finds no room is added to the asset's overflow block.
+    """
+
+    def find_block(reference: bytes) -> Restriction | None:
+        entries = state.find_restrictions(by_authority=False, reference=reference)
+        return next((entry for entry in entries if entry.asset == asset), None)
+
+    reference, payee, amount_minor = attempt.digest, attempt.counterparty, attempt.amount_minor
+    old_entry = find_block(reference)
+    if old_entry is None and not state.can_add_restriction(False, is_pooled):
+        reference, payee = OVERFLOW_REFERENCE, b""
+        if (old_entry := find_block(reference)) is not None:
+            amount_minor = min(amount_minor + old_entry.amount_minor, AMOUNT_MINOR_MAX)
+    if amount_minor <= (0 if old_entry is None else old_entry.amount_minor):
+        return None
+    flags = _BLOCK if old_entry is None else old_entry.flags
+    new_entry = Restriction(False, reference, flags, asset, amount_minor, height, b"", payee)
+    return RestrictionChange(old_entry, new_entry)
 
 
 def covers_seizure(state: ControlState, seizure: Seize) -> bool:

@@ -64,6 +64,8 @@ class RuleSet(Struct, frozen=True):
     outgoing: tuple[Rule, ...] = ()
     incoming: tuple[Rule, ...] = ()
     rings: Rings = ()
+    screens: bool = False
+    """Whether one of the rules acts on sanctions screening."""
 
     def with_rows(self, source: Source, stored: StoredLimitSet | None) -> "RuleSet":
         """Return this set followed by the rows of `stored`."""
@@ -72,7 +74,8 @@ class RuleSet(Struct, frozen=True):
         rules = (*self.rules, *[_build_rule(source, row, stored.height) for row in stored.rows])
         outgoing = tuple([rule for rule in rules if not rule.measure.incoming])
         incoming = tuple([rule for rule in rules if rule.measure.incoming])
-        return RuleSet(rules, outgoing, incoming, _collect_counter_periods(rules))
+        screens = any(rule.measure.blocks_amount for rule in outgoing)
+        return RuleSet(rules, outgoing, incoming, _collect_counter_periods(rules), screens)
 
 
 NO_RULES: Final = RuleSet()

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from tallystick.contracts import outcomes
 from tallystick.contracts.attestations import has_two_approvals
 from tallystick.contracts.authorization import is_issuer_root
+from tallystick.contracts.key_origins import has_established_keys
 from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.reviewers import can_review
 from tallystick.contracts.roles import is_governor
@@ -56,9 +57,10 @@ def extend_day(working_set: WorkingSet, transaction: ExtendDay, sender: Account)
     if not _may_manage_calendar(working_set, transaction.account, asset.issuer):
         return outcomes.NOT_PERMITTED
     can_appoint = is_issuer_root(sender, asset) or is_governor(working_set, transaction.account)
+    trusts_keys = can_appoint and has_established_keys(working_set, transaction.account)
     may_cosign = _may_manage_calendar(working_set, transaction.cosigner, asset.issuer)
     is_approved = has_two_approvals(
-        working_set, transaction, trusts_keys=can_appoint, may_cosign=may_cosign
+        working_set, transaction, trusts_keys=trusts_keys, may_cosign=may_cosign
     )
     if not is_approved:
         return rejected_decision(RejectReason.ENDORSEMENT_MISSING)

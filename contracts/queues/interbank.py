@@ -10,7 +10,8 @@ from typing import Final
 
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.bank_status import is_suspended
-from tallystick.contracts.roles import get_bank_role_holder
+from tallystick.contracts.queues.former_accounts import read_former_accounts
+from tallystick.contracts.roles import get_bank_role_holder, is_bank_own_account
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.proofs.business_calendar import Phase
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
@@ -34,7 +35,11 @@ def find_instruction_stop_reason(
     working_set: WorkingSet, instruction: Instruction
 ) -> RejectReason | None:
     """Return why a new instruction cannot enter now, or None if it can or may be queued."""
-    if instruction.options & InstructionOption.MAY_QUEUE.value:
+    # A former settlement account cannot queue, so the option does not exempt it.
+    if instruction.options & InstructionOption.MAY_QUEUE.value and (
+        not working_set.level.guards_pending
+        or is_bank_own_account(working_set, instruction.account)
+    ):
         return None
     return _find_stop_reason(working_set, instruction, _ENTRY_STOP_REASONS)
 
@@ -100,9 +105,10 @@ def _find_stopped_accounts(working_set: WorkingSet, bank: int, asset: str) -> fr
         settlement_account = (
             get_bank_role_holder(working_set, bank, SETTLEMENT_ACCOUNT) or root_account
         )
+        former_accounts = read_former_accounts(working_set, bank)
         accounts = queues.stopped_accounts_cache[bank, asset] = frozenset(
             account
-            for account in (root_account, settlement_account)
+            for account in (root_account, settlement_account, *former_accounts)
             if is_late or queues.may_block(bank, asset, account)
         )
     return accounts

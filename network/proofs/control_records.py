@@ -33,6 +33,10 @@ CONTROLS_FROM_KEY: Final = b"controls-from"
 """The key of the record that holds the height of the first block at level 4."""
 
 _SET: Final = Tag(b"tallystick/limit-set")
+_RESTRICTIONS_MAX: Final = (
+    bounds.RESTRICTIONS_MAX + bounds.POOLED_RESTRICTIONS_MAX + 1 + bounds.ASSETS_MAX
+)
+"""The authority's and the bank's shares, the bank's plain restriction, and the overflow blocks."""
 
 
 class StoredLimitSet(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -143,9 +147,7 @@ class ControlsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
     """For an account, the pseudonym of its customer, if it has one."""
     members: Annotated[tuple[Bytes20, ...], Meta(max_length=bounds.CUSTOMER_ACCOUNTS_MAX)] = ()
     """For a customer, its accounts in the order of linking."""
-    restrictions: Annotated[
-        tuple[Restriction, ...], Meta(max_length=2 * bounds.RESTRICTIONS_MAX + 1)
-    ] = ()
+    restrictions: Annotated[tuple[Restriction, ...], Meta(max_length=_RESTRICTIONS_MAX)] = ()
     limits: Annotated[
         tuple[tuple[AssetCode, StoredLimitSet], ...], Meta(max_length=bounds.ASSETS_MAX)
     ] = ()

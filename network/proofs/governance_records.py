@@ -36,6 +36,7 @@ ASSETS_KEY: Final = b"assets"
 GOVERNOR_ACTIVITY_KEY: Final = b"life"
 AUTHORITY_KEYS_KEY: Final = b"authority-keys"
 FORMER_KEYS: Final = b"former-keys/"
+FORMER_THRESHOLDS: Final = b"former-thresholds/"
 
 LIMITS_MAX: Final = 1_000
 """The maximum entries in the `rules` record, as in genesis. 64 assets × 4 tiers × 3 rules is
@@ -78,6 +79,8 @@ AUTHOR_NOTICE_MS: Final = 7 * 86_400_000
 """The notice period before a limit author is replaced without its consent. It is long enough for
 the author or a supervisor to notice, even over a holiday.
 """
+NOTICE_MS: Final = AUTHOR_NOTICE_MS
+"""From level 8, how long it takes one person to weaken any other control."""
 ATTESTER: Final = "attester"
 """From level 4: the bank role that attests to scores, screening and monitoring results."""
 ACCOUNT_OPENER: Final = "account-opener"
@@ -94,6 +97,7 @@ pay on behalf of many customers.
 ROLES: Final = (COMPLIANCE, GOVERNOR, SUCCESSOR, *SERVICES.values())
 
 _REPLACES: Final = Tag(b"tallystick/replaces")
+_ROLE_KEYS: Final = Tag(b"tallystick/role-keys")
 
 Account = Annotated[bytes, Meta(max_length=20)]
 """The account that signed a change. Empty for values from genesis."""
@@ -202,8 +206,8 @@ class RoleRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     format: Literal[1]
     holder: Bytes20
     after_ms: TimeMs
-    """For the successor role, how long the governor must be inactive before a takeover. Otherwise
-    0.
+    """For the successor role, how long the governor must be inactive before a takeover. For an
+    attester's role that a key recovery vacated, the time of the recovery. Otherwise 0.
     """
     height: Height
     account: Account
@@ -253,6 +257,29 @@ class KeysRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     keys: Annotated[tuple[KeyBytes, ...], Meta(max_length=bounds.SIGNATURES_MAX)]
 
 
+class KeyOrigin(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """Who vouches for an account's keys, from level 8. Its key is `key-origin/` ‖ account."""
+
+    format: Literal[1] = 1
+    replaced_by_bank_ms: TimeMs = 0
+    """When the bank's root account last replaced them, or 0."""
+    one_person_until_ms: TimeMs = 0
+    """Until this block time, several of the keys count as one person."""
+    same_as_root_until_ms: TimeMs = 0
+    """Until this block time, the account approves as the same person as its bank's root account."""
+
+
+class FormerThresholds(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The dual approval thresholds that one person has weakened, which apply until `until_ms`.
+
+    Its key is `former-thresholds/` ‖ bank id (u32). An unlisted asset always needs two reviewers.
+    """
+
+    format: Literal[1]
+    two_above: Annotated[tuple[TwoAbove, ...], Meta(max_length=bounds.ASSETS_MAX)]
+    until_ms: TimeMs
+
+
 class AssetsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The `assets` record, which lists the codes of the assets added since genesis, sorted."""
 
@@ -277,6 +304,8 @@ TIER: Final = Codec(TierRecord, bytes_max=128)
 ROLE: Final = Codec(RoleRecord, bytes_max=128)
 APPOINTMENT: Final = Codec(AppointmentRecord, bytes_max=4_096)
 KEYS: Final = Codec(KeysRecord, bytes_max=1_024)
+KEY_ORIGIN_RECORD: Final = Codec(KeyOrigin, bytes_max=32)
+FORMER_THRESHOLDS_RECORD: Final = Codec(FormerThresholds, bytes_max=2_048)
 ASSETS: Final = Codec(AssetsRecord, bytes_max=1_024)
 GOVERNOR_ACTIVITY: Final = Codec(GovernorActivityRecord, bytes_max=16)
 
@@ -386,6 +415,14 @@ def setting_digest(value: Limit | TierRecord | RoleRecord | AppointmentRecord | 
     if value is None:
         return ZERO
     return _REPLACES.hash(_CODECS[type(value)].encode(value))
+
+
+def role_keys_digest(replaces: bytes, keys: Iterable[bytes], threshold: int) -> bytes:
+    """Return the `NewRole.replaces` that also names the new holder's keys, from level 8.
+
+    `replaces` is the `setting_digest` of the role's current record.
+    """
+    return _ROLE_KEYS.hash(replaces + bytes([threshold]) + b"".join(sorted(keys)))
 
 
 _CODECS: Final[dict[type, Codec[Any]]] = {

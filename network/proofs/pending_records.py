@@ -91,14 +91,9 @@ class PauseRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
     format: Literal[1]
     is_paused: bool
     releases: bool
-    """Whether the payment is held only for a possible match."""
+    """Whether the payment is held only for a possible match. Level 8 reads its terms instead."""
     action_until_ms: TimeMs
     """The deadline of the latest `PauseAction`. One with an earlier deadline is rejected."""
-
-    @property
-    def is_released(self) -> bool:
-        """Whether the reason for holding the payment has ended."""
-        return self.releases and not self.is_paused
 
 
 class ApprovalSeeds(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

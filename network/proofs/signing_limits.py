@@ -4,21 +4,27 @@ The ledger (`tallystick.contracts.signing_limits`), the nodes' admission check a
 `find_signing_limit_error`, so a client's prediction matches the ledger's decision.
 """
 
+from collections.abc import Callable
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
 from tallystick.network.proofs.payment_refs import is_marker
+from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingState, pending_key
 from tallystick.network.proofs.state_records import SIGNING_LIMITS_KEY
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.transactions import (
     Amount,
     Bytes16,
+    Decide,
+    Resolve,
+    Ruling,
     SigningLimit,
     TimeMs,
     Transaction,
 )
+from tallystick.network.wire.transactions.instructions import ResolveAction
 
 HOUR_MS: Final = 3_600_000
 
@@ -104,3 +110,22 @@ def find_signing_limit_error(
         if usage.used_minor(time_ms) + amount_minor > usage.limit.per_day_minor:
             return f"the amount exceeds what is left of the 24-hour signing limit in {asset}"
     return None
+
+
+def is_one_key_cancellation(
+    transaction: Transaction, bank: int, read_record: Callable[[bytes], bytes | None]
+) -> bool:
+    """Return whether one key of an account with signing limits can sign this, from level 8.
+
+    It can cancel the account's held and queued payments, which only returns money to the account.
+    Other parties rely on an authorization or a side of a deal, so those need the threshold.
+    """
+    if isinstance(transaction, Decide):
+        return transaction.verdict == Ruling.CANCEL
+    if not isinstance(transaction, Resolve) or transaction.action != ResolveAction.CANCEL:
+        return False
+    if transaction.payer != transaction.account:
+        return False
+    stored = read_record(pending_key(bank, transaction.payer, transaction.payment_id))
+    state = PendingState.ENDED if stored is None else PENDING_RECORD.decode_trusted(stored).state
+    return state not in (PendingState.CAPTURE, PendingState.COUNTERPARTY)

@@ -38,7 +38,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 FORMAT: Final = "tallystick/record"
 
 _NAME_PATTERN: Final = re.compile(
-    r"(?P<of>account/|tier/|signing-limits/)(?P<account>[0-9a-f]{40})"
+    r"(?P<of>account/|tier/|signing-limits/|key-origin/)(?P<account>[0-9a-f]{40})"
     r"|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members"
     r"|limits/[A-Z][A-Z0-9]{2,11}|controls-from|incoming-findings|calendar/[A-Z][A-Z0-9]{2,11}"
     r"|authority-keys|banks"
@@ -54,7 +54,10 @@ TIER_KEY: Final = b"tier/"
 SIGNING_LIMITS_KEY: Final = b"signing-limits/"
 """The key prefix of signing limit records."""
 
-PER_ACCOUNT_PREFIXES: Final = ACCOUNT_KEY_PREFIX, TIER_KEY, SIGNING_LIMITS_KEY
+KEY_ORIGIN: Final = b"key-origin/"
+"""The key prefix of the records that say who vouches for an account's keys."""
+
+PER_ACCOUNT_PREFIXES: Final = ACCOUNT_KEY_PREFIX, TIER_KEY, SIGNING_LIMITS_KEY, KEY_ORIGIN
 """The key prefixes of named records that belong to one account. Its id follows the prefix."""
 
 APPOINTED_KEY: Final = b"appointed/"
@@ -130,7 +133,8 @@ def parse_record_name(name: str) -> bytes:
     there are also `limits/CODE`, `bank-limits/BANK/CODE`, `bank-role/BANK/NAME`,
     `customer/BANK/PSEUDONYM` (64 hex digits), `controls-from` and `incoming-findings`. Level 6
     adds `queue/BANK/CODE` and `calendar/CODE`, and level 7 `authority-keys`,
-    `signing-limits/ID`, `banks`, `recovery/BANK` and `departure/BANK`.
+    `signing-limits/ID`, `banks`, `recovery/BANK` and `departure/BANK`. Level 8 adds
+    `key-origin/ID`.
     """
     if (key := _parse_bank_record_name(name)) is not None:
         return key

@@ -99,6 +99,14 @@ An account has up to three per asset, so a single account can always be linked.
 RESTRICTIONS_MAX = 16
 """The maximum restrictions on one account or customer, from the bank and the authority each."""
 
+POOLED_RESTRICTIONS_MAX = 512
+"""From level 8, the bank's share of restrictions on its root account or settlement account, which
+pay for many customers. They add about 70 kB to the account's controls record.
+"""
+
+FORMER_SETTLEMENT_ACCOUNTS_MAX = 64
+"""How many settlement accounts a bank can replace within 7 days, from level 8."""
+
 INCOMING_FINDINGS_MAX = 16
 """The number of recent findings on incoming payments that the ledger keeps per account."""
 

@@ -8,7 +8,7 @@ served only final blocks. `network.transport` performs the handshake.
 
 from tallystick.contracts.protocol_levels import LEVEL_KEY, decode_level
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, decode_record
-from tallystick.contracts.validator_keys import RETIRED_TLS_KEY
+from tallystick.contracts.validator_keys import CLAIMED_TLS_KEY, RETIRED_TLS_KEY, read_claims
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.ledger.ledger import Ledger
 
@@ -17,9 +17,11 @@ def may_connect(ledger: Ledger, node: NodeId, tls_key_hash: bytes) -> bool:
     """Return whether the peer may connect. `tls_key_hash` is the 32-byte hash of the TLS key that
     it authenticated with.
     """
-    for entry in ledger.voters:
-        if entry.id == node or entry.tls_key_hash == tls_key_hash:
-            return (entry.id, entry.tls_key_hash) == (node, tls_key_hash)
+    listed_keys = {entry.id: entry.tls_key_hash for entry in ledger.voters}
+    if node in listed_keys:
+        return listed_keys[node] == tls_key_hash
+    if tls_key_hash in listed_keys.values() and not _may_be_copied(ledger, node, tls_key_hash):
+        return False
     return not was_removed(ledger, node, tls_key_hash)
 
 
@@ -32,8 +34,17 @@ def was_removed(ledger: Ledger, node: NodeId, tls_key_hash: bytes | None = None)
     membership = decode_record(MEMBERSHIP, state.record(MEMBERS_KEY))
     reuses_ids = decode_level(state.record(LEVEL_KEY)).rotates_validator_keys
     if tls_key_hash is not None and state.record(RETIRED_TLS_KEY + tls_key_hash) is not None:
-        return True
+        is_listed = any(
+            (entry.id, entry.tls_key_hash) == (node, tls_key_hash) for entry in ledger.voters
+        )
+        return not (is_listed or _may_be_copied(ledger, node, tls_key_hash))
     return membership is not None and any(
         retired.tls_key_hash == tls_key_hash or (retired.id == node and not reuses_ids)
         for retired in membership.retired
     )
+
+
+def _may_be_copied(ledger: Ledger, node: NodeId, tls_key_hash: bytes) -> bool:
+    """Return whether banks have listed this key without a proof, and only for other nodes."""
+    claims = read_claims(ledger.state.record, CLAIMED_TLS_KEY + tls_key_hash)
+    return bool(claims) and node not in claims.values()

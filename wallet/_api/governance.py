@@ -255,12 +255,14 @@ class GovernanceMixin(WalletBase):
         signature_count = len(transaction.witnesses) or sender.threshold
         if signature_count < 2:
             return True
-        if (await self.level()).level < two_approvals.LEVEL:
+        level = (await self.level()).level
+        if level < two_approvals.LEVEL:
             return False
         signing_keys = [witness.key for witness in transaction.witnesses] or sender.keys
         return not await two_approvals.can_keys_approve_alone(
             transaction,
             signing_keys,
+            level=level,
             is_root=sender.serial == 0,
             founding_governor=self.terms.root_account(self.network.genesis.governor),
             read_record=self._fetch_record,

@@ -58,7 +58,7 @@ FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     ),
     "account": ("account", "tier"),
     "asset": ("code", "issuer", "supply_cap"),
-    "role": ("role", "holder", "after_days"),
+    "role": ("role", "holder", "after_days", "keys", "threshold"),
     "rule": ("asset", "tier", *_RULE_FIELDS),
     "bank_rule": ("asset", "tier", "account", *_RULE_FIELDS),
     "bank_role": ("role", "holder"),

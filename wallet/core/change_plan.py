@@ -7,6 +7,7 @@ This module interprets names, amounts and tiers. `change_file` parses the file, 
 governance API fetches the records.
 """
 
+import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -23,6 +24,7 @@ from tallystick.network.proofs.governance_records import (
     Limit,
     ScoreRule,
     latest_limits,
+    role_keys_digest,
     setting_digest,
 )
 from tallystick.network.proofs.payment_details import parse_account
@@ -337,7 +339,8 @@ class ChangePlanner:
             after_ms = days * DAY_MS
         elif "after_days" in entry.values:
             entry.raise_field_error("after_days", "after_days applies only to the successor role")
-        return NewRole(role, holder, after_ms, setting_digest(state.roles.get(role)))
+        replaces = _bind_to_keys(entry, setting_digest(state.roles.get(role)))
+        return NewRole(role, holder, after_ms, replaces)
 
     def _parse_holder(self, entry: Entry) -> AccountId:
         if entry.values["holder"].lower() == VACANT and self._find_bank(VACANT) is None:
@@ -483,3 +486,25 @@ def check_no_duplicates(items: Sequence[tuple[Entry, str]]) -> None:
         first = seen.setdefault(name, entry)
         if first is not entry:
             entry.raise_field_error("", f"{name} already appears in line {first.lines.get('', 0)}")
+
+
+def _bind_to_keys(entry: Entry, replaces: bytes) -> bytes:
+    """Return a role assignment's `replaces`, which names the holder's keys if the file does."""
+    if "keys" not in entry.values:
+        if "threshold" in entry.values:
+            entry.raise_field_error("threshold", "threshold applies only together with keys")
+        return replaces
+    words = entry.values["keys"].lower().replace(",", " ").split()
+    hex_keys = {word.removeprefix("0x") for word in words}
+    if not hex_keys or not all(re.fullmatch("0[23][0-9a-f]{64}", key) for key in hex_keys):
+        entry.raise_field_error(
+            "keys", "keys must list the holder's public keys, each as 66 hex digits"
+        )
+    threshold = 1
+    if "threshold" in entry.values:
+        threshold = parse_whole_number(
+            entry, "threshold", maximum=min(len(hex_keys), bounds.SIGNATURES_MAX)
+        )
+    elif len(hex_keys) > 1:
+        entry.raise_field_error("keys", "add threshold, the number of these keys that must sign")
+    return role_keys_digest(replaces, map(bytes.fromhex, hex_keys), threshold)

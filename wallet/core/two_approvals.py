@@ -7,18 +7,21 @@ before sending, because a rejection would use up the transaction's id.
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
-from tallystick.network.proofs.governance_records import GOVERNOR, KEYS, ROLE
+from tallystick.network.proofs.governance_records import GOVERNOR, KEY_ORIGIN_RECORD, KEYS, ROLE
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.transactions import ExtendDay, Seize
 
 LEVEL: Final = 7
 """The first protocol level at which an account cannot vouch for its own second key."""
+NOTICE_LEVEL: Final = 8
+"""The first at which a root account or the governor must wait until its second key counts."""
 
 
 async def can_keys_approve_alone(
     transaction: Seize | ExtendDay,
     keys: Collection[bytes],
     *,
+    level: int,
     is_root: bool,
     founding_governor: bytes,
     read_record: Callable[[str], Awaitable[ProvenRecord]],
@@ -26,10 +29,12 @@ async def can_keys_approve_alone(
     """Return whether two or more `keys` of the sender can approve a transaction on their own."""
     by_authority = isinstance(transaction, Seize) and transaction.by_authority
     if not by_authority and (is_root or isinstance(transaction, Seize)):
-        return is_root
+        return is_root and await _has_established_keys(transaction.account, level, read_record)
     role = (await read_record(f"role/{GOVERNOR}")).value
     governor = founding_governor if role is None else ROLE.decode(role).holder
-    if transaction.account == governor:
+    if transaction.account == governor and await _has_established_keys(
+        governor, level, read_record
+    ):
         return True
     if not by_authority:
         return False
@@ -38,3 +43,14 @@ async def can_keys_approve_alone(
         return False
     authority_keys = set(KEYS.decode(keys_record.value).keys)
     return len(authority_keys.intersection(keys)) >= 2
+
+
+async def _has_established_keys(
+    account: bytes, level: int, read_record: Callable[[str], Awaitable[ProvenRecord]]
+) -> bool:
+    if level < NOTICE_LEVEL:
+        return True
+    record = await read_record(f"key-origin/{account.hex()}")
+    if record.value is None:
+        return True
+    return KEY_ORIGIN_RECORD.decode(record.value).one_person_until_ms <= record.block.header.time_ms

@@ -94,6 +94,17 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
         ),
         "upgrade every books service first; apps that support level 6 keep working",
     ),
+    8: (
+        "clearing a hit or releasing a bank's own hold no longer waives the network's limits",
+        "a paused payment that expires or is denied leaves its amount blocked",
+        "an attester can block one payment's amount on a settlement account, also an incoming one",
+        "a late clear result releases a payment that was held only because the result was missing",
+        "one key of an account with signing limits can cancel a queued or held payment",
+        "a second key or a reviewer that one person adds counts as a second person after 7 days",
+        "a recovery of root keys vacates the bank's roles and reviewers",
+        "a bank cannot take a network role by replacing keys, or escape its validator's removal",
+        "upgrade every books service first; apps that support level 7 keep working",
+    ),
 }
 """User-facing descriptions of what each protocol level adds."""
 

@@ -11,7 +11,9 @@ from hashlib import sha256
 from typing import Final
 
 from tallystick.contracts.aml.measures import MEASURES
-from tallystick.contracts.validator_keys import RETIRED_TLS_KEY, RETIRED_VOTE_KEY
+from tallystick.contracts.blocked_amounts import BLOCKABLE
+from tallystick.contracts.hold_terms import AWAITED_RESULT, HOLD_TERMS
+from tallystick.contracts.validator_keys import CLAIMED_KEY, RETIRED_TLS_KEY, RETIRED_VOTE_KEY
 from tallystick.network.proofs.control_records import (
     BANK_LIMITS,
     CONTROLS,
@@ -30,7 +32,7 @@ from tallystick.network.proofs.pending_records import (
     PENDING,
 )
 from tallystick.network.proofs.state_map import StateMap
-from tallystick.network.proofs.state_records import SIGNING_LIMITS_KEY, TIER_KEY
+from tallystick.network.proofs.state_records import KEY_ORIGIN, SIGNING_LIMITS_KEY, TIER_KEY
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.key_filter import KeyFilter
 
@@ -46,9 +48,23 @@ LOOKUPS_CACHED_MAX: Final = 256
 them for records that do not exist.
 """
 
-_FILTERED_PREFIXES: Final = CONTROLS, PENDING
+_FILTERED_PREFIXES: Final = CONTROLS, PENDING, AWAITED_RESULT
 _COUNTED_PREFIXES: Final = CONTROLS, CUSTOMER, SIGNING_LIMITS_KEY
-_PER_ITEM: Final = WAITING, ATTESTED, PENDING, APPROVAL, APPROVAL_SEEDS, PAUSE, DEAL, FORMER_KEYS
+_PER_ITEM: Final = (
+    WAITING,
+    ATTESTED,
+    PENDING,
+    APPROVAL,
+    APPROVAL_SEEDS,
+    PAUSE,
+    DEAL,
+    FORMER_KEYS,
+    AWAITED_RESULT,
+    BLOCKABLE,
+    CLAIMED_KEY,
+    HOLD_TERMS,
+    KEY_ORIGIN,
+)
 _UNCACHED_PREFIXES: Final = *_PER_ITEM, DUE, TIER_KEY, RETIRED_TLS_KEY, RETIRED_VOTE_KEY
 """Key prefixes of records that are not cached, because they can be numerous and each is read only a
 few times.

@@ -16,7 +16,11 @@ from tallystick.contracts.deadlines import earliest_order_time_ms
 from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, decode_level
 from tallystick.contracts.state import Account
 from tallystick.contracts.state_machine import allowed_transaction_types
-from tallystick.network.proofs.signing_limits import find_signing_limit_error, signing_limits_key
+from tallystick.network.proofs.signing_limits import (
+    find_signing_limit_error,
+    is_one_key_cancellation,
+    signing_limits_key,
+)
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.reason_codes import SECOND_SIGNATURE_DETAIL, RejectReason
 from tallystick.network.wire.transactions import Instruction, Transaction
@@ -98,11 +102,17 @@ def find_refusal_reason(
 def _is_within_signing_limits(
     ledger: Ledger, account: Account, transaction: Transaction, time_ms: int | None
 ) -> bool:
-    """Return whether one of the account's keys signed a debit within its signing limits."""
+    """Return whether one of the account's keys signed what its signing limits allow."""
     if not has_single_signer(account, transaction.witnesses):
         return False
     limits = ledger.state.record(signing_limits_key(transaction.account))
-    return find_signing_limit_error(limits, transaction, time_ms) is None
+    if find_signing_limit_error(limits, transaction, time_ms) is None:
+        return True
+    return (
+        limits is not None
+        and decode_level(ledger.state.record(LEVEL_KEY)).guards_pending
+        and is_one_key_cancellation(transaction, account.participant, ledger.state.record)
+    )
 
 
 def explain_wrong_keys(

@@ -38,6 +38,8 @@ class PendingTables(NamedTuple):
     """
     mismatches: Table
     """The signed bytes of each side of a deal that was rejected because its terms differed."""
+    pauses: Table
+    """The pending payments that are paused now; see `projection.pauses`."""
 
 
 class ControlTables(NamedTuple):
@@ -164,7 +166,10 @@ def define_pending_tables(metadata: MetaData, generation: int) -> PendingTables:
         Column("position", Number, primary_key=True, autoincrement=False),
         Column("body", LargeBinary, nullable=False),
     )
-    return PendingTables(bodies, parties, mismatches)
+    pauses = Table(
+        f"pauses_{generation}", metadata, Column("target", LargeBinary, primary_key=True)
+    )
+    return PendingTables(bodies, parties, mismatches, pauses)
 
 
 def define_control_tables(metadata: MetaData, generation: int) -> ControlTables:

@@ -11,6 +11,7 @@ from struct import unpack
 from typing import Final
 
 from sqlalchemy import (
+    Boolean,
     Column,
     Dialect,
     Index,
@@ -53,7 +54,7 @@ class BigTotal(TypeDecorator[int]):
         return None if value is None else int(value)
 
 
-FORMAT: Final = 6
+FORMAT: Final = 7
 """Schema version of the generation tables.
 
 A release that changes the tables increments it, and rebuilds them when it first starts.
@@ -417,6 +418,7 @@ def _define_pending_payments_table(metadata: MetaData, generation: int) -> Table
         Column("request", LargeBinary),
         Column("first_decision", Number),
         Column("decision", Number),
+        Column("is_within_limits", Boolean, nullable=False),  # held by no basic limit
         sqlite_with_rowid=False,
     )
     is_pending = waits.c.ended.is_(None)

@@ -23,6 +23,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.unknown_entries import decode_known_findings
 from tallystick.services.books.database.view_models import IndexedAccount, Usage
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.controls import find_upgrade_position
 from tallystick.services.books.queries.active_limits import get_current_limits
 from tallystick.services.books.queries.index_ranges import (
     bank_condition,
@@ -234,8 +235,9 @@ def _iter_limit_usages(snapshot: ReadSnapshot, pairs: Iterable[tuple[int, int]])
 def _sum_uncounted_debits(snapshot: ReadSnapshot, account: int, asset: int, since: int) -> int:
     """Return by how much an account's debits since position `since` exceed what rule R04 counts.
 
-    Review holds, seizures and redemptions never count. A queued payment counts when it enters the
-    queue, but is debited when it settles.
+    Seizures and redemptions never count. A queued payment counts when it enters the queue, but is
+    debited when it settles. A review hold counts only from level 8, if it was within the basic
+    limits and has not returned its funds.
     """
     waits = snapshot.tables.waits.c
     payments = snapshot.tables.payments.c
@@ -254,6 +256,14 @@ def _sum_uncounted_debits(snapshot: ReadSnapshot, account: int, asset: int, sinc
         settled_condition(snapshot),
     )
     held_amounts = pending_amounts.where(began_in_window, waits.state == int(PendingState.REVIEW))
+    upgrade = find_upgrade_position(
+        snapshot.connection, snapshot.tables, lambda level: level.guards_pending
+    )
+    if upgrade is not None:
+        is_spent = waits.ended.is_(None) | (waits.ended > end) | funded_payment.exists()
+        held_amounts = held_amounts.where(
+            ~(waits.is_within_limits & (waits.position > upgrade) & is_spent)
+        )
     dequeued_amounts = pending_amounts.where(
         is_queued, waits.ended.between(since, end), funded_payment.exists()
     )

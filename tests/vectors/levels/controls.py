@@ -274,7 +274,7 @@ def pooled_accounts(play: HistoryBuilder) -> None:
             s.transfer(payer, s.bob, 10),
         )
         references = [restriction.reference for restriction in s.read_controls(payer).restrictions]
-        assert references == [s.digest(hit) for hit in hits[:16]]
+        assert references == [s.digest(hit) for hit in hits[: s.pick(17, 16)]]
         s.expect(
             s.restrict(s.alder, payer, lift=BLOCK, reference=references[0]),
             s.seize(s.alder, payer, s.blocked, 10, reference=references[1]),

@@ -51,9 +51,11 @@ from tests.decision_fields import payment_fields
 from tests.vectors.levels import (
     authority,
     banks,
+    bound_grants,
     budgets,
     controls,
     delegation,
+    guarded_payments,
     instructions,
     pauses,
     queues,
@@ -483,6 +485,7 @@ SCENARIOS = {
     ),
 }
 """Maps each protocol level to the scenarios in its golden history."""
+SCENARIOS[8] = (*SCENARIOS[7], *guarded_payments.SCENARIOS, *bound_grants.SCENARIOS)
 
 
 def build_history(level: int) -> HistoryBuilder:

@@ -141,6 +141,10 @@ class Scenario(TransactionBuilders):
         """The time of the next block."""
         return self.builder.time_ms + 1_000
 
+    def pick(self, from_level_8: Any, at_level_7: Any) -> Any:
+        """Return the value that this ledger's level must produce."""
+        return from_level_8 if read_level(self.builder.ledger).guards_pending else at_level_7
+
     def skip_to(self, time_ms: int) -> None:
         """Set the time of the next block."""
         assert time_ms >= self.builder.history.blocks[-1][0]

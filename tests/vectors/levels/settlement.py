@@ -119,7 +119,7 @@ def cover_closed_day(builder: HistoryBuilder) -> None:
     s.expect(
         (s.transfer(s.alice, s.bob, 1), "NOT_PERMITTED"),
         s.assign_bank_role(s.alder, "settlement-account", NO_ACCOUNT),
-        s.transfer(s.alice, s.bob, 1),
+        (s.transfer(s.alice, s.bob, 1), s.pick("NOT_PERMITTED", "SETTLED")),
         s.assign_bank_role(s.birch, "settlement-account", s.carol),
         (s.transfer(s.carol, s.alice, 1), "NOT_PERMITTED"),
     )

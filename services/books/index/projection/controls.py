@@ -1,11 +1,11 @@
 """Writes limit rows, bank roles, customers and restrictions.
 
 These changes are rare, so each is applied in ledger order directly to the tables. No transaction
-announces the restriction that a screening hit creates. It is derived from the payment's findings,
-with the ledger's own functions.
+announces the restriction that a screening hit creates. It is derived from the payment's findings
+or from its pause, with the ledger's own functions.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -18,6 +18,7 @@ from tallystick.contracts.aml.profile import MISSING
 from tallystick.contracts.aml.restriction_changes import (
     RestrictionChange,
     covers_seizure,
+    plan_payment_block,
     plan_restriction_changes,
     plan_screening_block,
     plan_seizure_deduction,
@@ -25,12 +26,14 @@ from tallystick.contracts.aml.restriction_changes import (
 from tallystick.contracts.aml.rule_outcome import REJECT
 from tallystick.contracts.attestations import decode_assessment
 from tallystick.contracts.authorization import ROOT_SERIAL
-from tallystick.contracts.protocol_levels import LEVELS
+from tallystick.contracts.blocked_amounts import build_attempts
+from tallystick.contracts.protocol_levels import LEVELS, NEWEST, Level
 from tallystick.network.proofs.control_records import Restriction
 from tallystick.network.proofs.governance_records import SCORE_MAX, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
     Attest,
+    ChangeBank,
     ChangePolicy,
     LinkCustomer,
     RaiseLevel,
@@ -62,19 +65,21 @@ class ScreeningHit(NamedTuple):
 
 
 class ControlEvent(NamedTuple):
-    """A settled transaction that changes controls, or a rejected payment with screening hits."""
+    """A settled transaction that changes controls, or a payment that a screening hit stopped."""
 
     position: int
     transaction: Transaction
     hits: tuple[ScreeningHit, ...] = ()
+    paused_digest: bytes = b""
+    """The digest of a paused payment that has returned its reserved funds."""
 
 
-def find_screening_sources(findings: Iterable[RawFinding]) -> frozenset[int]:
-    """Return the `Source` of each finding that blocks the payment's amount."""
+def find_screening_sources(findings: Iterable[RawFinding], action: int = REJECT) -> frozenset[int]:
+    """Return the `Source` of each finding with which a screening hit caused `action`."""
     rejections = (
         finding
         for finding in findings
-        if finding.outcome == REJECT and finding.observed_minor != MISSING
+        if finding.outcome == action and finding.observed_minor != MISSING
     )
     rules = filter(None, (decode_rule_number(finding.rule) for finding in rejections))
     return frozenset(rule.source for rule in rules if rule.measure.blocks_amount)
@@ -101,8 +106,15 @@ def build_attestation_rows(position: int, attest: Attest) -> list[tuple[object, 
 
 def find_binding_orders_position(connection: Connection, tables: Tables) -> int | None:
     """Return the position after which `Level.binding_orders` applies, if it has been reached."""
+    return find_upgrade_position(connection, tables, lambda level: level.binding_orders)
+
+
+def find_upgrade_position(
+    connection: Connection, tables: Tables, has_feature: Callable[[Level], bool]
+) -> int | None:
+    """Return the position of the first upgrade to a level with a feature, if there has been one."""
     upgrades = tables.controls.upgrades.c
-    levels = [level.number for level in LEVELS.values() if level.binding_orders]
+    levels = [level.number for level in LEVELS.values() if has_feature(level)]
     query = select(func.min(upgrades.position)).where(upgrades.level.in_(levels))
     position: int | None = connection.scalar(query)
     return position
@@ -110,7 +122,7 @@ def find_binding_orders_position(connection: Connection, tables: Tables) -> int 
 
 def write_controls(connection: Connection, tables: Tables, events: Sequence[ControlEvent]) -> None:
     """Apply the events of one batch. Its accounts and tier changes must already be written."""
-    for position, transaction, hits in events:
+    for position, transaction, hits, paused_digest in events:
         writer = _ControlWriter(connection, tables, position, transaction.account)
         if isinstance(transaction, ChangePolicy):
             writer.apply_policy_change(transaction)
@@ -120,6 +132,10 @@ def write_controls(connection: Connection, tables: Tables, events: Sequence[Cont
             writer.link_customer(transaction)
         elif isinstance(transaction, Restrict | Seize):
             writer.apply_restriction(transaction)
+        elif isinstance(transaction, ChangeBank):
+            writer.vacate_roles(transaction.bank)
+        elif paused_digest:
+            writer.block_returned_funds(transaction, paused_digest)
         else:
             writer.block_screened_amounts(hits)
 
@@ -174,6 +190,19 @@ class _ControlWriter:
         ]
         insert_rows(self._connection, self._controls.bank_roles, roles)
 
+    def vacate_roles(self, bank: int) -> None:
+        """Write the end of a bank's role assignments, if a key recovery ends them at this level."""
+        if not self._read_level().binds_grants:
+            return
+        table = self._controls.bank_roles
+        query = select(table.c.role, table.c.holder).where(table.c.bank == bank)
+        holders = {
+            row.role: row.holder
+            for row in self._connection.execute(query.order_by(table.c.position))
+        }
+        rows = [(bank, self._position, role, None) for role, holder in holders.items() if holder]
+        insert_rows(self._connection, table, rows)
+
     def link_customer(self, link: LinkCustomer) -> None:
         table = self._controls.customers
         bank = self._lookup_bank(self._sender)
@@ -193,7 +222,7 @@ class _ControlWriter:
         if isinstance(change, Restrict):
             height = self._position >> INDEX_BITS
             updates = plan_restriction_changes(
-                state, change, height, per_asset=self._supports_per_asset_blocks()
+                state, change, height, per_asset=self._read_level().binding_orders
             )
         else:
             reduction = (
@@ -210,7 +239,7 @@ class _ControlWriter:
         bank = self._lookup_bank(self._sender)
         state = self._load_restrictions(bank, self._sender)
         is_pooled = self._is_bank_owned_account(bank)
-        per_asset = self._supports_per_asset_blocks()
+        level = self._read_level()
         for step, hit in enumerate(hits):
             if len(hits) > 1 and not self._is_hit_caused_by_asset(bank, hit):
                 continue
@@ -228,14 +257,31 @@ class _ControlWriter:
                 free_minor,
                 height,
                 is_pooled=is_pooled,
-                per_asset=per_asset,
+                per_asset=level.binding_orders,
+                overflows=level.guards_pending,
             )
             if change is not None:
                 self._write_restriction_version((bank, self._sender), state, change, hit.kind, step)
 
-    def _supports_per_asset_blocks(self) -> bool:
-        """Return whether a reference can block several assets at this position."""
-        return find_binding_orders_position(self._connection, self._tables) is not None
+    def block_returned_funds(self, payment: Transaction, digest: bytes) -> None:
+        """Write the blocks on the funds that a paused payment returned, if this level has them."""
+        if not self._read_level().guards_pending:
+            return
+        bank = self._lookup_bank(self._sender)
+        state = self._load_restrictions(bank, self._sender)
+        is_pooled = self._is_bank_owned_account(bank)
+        height = self._position >> INDEX_BITS
+        for step, (asset, attempt) in enumerate(build_attempts(payment, digest).items()):
+            change = plan_payment_block(state, asset, attempt, height, is_pooled=is_pooled)
+            if change is not None:
+                self._write_restriction_version(
+                    (bank, self._sender), state, change, kind_number(payment), step
+                )
+
+    def _read_level(self) -> Level:
+        """Return the protocol level at this position."""
+        number = self._connection.scalar(select(func.max(self._controls.upgrades.c.level)))
+        return LEVELS[min(number or 1, NEWEST)]
 
     def _is_hit_caused_by_asset(self, bank: int, hit: ScreeningHit) -> bool:
         """Return whether a row for this asset caused the hit. Findings do not name their asset."""

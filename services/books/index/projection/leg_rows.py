@@ -10,6 +10,8 @@ from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.contracts.aml.rules.per_payment import R01, R02
 from tallystick.network.proofs.payment_events import (
     LegEffect,
     PaymentEvent,
@@ -32,7 +34,10 @@ from tallystick.network.wire.transactions import (
     Resolve,
     Restrict,
     Seize,
+    Subject,
 )
+from tallystick.network.wire.transactions.banks import BankAction
+from tallystick.network.wire.transactions.controls import PauseAction
 from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
 from tallystick.services.books.database.cursor import INDEX_BITS, INDEX_MAX
 from tallystick.services.books.database.markers import is_marker_row
@@ -60,6 +65,7 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     encode_notable_findings,
     select_row_legs,
 )
+from tallystick.services.books.index.projection.pauses import get_action_target, get_payment_target
 from tallystick.services.books.index.projection.row_batch import RowBatch, append_entry
 from tallystick.services.books.index.projection.writer_cache import NO_ASSET, WriterCache
 
@@ -138,6 +144,18 @@ class BlockRows:
             (outcome.raw_outcome.digest, outcome.position) for outcome in outcomes
         ]
         self._netting_advances.clear()
+        for outcome in outcomes:
+            self._end_pause(outcome)
+
+    def _end_pause(self, outcome: _FinalOutcome) -> None:
+        """Note the end of a payment that was paused, whose returned funds the ledger may block."""
+        payment, digest = outcome.transaction, outcome.raw_outcome.digest
+        target = get_payment_target(payment, digest)
+        if self.batch.pending.pauses.get(target):
+            self.batch.pending.pauses[target] = False
+            if any(leg.reserved_change_minor for leg in outcome.legs):
+                event = ControlEvent(outcome.position, payment, paused_digest=digest)
+                self.batch.controls.append(event)
 
     def _decode_event(self, position: int, transaction: Any) -> PaymentEvent:
         outcome = OUTCOME.decode_trusted(self.block.outcomes[position & INDEX_MAX])
@@ -281,7 +299,15 @@ class BlockRows:
                 self.cache.existing_assets[new_asset.code] = self.cache.codes[new_asset.code]
         if isinstance(transaction, ChangePolicy | LinkCustomer | Restrict | Seize | RaiseLevel):
             self.batch.controls.append(ControlEvent(position, transaction))
-        if isinstance(transaction, Attest):
+        if (
+            isinstance(transaction, ChangeBank)
+            and transaction.action == BankAction.COMPLETE_RECOVERY
+        ):
+            self.batch.controls.append(ControlEvent(position, transaction))
+        if isinstance(transaction, Attest) and transaction.subject == Subject.PAUSE:
+            is_paused = transaction.value != PauseAction.RESUME
+            self.batch.pending.pauses[get_action_target(transaction)] = is_paused
+        elif isinstance(transaction, Attest):
             self.batch.attestations += build_attestation_rows(position, transaction)
         if isinstance(transaction, ManageQueue):
             self.batch.queues.moves.append((position, transaction))
@@ -304,6 +330,9 @@ class BlockRows:
         body = self.block.bodies[position & INDEX_MAX]
         pending.begin(position, outcome.digest, state, transaction, body)
         pending.began_ms[outcome.digest] = self.block.header.time_ms
+        if find_screening_sources(outcome.findings, HOLD):
+            pending.pauses[get_payment_target(transaction, outcome.digest)] = True
+        reviewed_assets = _find_assets_over_limits(transaction, outcome)
         if outcome.status == Status.QUEUED:
             _, bank = accounts[outcome.account]
             self.batch.queues.add(
@@ -327,6 +356,7 @@ class BlockRows:
                     reference,
                     None,  # first_decision
                     None,  # decision
+                    leg.asset not in reviewed_assets,
                 )
             )
 
@@ -352,3 +382,19 @@ class BlockRows:
             ]
             hits.append(ScreeningHit(outcome.kind, asset, attempt, balance_minor, sources))
         self.batch.controls.append(ControlEvent(position, transaction, tuple(hits)))
+
+
+def _find_assets_over_limits(payment: Any, outcome: RawOutcome) -> set[str]:
+    """Return the assets in which the network's review limit (R02) held a payment.
+
+    The findings of each asset start with that of rule R01, in the order of the assets.
+    """
+    assets = iter(payment.totals_by_asset())
+    asset = ""
+    reviewed_assets = set()
+    for finding in outcome.findings:
+        if finding.rule == R01:
+            asset = next(assets)
+        elif finding.rule == R02 and finding.outcome == HOLD:
+            reviewed_assets.add(asset)
+    return reviewed_assets

@@ -3,9 +3,9 @@
 The signed bytes are stored, because the block in which a payment ends contains only its outcome.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import Connection, bindparam, literal_column, select, update
 
@@ -16,9 +16,8 @@ from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books.database.cursor import INDEX_BITS
 from tallystick.services.books.database.tables import Number, Tables
 from tallystick.services.books.index.projection.bulk_insert import insert_rows
-from tallystick.services.books.index.projection.writer_cache import LOOKUP_BATCH
-
-T = TypeVar("T")
+from tallystick.services.books.index.projection.pauses import write_pauses
+from tallystick.services.books.index.projection.writer_cache import iter_lookup_batches
 
 
 @dataclass(slots=True)
@@ -38,6 +37,8 @@ class PendingRows:
     """(payment digest, position) of each settled `Decide` or `Resolve`."""
     ends: list[tuple[bytes, int]] = field(default_factory=list)
     """(digest, position of the final outcome) of each payment that ended."""
+    pauses: dict[bytes, bool] = field(default_factory=dict)
+    """Whether a payment is paused, by `get_payment_target`, for those that the batch concerns."""
 
     def begin(
         self,
@@ -69,7 +70,7 @@ def load_pending_payments(
     bodies = tables.pending.bodies
     return {
         digest: decode_canonical(body)
-        for batch in _iter_batches(digests)
+        for batch in iter_lookup_batches(digests)
         for digest, body in connection.execute(select(bodies).where(bodies.c.digest.in_(batch)))
     }
 
@@ -83,7 +84,7 @@ def load_start_times(
     query = select(waits.digest, select(blocks.time_ms).where(matches_block).scalar_subquery())
     return {
         digest: time_ms
-        for batch in _iter_batches(digests)
+        for batch in iter_lookup_batches(digests)
         for digest, time_ms in connection.execute(query.where(waits.digest.in_(batch)))
     }
 
@@ -93,7 +94,7 @@ def write_pending_rows(connection: Connection, tables: Tables, rows: PendingRows
     accounts = tables.accounts.c
     bank_by_account = dict[bytes, int]()
     party_accounts = {account_id for _, account_id, *_ in rows.parties}
-    for batch in _iter_batches(sorted(party_accounts)):
+    for batch in iter_lookup_batches(sorted(party_accounts)):
         query = select(accounts.account, accounts.participant).where(accounts.account.in_(batch))
         bank_by_account.update(connection.execute(query).all())
     parties = [
@@ -104,6 +105,7 @@ def write_pending_rows(connection: Connection, tables: Tables, rows: PendingRows
     insert_rows(connection, tables.pending.bodies, rows.bodies)
     insert_rows(connection, tables.pending.parties, parties)
     insert_rows(connection, tables.pending.mismatches, rows.mismatches)
+    write_pauses(connection, tables, rows.pauses)
     waits = tables.waits
     position_param = bindparam("its_place", type_=Number)
     updates = (
@@ -118,8 +120,3 @@ def write_pending_rows(connection: Connection, tables: Tables, rows: PendingRows
                 {"its_digest": digest, "its_place": position} for digest, position in changes
             ]
             connection.execute(statement.values(values), parameters)
-
-
-def _iter_batches(values: Sequence[T]) -> Iterator[Sequence[T]]:
-    for start in range(0, len(values), LOOKUP_BATCH):
-        yield values[start : start + LOOKUP_BATCH]

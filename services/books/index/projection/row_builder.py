@@ -45,6 +45,7 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     select_row_legs,
 )
 from tallystick.services.books.index.projection.leg_rows import BlockRows
+from tallystick.services.books.index.projection.pauses import get_payment_target, load_pauses
 from tallystick.services.books.index.projection.pending import (
     load_pending_payments,
     load_start_times,
@@ -116,6 +117,8 @@ def build_row_batch(
                 body = block.feed.find_transaction(outcome.index)
                 batch.pending.transactions[outcome.digest] = decode_canonical(body)
     batch.pending.began_ms = load_start_times(connection, cache.tables, ended_digests)
+    targets = [get_payment_target(tx, digest) for digest, tx in batch.pending.transactions.items()]
+    batch.pending.pauses = load_pauses(connection, cache.tables, targets)
     account_assets.update(
         account_asset
         for transaction in batch.pending.transactions.values()

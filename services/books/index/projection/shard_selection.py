@@ -170,5 +170,7 @@ def _applies_to_shard(
     change = event.transaction
     if isinstance(change, RaiseLevel) or (isinstance(change, ChangePolicy) and not change.for_bank):
         return True
+    if isinstance(change, ChangeBank):
+        return change.bank in banks
     subject = change.holder if isinstance(change, Restrict | Seize) else change.account
     return accounts[subject][1] in banks

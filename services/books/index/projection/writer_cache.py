@@ -3,9 +3,9 @@
 It avoids most reads between blocks. Its size is limited, and evicted values are read again.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from sqlalchemy import Connection, Integer, bindparam, column, func, select, values
 
@@ -15,6 +15,8 @@ from tallystick.services.books.index.projection.bank_holdings import read_latest
 
 CACHED_MAX: Final = 100_000
 """Maximum number of cached accounts (19 MB) and of cached latest entries (31 MB)."""
+T = TypeVar("T")
+
 LOOKUP_BATCH: Final = 500
 NO_ASSET: Final = 0
 """The asset number used in `entries` for all invalid asset codes."""
@@ -163,3 +165,9 @@ def _select_last_entries(tables: Tables, pairs: Sequence[tuple[int, int]]) -> An
 
     names = "number", "balance_minor", "out_minor", "out_turns"
     return select(requested.c.account, requested.c.asset, *map(select_last_value, names))
+
+
+def iter_lookup_batches(values: Sequence[T]) -> Iterator[Sequence[T]]:
+    """Split values into groups that one query can look up."""
+    for start in range(0, len(values), LOOKUP_BATCH):
+        yield values[start : start + LOOKUP_BATCH]

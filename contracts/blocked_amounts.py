@@ -1,0 +1,143 @@
+"""Blocks the amount of one identified payment, from level 8.
+
+The ledger blocks the funds of a paused payment as they return. A bank's attester can also block an
+amount on the bank's own accounts, but it must not be able to freeze them. Such an account therefore
+keeps a list of the payments whose amounts the attester may block, once each: its recent credits
+while a screening row applies to it, and the queued payments that the bank ended for a hit.
+
+The list is spread over `BUCKETS` records that each drop their oldest entry, so it needs no expiry.
+The account's secret seed selects the record, or a payer could push its own payment out.
+"""
+
+from typing import Annotated, Final, Literal, NamedTuple
+
+from msgspec import Meta, Struct
+
+from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.contracts.aml.restriction_changes import plan_payment_block
+from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.roles import is_bank_own_account
+from tallystick.contracts.state import WorkingSet
+from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
+from tallystick.network.proofs.payment_events import own_legs
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.errors import require_present
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Amount, AssetCode, Bytes16, Restrict, Transaction
+
+BLOCKABLE: Final = b"blockable/"
+"""+ an account and a bucket number (u16) → a `BlockableRecord`."""
+
+BUCKETS: Final = 1_024
+BUCKET_ENTRIES_MAX: Final = 16
+"""An entry outlasts 16,000 later ones on average, and 4,000 in all but 5 cases in a million."""
+
+WORK_BLOCKABLE: Final = 6
+"""The metered cost of rewriting one bucket."""
+
+RESTRICTIONS_PER_UNIT: Final = 4
+"""The restrictions that one metered unit pays to search and to apply again after a change."""
+
+_ENTRY: Final = Tag(b"tallystick/blockable")
+
+
+class BlockablePayment(NamedTuple):
+    """What the attester may block for one payment in one asset."""
+
+    tag: Bytes16
+    """A hash of the account's seed and the payment's digest."""
+    asset: AssetCode
+    amount_minor: Amount
+
+
+class BlockableRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """One bucket of an account's blockable payments, oldest first."""
+
+    format: Literal[1]
+    entries: Annotated[tuple[BlockablePayment, ...], Meta(max_length=BUCKET_ENTRIES_MAX)]
+
+
+BLOCKABLE_RECORD: Final = Codec(BlockableRecord, bytes_max=1_024)
+
+
+def build_attempts(payment: Transaction, digest: bytes) -> dict[str, Attempt]:
+    """Return what the sender of a payment pays in each asset, as its limit rows see it."""
+    legs = own_legs(payment)
+    attempts = {}
+    for asset, total_minor in payment.totals_by_asset().items():
+        payees = [leg.creditor for leg in legs if leg.asset == asset]
+        attempts[asset] = Attempt(total_minor, len(payees), payees[0], digest)
+    return attempts
+
+
+def block_returned_funds(working_set: WorkingSet, payment: Transaction, digest: bytes) -> None:
+    """Block the funds that a paused payment has just returned to its payer."""
+    state = working_set.controls.get_account_state(payment.account)
+    is_pooled = is_bank_own_account(working_set, payment.account)
+    for asset, attempt in build_attempts(payment, digest).items():
+        change = plan_payment_block(state, asset, attempt, working_set.height, is_pooled=is_pooled)
+        if change is not None:
+            state.replace_restriction(*change)
+    working_set.controls.invalidate()
+
+
+def charge_for_restrictions(working_set: WorkingSet, account_id: bytes, changes: int = 1) -> None:
+    """Charge for changing an account's restrictions, of which level 8 allows hundreds."""
+    if working_set.level.guards_pending:
+        count = len(working_set.controls.get_account_state(account_id).restrictions)
+        working_set.meter.work += changes * (1 + count // RESTRICTIONS_PER_UNIT)
+
+
+def allow_attester_block(
+    working_set: WorkingSet, account_id: bytes, asset: str, amount_minor: int, digest: bytes
+) -> None:
+    """Let the attester block a payment's amount, if the account is its bank's own."""
+    account = require_present(working_set.accounts[account_id], "a payment's party is missing")
+    if account.serial != ROOT_SERIAL:
+        role = working_set.controls.bank_roles[account.participant, SETTLEMENT_ACCOUNT]
+        if role is None or role.holder != account_id:
+            return
+    key, tag, entries = _read_bucket(working_set, account_id, digest)
+    _write_bucket(working_set, key, (*entries, BlockablePayment(tag, asset, amount_minor)))
+
+
+def use_attester_block(working_set: WorkingSet, block: Restrict) -> RejectReason | None:
+    """Use up the permission for a block whose reference is a payment's digest, or return why not.
+
+    The block must fit into the free balance, or it would stop money that has not arrived yet.
+    """
+    key, tag, entries = _read_bucket(working_set, block.holder, block.reference)
+    permission = next((entry for entry in entries if entry[:2] == (tag, block.asset)), None)
+    if permission is None or block.amount_minor > permission.amount_minor:
+        return RejectReason.NOT_PERMITTED
+    holder = require_present(working_set.accounts[block.holder], "a blocked account is missing")
+    profile = working_set.controls.get_or_create_profile(block.holder, block.asset)
+    if block.amount_minor > holder.balance(block.asset) - profile.blocked_minor:
+        return RejectReason.INSUFFICIENT_FUNDS
+    _write_bucket(working_set, key, tuple(entry for entry in entries if entry is not permission))
+    return None
+
+
+def _read_bucket(
+    working_set: WorkingSet, account_id: bytes, digest: bytes
+) -> tuple[bytes, bytes, tuple[BlockablePayment, ...]]:
+    """Return the key of a payment's bucket, the payment's tag, and the bucket's entries."""
+    account = require_present(working_set.accounts[account_id], "a blocked account is missing")
+    hashed = _ENTRY.hash(account.seed + digest)
+    bucket = int.from_bytes(hashed[-2:], "big") % BUCKETS
+    key = BLOCKABLE + account_id + bucket.to_bytes(2, "big")
+    stored = working_set.record(key)
+    entries = () if stored is None else BLOCKABLE_RECORD.decode_trusted(stored).entries
+    return key, hashed[:16], entries
+
+
+def _write_bucket(
+    working_set: WorkingSet, key: bytes, entries: tuple[BlockablePayment, ...]
+) -> None:
+    working_set.meter.work += WORK_BLOCKABLE
+    if entries:
+        record = BlockableRecord(1, entries[-BUCKET_ENTRIES_MAX:])
+        working_set.written_records[key] = BLOCKABLE_RECORD.encode(record)
+    else:
+        working_set.delete(key)

@@ -1,0 +1,48 @@
+"""Follows which pending payments a sanctions hit has paused.
+
+From level 8, the ledger blocks the funds of a paused payment when it ends. Its outcome does not say
+so, because the payer reads it. The pause is therefore derived from the findings of the hold and
+from the bank's pause actions.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from sqlalchemy import Connection, delete, select
+
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions import Attest, Instruction
+from tallystick.services.books.database.tables import Tables
+from tallystick.services.books.index.projection.bulk_insert import insert_rows
+from tallystick.services.books.index.projection.writer_cache import iter_lookup_batches
+
+
+def get_payment_target(payment: Any, digest: bytes) -> bytes:
+    """Return how pause actions name a payment: an instruction by its payer and id."""
+    return payment.account + payment.id if isinstance(payment, Instruction) else digest
+
+
+def get_action_target(action: Attest) -> bytes:
+    """Return the `get_payment_target` of the payment that a pause action names."""
+    payer = b"" if action.payload_root == ZERO else action.payload_root[-len(action.account) :]
+    return payer + action.basis
+
+
+def load_pauses(
+    connection: Connection, tables: Tables, targets: Iterable[bytes]
+) -> dict[bytes, bool]:
+    """Return True for each of these payments that is paused, and omit the others."""
+    column = tables.pending.pauses.c.target
+    return {
+        target: True
+        for batch in iter_lookup_batches(list(targets))
+        for target in connection.scalars(select(column).where(column.in_(batch)))
+    }
+
+
+def write_pauses(connection: Connection, tables: Tables, pauses: Mapping[bytes, bool]) -> None:
+    """Store whether each of these payments is paused now."""
+    table = tables.pending.pauses
+    for batch in iter_lookup_batches(list(pauses)):
+        connection.execute(delete(table).where(table.c.target.in_(batch)))
+    insert_rows(connection, table, [(target,) for target, is_paused in pauses.items() if is_paused])

@@ -1,0 +1,194 @@
+"""Level 8 keeps each control where it meets another feature, and level 7 stays as it was."""
+
+import pytest
+
+from tallystick.contracts import blocked_amounts
+from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
+from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.contracts.hold_terms import AWAITED_RESULT, HOLD_TERMS
+from tallystick.contracts.queues import former_accounts
+from tallystick.network.wire import bounds
+from tallystick.network.wire.transactions import NO_ACCOUNT, LiftEpochLimit, Ruling
+from tallystick.network.wire.transactions.banks import BankAction
+from tests.ledger_actions import limit_row
+from tests.vectors.levels import bound_grants, guarded_payments
+from tests.vectors.levels.bound_grants import GrantScenario, activate
+from tests.vectors.levels.controls import HELD
+from tests.vectors.levels.guarded_payments import SCREENING, GuardedScenario
+from tests.vectors.levels.history_builder import ALDER, BIRCH
+from tests.vectors.levels.instructions import CANCEL, MAY_HOLD, RELEASE
+from tests.vectors.levels.pauses import RESUME
+from tests.vectors.levels.rotation import read_membership
+from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR
+from tests.vectors.levels.seeds import record_keys
+from tests.vectors.levels.settlement import make_short_day
+
+
+@pytest.mark.parametrize("level", [7, 8])
+@pytest.mark.parametrize("scene", [*guarded_payments.SCENARIOS, *bound_grants.SCENARIOS])
+def test_scene_has_the_outcomes_of_its_level(scene, level):
+    scene(level)
+
+
+def hold_for_possible_match(s, amount):
+    s.expect(s.set_limits(s.alder, SCREENING, holder=s.savings))
+    held = s.split(s.savings, (s.carol, amount), options=MAY_HOLD, settle_by_ms=s.now_ms + 60_000)
+    s.expect(s.flag(held), (held, HELD))
+    return held
+
+
+def test_hold_from_level_7_needs_a_reviewer_and_is_blocked_at_its_deadline():
+    s = GuardedScenario(7)
+    cleared, expiring = hold_for_possible_match(s, 10), hold_for_possible_match(s, 20)
+    s.upgrade()
+    s.expect(s.pause(s.attester, cleared, RESUME))
+    assert s.final_label(cleared) is None
+    s.expect(s.resolve(s.reviewer, cleared, RELEASE))
+    s.skip_to(s.now_ms + 180_000)
+    s.sweep()
+    assert s.final_labels(cleared, expiring) == ["SETTLED", "NOBODY_DECIDED"]
+    assert s.blocks(s.savings) == {s.digest(expiring): 20}
+
+
+def test_leaving_bank_without_its_attester_can_empty_an_account_with_a_paused_hold():
+    s = GuardedScenario(8)
+    held = hold_for_possible_match(s, 10)
+    s.expect(
+        s.assign_bank_role(s.alder, "attester", NO_ACCOUNT),
+        s.govern(ALDER, BankAction.START_LEAVING),
+    )
+    s.skip_to(held.settle_by_ms + 1)
+    s.expect(s.resolve(s.savings, held, CANCEL))  # the payer frees an overdue payment
+    s.expect(
+        (s.transfer(s.savings, s.bob, FUNDS_MINOR), "DECLINED"),
+        s.unblock(s.reviewer, s.savings, held),
+        s.transfer(s.savings, s.bob, FUNDS_MINOR),
+    )
+
+
+def test_late_result_waits_for_the_business_day_and_survives_a_new_seed():
+    s = GuardedScenario(8)
+    first, second = make_short_day(s, s.now_ms), make_short_day(s, s.now_ms + 60_000, later=1)
+    s.expect(
+        s.calendar(s.central, first, second),
+        s.set_limits(s.alder, limit_row("screening", 0, if_missing=HOLD), holder=s.alice),
+    )
+    s.expect(
+        (held := s.split(s.alice, (s.bob, 5), options=MAY_HOLD), HELD), s.replace_seed(s.alice)
+    )
+    s.skip_to(first.close_ms)
+    s.expect(s.attest(s.attester, held, 5, 1 << 16, valid_until_ms=second.close_ms))
+    assert s.final_label(held) is None
+    s.skip_to(second.open_ms)
+    s.expect(s.pause(s.attester, held, RESUME))
+    assert s.final_label(held) == "SETTLED"
+    assert not record_keys(s, HOLD_TERMS) | record_keys(s, AWAITED_RESULT)
+
+
+def test_bank_result_does_not_lift_a_hold_for_the_networks_screening():
+    s = GuardedScenario(8)
+    s.expect(
+        s.assign_role(s.governor, "screening", s.authority),
+        s.set_limits(s.governor, limit_row("screening", 0, if_missing=HOLD)),
+        (held := s.payment(s.savings, s.carol, 5), HELD),
+    )
+    s.expect(s.assess(s.attester, held, screening_hit=False), s.pause(s.attester, held, RESUME))
+    assert s.final_label(held) is None
+    s.expect(s.assess(s.authority, held, screening_hit=False))
+    assert s.final_label(held) == "SETTLED"
+
+
+def test_leg_for_review_in_one_asset_does_not_exempt_another_from_its_limit():
+    s = GuardedScenario(8)
+    s.expect(s.change_rules({(4, "EUR"): 1_000, (1, "JPY"): 1, (2, "JPY"): 100}))
+    shares = (s.carol, 1_000), (s.carol, 2, "JPY")
+    s.expect(
+        (s.split(s.bob, *shares, options=MAY_HOLD), HELD),
+        (s.transfer(s.bob, s.carol, 1), "ROLLING_TOTAL"),
+    )
+
+
+def test_settlement_account_overflows_beyond_its_limit(monkeypatch):
+    monkeypatch.setattr(bounds, "POOLED_RESTRICTIONS_MAX", 2)
+    s = GuardedScenario(8)
+    s.expect(s.set_limits(s.alder, SCREENING, holder=s.alice))
+    hits = [s.transfer(s.alice, s.bob, 10) for _ in range(4)]
+    s.expect(*map(s.flag, hits), *((hit, "DECLINED") for hit in hits))
+    assert s.blocks(s.alice) == {
+        s.digest(hits[0]): 10,
+        s.digest(hits[1]): 10,
+        OVERFLOW_REFERENCE: 20,
+    }
+
+
+def test_attester_can_block_only_recent_credits(monkeypatch):
+    monkeypatch.setattr(blocked_amounts, "BUCKETS", 1)
+    s = GuardedScenario(8)
+    s.expect(
+        unscreened := s.transfer(s.bob, s.alice, 1),
+        s.set_limits(s.alder, SCREENING, holder=s.alice),
+    )
+    s.expect((s.block(s.attester, s.alice, unscreened, 1), "NOT_PERMITTED"))
+    incoming = [s.split(s.bob, (s.alice, 1)) for _ in range(blocked_amounts.BUCKET_ENTRIES_MAX + 1)]
+    s.expect(
+        *incoming,
+        (s.block(s.attester, s.alice, incoming[0], 1), "NOT_PERMITTED"),
+        s.block(s.attester, s.alice, incoming[1], 1),
+    )
+
+
+def test_bank_cannot_cycle_through_settlement_accounts_to_free_one(monkeypatch):
+    monkeypatch.setattr(former_accounts, "FORMER_SETTLEMENT_ACCOUNTS_MAX", 3)
+    s = GuardedScenario(8)
+    *accounts, last = s.open(*[s.alder] * 4, first_key=60)
+    for account in accounts:
+        s.expect(s.assign_bank_role(s.alder, "settlement-account", account))
+    s.expect((s.assign_bank_role(s.alder, "settlement-account", last), "TOO_MANY_ACCOUNTS"))
+    s.skip_to(s.now_ms + 7 * DAY_MS)
+    s.expect(s.assign_bank_role(s.alder, "settlement-account", last))
+
+
+def test_two_established_root_keys_end_dual_approval_at_once():
+    s = GuardedScenario(8)
+    s.expect(s.appoint(two_above=0), s.restrict(s.alder, s.savings, guarded_payments.REVIEW))
+    s.expect(s.appoint(), (held := s.payment(s.savings, s.carol, 5), HELD))
+    s.expect(s.decide(s.reviewer, held, Ruling.LET_GO))
+    assert s.final_label(held) == "SETTLED"
+
+
+@pytest.mark.parametrize("level", [7, 8])
+def test_governors_own_second_key_neither_seizes_nor_extends_a_day(level):
+    s = GrantScenario(level)
+    day = s.day(1)
+    s.expect(
+        s.calendar(s.central, day),
+        s.assign_role(s.governor, "freeze-authority", s.governor),
+        s.set_keys(s.governor, 70, 71),
+    )
+    alone = s.pick("ENDORSEMENT_MISSING", "SETTLED")
+    s.expect(
+        s.restrict(s.governor, s.savings, bound_grants.NO_DEBITS, order=1),
+        (s.seize(s.governor, s.savings, s.carol, 1, order=1), alone),
+        (s.extend(s.governor, day, 1_000), alone),
+    )
+
+
+@pytest.mark.parametrize(
+    ("level", "rotations", "other_bank"), [(7, 56, "TOO_MANY_EPOCHS"), (8, 18, "SETTLED")]
+)
+def test_bank_has_only_its_share_of_the_key_rotations(level, rotations, other_bank):
+    s = GuardedScenario(level)
+
+    def rotate(bank, key):
+        entry = next(entry for entry in read_membership(s).members if entry.participant == bank)
+        s.skip_to(s.now_ms + DAY_MS)
+        return activate(s, bank, key, spare=entry.id, tls_key_hash=entry.tls_key_hash)
+
+    for number in range(rotations):
+        s.expect(rotate(ALDER, 0x30 + number))
+    s.expect((rotate(ALDER, 0x6A), "TOO_MANY_EPOCHS"))
+    s.expect((rotate(BIRCH, 0x6B), other_bank))
+    s.expect(activate(s, ALDER, 0x6C))  # a lost disk can still be replaced, but only once
+    assert all(spare.participant != ALDER for spare in read_membership(s).spares)
+    s.expect(s.sign(LiftEpochLimit, s.governor))
+    s.expect(rotate(ALDER, 0x6D))
