@@ -81,6 +81,7 @@ def test_required_mutants_are_registered() -> None:
         "quorum_of_2f_plus_1",
         "guard_refuses_whatever_is_lower",
         "disk_that_lies",
+        "keeps_first_list_without_checking_it",
         "epoch_change_inside_the_pipeline",
         "spare_votes_in_its_old_epoch",
         *sealed_rows.SEALED,

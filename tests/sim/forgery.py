@@ -142,7 +142,7 @@ class Falsifier:
             case inspect.BytesType():
                 return rng.randbytes(info.min_length or 32)
             case inspect.StrType():
-                return "x" * (info.min_length or 1)
+                return rng.choice("xyz") * (info.min_length or 1)
         raise TypeError(f"the simulator cannot make a value of {info}")
 
     def _draw_value(self, site: Site, siblings: list[Site]) -> Any:

@@ -1,0 +1,88 @@
+"""Tests that `network/DESIGN.md` says how each field of each message between nodes is checked."""
+
+import re
+from collections import Counter
+from pathlib import Path
+
+from msgspec import Struct, inspect
+
+from tallystick.consensus.pbft import messages as pbft
+from tallystick.consensus.raft import messages as raft
+from tallystick.network import handshake
+from tallystick.network.proofs.block_range import BlockRange, BlockRangeResponse
+from tallystick.network.proofs.epoch_steps import EpochPage
+from tallystick.network.proofs.feed_pages import FeedPage, SignedFeedSummary
+from tallystick.network.proofs.incoming_findings import IncomingBatch
+from tallystick.network.wire.frames import Channel
+from tallystick.node.core import messages
+from tallystick.node.core.ledger.block_data import BlockData
+from tallystick.node.core.sync.checkpoints import Share
+from tallystick.node.maintenance.disaster.report import SignedReport
+
+DESIGN = Path(__file__).resolve().parents[2] / "network" / "DESIGN.md"
+TYPES_BY_CHANNEL = {
+    Channel.SESSION: (handshake.Hello, handshake.Refusal),
+    Channel.CONSENSUS: (pbft.Message, raft.Message, BlockData),
+    Channel.BODIES: (messages.BodyMessage,),
+    Channel.CATCH_UP: (messages.CatchUpMessage,),
+    Channel.CHECKPOINTS: (Share,),
+}
+FEED_TYPES = (BlockRangeResponse, BlockRange, FeedPage, SignedFeedSummary, IncomingBatch, EpochPage)
+FILE_TYPES = (SignedReport,)
+ROW = re.compile(r"^\| `([\w.]+)` \| (.+?) \| \S.* \|$", re.MULTILINE)
+
+
+def collect_structs(info, structs):
+    if isinstance(info, inspect.StructType):
+        structs[info.cls] = [field.name for field in info.fields]
+        parts = [field.type for field in info.fields]
+    else:
+        parts = [*getattr(info, "types", ()), *getattr(info, "item_types", ())]
+        parts += [getattr(info, name, None) for name in ("item_type", "value_type", "type")]
+    for part in filter(None, parts):
+        collect_structs(part, structs)
+
+
+def find_mismatches(root_types, text):
+    """Return the fields without exactly one row, and the rows without a field."""
+    structs = {}
+    for root_type in root_types:
+        collect_structs(inspect.type_info(root_type), structs)
+    row_counts = Counter({(cls, name): 0 for cls, names in structs.items() for name in names})
+    mismatches = []
+    for qualified_name, fields in ROW.findall(text):
+        package, _, name = qualified_name.rpartition(".")
+        classes = [
+            cls
+            for cls in structs
+            if cls.__name__ == name and package in ("", *cls.__module__.split("."))
+        ]
+        for field in re.findall(r"`(\w+)`", fields):
+            if len(classes) == 1 and field in structs[classes[0]]:
+                row_counts[classes[0], field] += 1
+            else:
+                mismatches.append(f"{qualified_name}.{field} is unknown or ambiguous")
+    return mismatches + [
+        f"{cls.__name__}.{field} has {count} rows"
+        for (cls, field), count in row_counts.items()
+        if count != 1
+    ]
+
+
+def test_every_message_field_has_one_row():
+    peer_types = [kind for channel in Channel for kind in TYPES_BY_CHANNEL[channel]]
+    root_types = (*peer_types, *FEED_TYPES, *FILE_TYPES)
+    assert find_mismatches(root_types, DESIGN.read_text("utf-8")) == []
+
+
+def test_new_nested_field_and_stale_row_are_reported():
+    class Inner(Struct):
+        added: int
+
+    class Outer(Struct):
+        items: tuple[Inner, ...] | None
+
+    assert find_mismatches([Outer], "| `Outer` | `items`, `removed` | Signed. |") == [
+        "Outer.removed is unknown or ambiguous",
+        "Inner.added has 0 rows",
+    ]
