@@ -1,22 +1,29 @@
-"""Command groups that import a command's module only when the command is used.
+"""Command groups that import a command's module only when it is used, and run it inside the error
+boundary.
 
 `command_table` says where each command is defined. A command whose extra is not installed is
 replaced by one that prints installation instructions.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from importlib import import_module
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final, TypeVar
 
 import typer
 from typer.core import TyperCommand, TyperGroup
 
 from tallystick.cli.command_table import COMMANDS, SECTIONS, Entry
 from tallystick.cli.earlier_names import CommandWithEarlierFlags
+from tallystick.cli.error_boundary import error_boundary
 from tallystick.cli.extras import Extra
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
 
 Command = Any
 """Typer keeps the base class of commands, and its context and formatter classes, private."""
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+_AS_JSON: Final = "tallystick.as_json"
+"""Key in `Context.meta`, which all the groups on a command line share."""
 
 
 class CommandGroup(TyperGroup):
@@ -27,6 +34,14 @@ class CommandGroup(TyperGroup):
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
         self.commands = _LazyCommands(self.commands, self.entries)  # type: ignore[assignment]
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        with error_boundary(ctx.meta.setdefault(_AS_JSON, _has_json_flag(self, args))):
+            return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: Any) -> Any:
+        with error_boundary(ctx.meta[_AS_JSON]):
+            return super().invoke(ctx)
 
 
 class RootGroup(CommandGroup):
@@ -47,9 +62,23 @@ class RootGroup(CommandGroup):
                 formatter.write_dl(rows)
 
 
+class _Registry(typer.Typer):
+    """Registers commands that may have option groups and earlier spellings of their flags."""
+
+    def command(self, name: str | None = None, **settings: Any) -> Callable[[Function], Function]:
+        settings.setdefault("cls", CommandWithEarlierFlags)
+        register = super().command(name, **settings)
+
+        def decorate(function: Function) -> Function:
+            register(expand_option_groups(function))
+            return function
+
+        return decorate
+
+
 def command_group(description: str, cls: type[CommandGroup] = CommandGroup) -> typer.Typer:
     """Return an empty command group with the settings that all groups share."""
-    return typer.Typer(
+    return _Registry(
         cls=cls,
         help=description,
         callback=lambda: None,  # without one, Typer replaces a group by its only command
@@ -96,7 +125,7 @@ def _load_command(name: str, entry: Entry) -> Command:
     if isinstance(target, typer.Typer):
         parent.add_typer(target, name=name, hidden=entry.is_hidden)
     else:
-        parent.command(name, cls=CommandWithEarlierFlags, hidden=entry.is_hidden)(target)
+        parent.command(name, hidden=entry.is_hidden)(target)
     return typer.main.get_group(parent).commands[name]
 
 
@@ -114,6 +143,23 @@ def _build_placeholder(name: str, entry: Entry, extra: Extra) -> Command:
             "ignore_unknown_options": True,
         },
     )
+
+
+def _has_json_flag(command: Command, args: list[str]) -> bool:
+    """Return whether a command line has `--json` as a flag. The line need not be valid."""
+    words = iter(args)
+    for word in words:
+        if word in ("--json", "--"):
+            return word == "--json"
+        if word in getattr(command, "commands", ()):
+            command = command.commands[word]
+        elif any(word in option.opts and _takes_value(option) for option in command.params):
+            next(words, None)
+    return False
+
+
+def _takes_value(parameter: Any) -> bool:
+    return parameter.param_type_name == "option" and not (parameter.is_flag or parameter.count)
 
 
 def _shorten_summary(summary: str, length_max: int) -> str:

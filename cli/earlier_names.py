@@ -1,8 +1,7 @@
 """Keeps the earlier spelling of a renamed flag working, without showing it in `--help`.
 
-Declare the option as `typer.Option("--current", "--earlier")`, and register its command with
-`cls=CommandWithEarlierFlags`, as `command_groups` does for the commands in the table. A renamed
-command needs only a second, hidden registration. GLOSSARY.md lists the earlier names.
+Declare the option as `typer.Option("--current", "--earlier")`. A renamed command needs only a
+second, hidden registration. GLOSSARY.md lists the earlier names.
 """
 
 from copy import copy

@@ -4,9 +4,17 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from typing import Final
 
-import typer
-
 from tallystick.common.install_hint import pip_install_command
+
+PLYVEL_INSTALL_HINT: Final = """\
+This needs a node's database, plyvel, which is not installed. Where Python has no wheel of it (3.13), it is compiled:
+    sudo apt-get install g++ libleveldb-dev python3-dev        # on Debian
+    pip install "plyvel<2"\
+"""
+
+
+class MissingLibrary(Exception):
+    """A command cannot load a library. The message says how to install it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,10 +35,9 @@ class Extra:
         return f"This command requires {self.description}\n    {pip_install_command(*self.names)}"
 
     def require(self) -> None:
-        """Exit with installation instructions if a library is missing."""
+        """Raise `MissingLibrary` if a library is missing."""
         if not self.is_installed():
-            typer.echo(self.install_hint(), err=True)
-            raise typer.Exit(1)
+            raise MissingLibrary(self.install_hint())
 
 
 BOOKS: Final = Extra(

@@ -11,7 +11,6 @@ if _HAS_DEFAULT_SIGINT:
     # during the imports, Ctrl-C exits without a traceback
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
-import sys
 from typing import Annotated
 
 import typer
@@ -26,13 +25,6 @@ if _HAS_DEFAULT_SIGINT:
 app = command_group(
     "Settle payments between banks, with outcomes that can be verified offline.", RootGroup
 )
-
-
-PLYVEL_MISSING_MESSAGE = """\
-This needs a node's database, plyvel, which is not installed. Where Python has no wheel of it (3.13), it is compiled:
-    sudo apt-get install g++ libleveldb-dev python3-dev        # on Debian
-    pip install "plyvel<2"\
-"""
 
 
 def _show_version(requested: bool) -> None:
@@ -54,13 +46,7 @@ def _root(
 def main() -> None:
     """Run the `tallystick` console script."""
     mark_single_command_process()
-    try:
-        app()
-    except ModuleNotFoundError as error:
-        if error.name != "plyvel":
-            raise
-        typer.echo(PLYVEL_MISSING_MESSAGE, err=True)
-        sys.exit(1)
+    app()
 
 
 if __name__ == "__main__":

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Amount, Holder, Json
 from tallystick.cli.wallet_support.output import (
     format_timestamp,
@@ -46,7 +45,6 @@ Confirmed = Annotated[
 
 
 @app.command("open")
-@expand_option_groups
 def open_(
     key: Annotated[
         list[str] | None,
@@ -84,7 +82,6 @@ def open_(
 
 
 @app.command("replace-keys")
-@expand_option_groups
 def replace_keys(
     key: Annotated[
         list[str], typer.Option("--key", help="New public key, in hex. Repeat for each key.")
@@ -115,7 +112,6 @@ def replace_keys(
 
 
 @app.command("replace-seed")
-@expand_option_groups
 def replace_seed(
     holder: Annotated[
         str,
@@ -143,7 +139,6 @@ def replace_seed(
 
 
 @app.command()
-@expand_option_groups
 def show(
     account_id: AccountArgument = "",
     *,
@@ -177,7 +172,6 @@ def show(
 
 
 @app.command()
-@expand_option_groups
 def balance(
     account_id: AccountArgument = "",
     *,
@@ -197,7 +191,6 @@ def balance(
             _show_balances(document)
 
 
-@expand_option_groups
 def issue(
     creditor: Annotated[str, typer.Argument(help="Account to credit (40 hex digits).")],
     amount: Amount,

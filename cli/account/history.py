@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import typer
 
 from tallystick.cli.account.commands import AccountArgument
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Force, Holder, Json
 from tallystick.cli.wallet_support.output import (
     escape_controls,
@@ -55,7 +54,6 @@ Until = Annotated[
 ]
 
 
-@expand_option_groups
 def history(
     account_id: AccountArgument = "",
     *,
@@ -117,7 +115,6 @@ def history(
             _print_history(entries)
 
 
-@expand_option_groups
 def statement(
     period: Annotated[
         str, typer.Argument(help="Day, month or year, such as 2026-12-24, 2026-12 or 2026.")
@@ -372,7 +369,6 @@ def _format_note(entry: "Entry") -> str:
     return name
 
 
-@expand_option_groups
 def watch(
     account_id: AccountArgument = "",
     *,

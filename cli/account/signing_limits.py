@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Holder, Json
 from tallystick.cli.wallet_support.output import report_errors, show_json, show_table
 from tallystick.cli.wallet_support.submission import Sending
@@ -18,7 +17,6 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.signing_limits import SigningAllowance
 
 
-@expand_option_groups
 def show_signing_limits(
     account_id: Annotated[
         str,
@@ -55,7 +53,6 @@ def show_signing_limits(
             typer.echo(f"No signing limits: every transaction needs {threshold} signatures.")
 
 
-@expand_option_groups
 def set_signing_limits(
     limits: Annotated[
         list[str] | None,

@@ -9,8 +9,7 @@ import typer
 
 from tallystick.cli.alerts.alert_rule import MANUAL
 from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import fail, format_error, print_result
-from tallystick.network.wire.errors import OperationalError
+from tallystick.cli.operator_support.output import print_result
 
 
 def write_alarms(
@@ -88,10 +87,7 @@ def write_alarms(
         manual=manual,
     )
     output_dir = out or folder / "alarms"
-    try:
-        targets = write_monitoring_config(network, output_dir, options)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    targets = write_monitoring_config(network, output_dir, options)
     names = [scrape_target.name for scrape_target in targets]
     document = {"folder": str(output_dir), "watched": names}
     print_result(

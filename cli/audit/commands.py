@@ -119,7 +119,7 @@ def export(
     as_json: Json = False,
 ) -> None:
     """Write each closed day as Parquet files. Days that are already exported are kept."""
-    require_module("pyarrow", "export", as_json)
+    require_module("pyarrow", "export")
     from tallystick.cli.audit.export import Sources, export_days
 
     block_sources = Sources(sources or (), config, genesis, key or (), token, node, certificate)
@@ -141,8 +141,8 @@ def verify(
     as_json: Json = False,
 ) -> None:
     """Check every row of an export against the certified history, without a node."""
-    require_module("pyarrow", "verify", as_json)
-    require_module("duckdb", "verify", as_json)
+    require_module("pyarrow", "verify")
+    require_module("duckdb", "verify")
     from tallystick.cli.audit.export import verify_export
 
     verify_export(folder, genesis, None if through is None else through.date(), as_json)
@@ -156,18 +156,18 @@ def query(
     as_json: Json = False,
 ) -> None:
     """Run SQL on an export, in which each table is a view over all days."""
-    require_module("duckdb", "query", as_json)
+    require_module("duckdb", "query")
     from tallystick.cli.audit.query import run_query
 
     if (sql is None) == (file is None):
-        fail(as_json, "give either a query or --file")
+        fail("give either a query or --file")
     if file is not None:
         try:
             data = file.read_bytes()
             has_utf16_bom = data[:2] in (b"\xff\xfe", b"\xfe\xff")
             sql = data.decode("utf-16" if has_utf16_bom else "utf-8-sig")
         except OSError as error:
-            fail(as_json, format_error(error))
+            fail(format_error(error))
         except UnicodeDecodeError:
-            fail(as_json, f"{file} is not Unicode text; save it as UTF-8")
+            fail(f"{file} is not Unicode text; save it as UTF-8")
     run_query(folder, sql or "", as_json)

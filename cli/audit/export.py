@@ -48,10 +48,10 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
     display = ProgressDisplay(as_json)
     through = through or today - timedelta(days=1)
     if through >= today:
-        fail(as_json, f"{through} has not ended in UTC; set --through to an earlier day")
+        fail(f"{through} has not ended in UTC; set --through to an earlier day")
     problem: dict[str, object] | None = None
     try:
-        with _open_block_source(sources, as_json) as source:
+        with _open_block_source(sources) as source:
             exporter = Exporter(folder, source.history.genesis, source, through, display)
             if not as_json:
                 exporter.on_day = _print_exported_day
@@ -64,7 +64,7 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
         message = format_error(error, folder)
         if isinstance(error.__context__, FolderInUse):
             message = "the node is running: pass --token to read its blocks through its API"
-        fail(as_json, message)
+        fail(message)
     seconds = display.finish()
     new_manifests = exporter.written
     document = {
@@ -90,7 +90,7 @@ def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bo
     display = ProgressDisplay(as_json)
     problem = None
     if not folder.is_dir():
-        fail(as_json, f"{folder} is not a directory")
+        fail(f"{folder} is not a directory")
     try:
         verifier = ExportVerifier(folder, read_genesis(genesis), through, display)
         if not as_json:
@@ -100,7 +100,7 @@ def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bo
         problem = _describe_problem(error)
     except (OperationalError, OSError) as error:
         display.finish()
-        fail(as_json, format_error(error, gettempdir()))
+        fail(format_error(error, gettempdir()))
     seconds = display.finish()
     manifests = verifier.verified
     row_count = sum(table.rows for manifest in manifests for table in manifest.tables.values())
@@ -165,9 +165,9 @@ def _print_exported_day(manifest: Manifest) -> None:
 
 
 @contextmanager
-def _open_block_source(sources: Sources, as_json: bool) -> Iterator[ChainedBlockSource]:
+def _open_block_source(sources: Sources) -> Iterator[ChainedBlockSource]:
     """Open the folders and, if there is a token, the running node."""
-    settings = None if sources.config is None else load_node_settings(sources.config, as_json)
+    settings = None if sources.config is None else load_node_settings(sources.config)
     if sources.token is None:
         if sources.node is not None or sources.certificate is not None:
             raise OperationalError("reading from a running node requires --token")

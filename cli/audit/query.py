@@ -29,17 +29,16 @@ def connect_to_export(folder: Path) -> duckdb.DuckDBPyConnection:
 def run_query(folder: Path, sql: str, as_json: bool) -> None:
     """Run SQL on an export, and print the result of its last statement."""
     if not any(folder.glob("day=*")):
-        fail(as_json, f"{folder} does not contain an exported day")
+        fail(f"{folder} does not contain an exported day")
     if "=" in str(folder.resolve()):
         fail(
-            as_json,
             f"the path {folder.resolve()} contains '='. DuckDB reads NAME=VALUE as a partition, "
             "which replaces the column NAME in every row. Rename or move the folder",
         )
     try:
         with connect_to_export(folder) as connection:
             if not connection.extract_statements(sql):
-                fail(as_json, "the query is empty")
+                fail("the query is empty")
             result = connection.execute(sql)
             column_names = [column[0] for column in result.description or ()]
             rows = [
@@ -47,10 +46,9 @@ def run_query(folder: Path, sql: str, as_json: bool) -> None:
                 for row in result.fetchmany(ROWS_MAX + 1)
             ]
     except duckdb.Error as error:
-        fail(as_json, str(error))
+        fail(str(error))
     if len(rows) > ROWS_MAX:
         fail(
-            as_json,
             f"the result has more than {ROWS_MAX:,} rows. Add a LIMIT, or write it to a file with "
             "COPY (SELECT …) TO 'result.csv'",
         )

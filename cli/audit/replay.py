@@ -63,7 +63,7 @@ def replay_history(
             report = asyncio.run(replay.run())
     except (OperationalError, OSError) as error:
         display.finish()
-        fail(options.as_json, format_error(error, options.write_snapshots or gettempdir()))
+        fail(format_error(error, options.write_snapshots or gettempdir()))
     seconds = display.finish()
     print_result(
         options.as_json, _report_to_json(report, seconds), *_format_report(report, seconds)

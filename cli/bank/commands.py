@@ -9,7 +9,6 @@ from tallystick.cli.bank import recovery
 from tallystick.cli.bank.output import BankName, build_bank_document, show_bank, summarize_recovery
 from tallystick.cli.change.commands import confirm_signing
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import (
     escape_controls,
@@ -30,7 +29,6 @@ app.add_typer(recovery.app, name="recovery")
 
 
 @app.command("list")
-@expand_option_groups
 def list_banks(*, reader: Reader, json: Json = False) -> None:
     """List every current and former bank with its status, verified by proofs."""
     with report_errors(json):
@@ -46,7 +44,6 @@ def list_banks(*, reader: Reader, json: Json = False) -> None:
 
 
 @app.command()
-@expand_option_groups
 def show(bank: BankName, *, reader: Reader, json: Json = False) -> None:
     """Show a bank's status, its endorser and any pending recovery of its root keys."""
     with report_errors(json):
@@ -58,7 +55,6 @@ def show(bank: BankName, *, reader: Reader, json: Json = False) -> None:
 
 
 @app.command()
-@expand_option_groups
 def admit(
     descriptor: Annotated[
         Path, typer.Argument(help="The bank's descriptor, written by `network describe`.")
@@ -110,7 +106,6 @@ def admit(
 
 
 @app.command()
-@expand_option_groups
 def suspend(bank: BankName, *, sender: Sending) -> None:
     """Stop all payments from a bank and its customers. The governor signs.
 
@@ -120,7 +115,6 @@ def suspend(bank: BankName, *, sender: Sending) -> None:
 
 
 @app.command()
-@expand_option_groups
 def reinstate(bank: BankName, *, sender: Sending) -> None:
     """End a bank's suspension. The governor signs."""
     sender.send(
@@ -129,7 +123,6 @@ def reinstate(bank: BankName, *, sender: Sending) -> None:
 
 
 @app.command()
-@expand_option_groups
 def leave(
     bank: BankName,
     final: Annotated[
@@ -160,7 +153,6 @@ def leave(
 
 
 @app.command("change-asset")
-@expand_option_groups
 def change_asset(
     asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")],
     issuer: Annotated[

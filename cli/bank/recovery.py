@@ -7,7 +7,6 @@ import typer
 from tallystick.cli.account.commands import parse_public_key
 from tallystick.cli.bank.output import BankName, build_bank_document, show_bank
 from tallystick.cli.command_groups import command_group
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import report_errors, show_json
 from tallystick.cli.wallet_support.submission import Sending
@@ -28,7 +27,6 @@ Threshold = Annotated[int, typer.Option(help="Number of the new keys that must s
 
 
 @app.command()
-@expand_option_groups
 def show(
     bank: Annotated[
         str, typer.Argument(metavar="[BANK]", help="Only this bank, by name or id.")
@@ -57,7 +55,6 @@ def show(
 
 
 @app.command()
-@expand_option_groups
 def propose(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Sending) -> None:
     """Propose new root keys for a bank that has lost its own. The governor signs.
 
@@ -74,7 +71,6 @@ def propose(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Send
 
 
 @app.command()
-@expand_option_groups
 def withdraw(bank: BankName, *, sender: Sending) -> None:
     """Withdraw the open proposal of new root keys. The governor signs."""
     sender.send(
@@ -85,7 +81,6 @@ def withdraw(bank: BankName, *, sender: Sending) -> None:
 
 
 @app.command("object")
-@expand_option_groups
 def object_to_recovery(
     is_withdrawal: Annotated[
         bool, typer.Option("--withdraw", help="Withdraw your bank's objection instead.")
@@ -106,7 +101,6 @@ def object_to_recovery(
 
 
 @app.command("appoint-endorser")
-@expand_option_groups
 def appoint_endorser(
     endorser: Annotated[
         str,
@@ -141,7 +135,6 @@ def appoint_endorser(
 
 
 @app.command()
-@expand_option_groups
 def endorse(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Sending) -> None:
     """Override a suspended bank's objection to the open proposal. The bank's endorser signs.
 
@@ -159,7 +152,6 @@ def endorse(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Send
 
 
 @app.command()
-@expand_option_groups
 def complete(bank: BankName, *, sender: Sending) -> None:
     """Install the proposed root keys, 7 to 14 days after the proposal. The governor signs."""
     sender.send(

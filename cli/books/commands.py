@@ -10,12 +10,10 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.books_session import (
-    CommandError,
-    exit_on_expected_errors,
     read_erased_key_ids,
 )
-from tallystick.cli.operator_support.output import fail, format_error, print_result
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.cli.operator_support.output import CommandError, fail, print_result
+from tallystick.network.wire.errors import Refused
 from tallystick.node.storage.folder_contents import is_folder_unused
 
 _ERASURE_LOGS_LOST = (
@@ -59,11 +57,8 @@ def run(
         document: dict[str, object] = {"name": settings.name, "address": address}
         print_result(as_json, document, f"{settings.name} runs; open {address}")
 
-    try:
-        settings = load_config(config)
-        exit_code = run_books(settings, config, follow, on_ready, GatewayMessages())
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    settings = load_config(config)
+    exit_code = run_books(settings, config, follow, on_ready, GatewayMessages())
     raise typer.Exit(exit_code)
 
 
@@ -85,10 +80,7 @@ def follow(
     from tallystick.services.books.app.processes import run_follower
     from tallystick.services.books.config import load_config
 
-    try:
-        exit_code = run_follower(load_config(config), config, with_input)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    exit_code = run_follower(load_config(config), config, with_input)
     raise typer.Exit(exit_code)
 
 
@@ -112,10 +104,7 @@ def rebuild(config: Config, as_json: Json = False) -> None:
         if sys.stderr.isatty():
             typer.echo(f"\rblock {height:,} of {last_height:,}", nl=False, err=True)
 
-    try:
-        seconds = run_rebuild(load_config(config), config, show_progress)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    seconds = run_rebuild(load_config(config), config, show_progress)
     document: dict[str, object] = {"height": final_height, "seconds": round(seconds, 1)}
     message = f"rebuilt the tables up to block {final_height:,} in {seconds:.1f} s"
     print_result(as_json, document, message)
@@ -140,11 +129,10 @@ def backup(
     from tallystick.services.books.config import database_url, load_config
     from tallystick.services.personal_data.vault import open_vault
 
-    with exit_on_expected_errors(as_json):
-        settings = load_config(config)
-        store = open_backup_store(database_url(settings, config.parent.resolve()))
-        with closing(open_vault(settings, config)) as vault:
-            result = create_backup(store, vault.keys, to, keys_to)
+    settings = load_config(config)
+    store = open_backup_store(database_url(settings, config.parent.resolve()))
+    with closing(open_vault(settings, config)) as vault:
+        result = create_backup(store, vault.keys, to, keys_to)
     lines = [f"Backup: {result.folder}"]
     if result.keys_file is not None:
         lines += [
@@ -196,30 +184,28 @@ def restore(
     from tallystick.services.personal_data.vault import open_vault
     from tallystick.wallet.transport.network_file import NetworkFile
 
-    with exit_on_expected_errors(as_json):
-        settings = load_config(config)
-        created_at = read_manifest(folder).created_at
-        source = restoration.RestoreSource(
-            folder, keys, read_erased_key_ids(certificates or ()), keys_only
+    settings = load_config(config)
+    created_at = read_manifest(folder).created_at
+    source = restoration.RestoreSource(
+        folder, keys, read_erased_key_ids(certificates or ()), keys_only
+    )
+    if not yes and not keys_only:
+        question = f"Discard everything that was added to the store after {created_at}?"
+        typer.confirm(question, abort=True, err=True)
+    url = database_url(settings, config.parent.resolve())
+    genesis = NetworkFile.load(settings.network).genesis
+    with closing(open_vault(settings, config)) as vault:
+        result = asyncio.run(restoration.restore(url, vault, genesis, KINDS, source))
+    warnings = [] if result.had_erasure_log else [_ERASURE_LOGS_LOST]
+    if result.screening.is_screening:
+        warnings.append(_SCREENING_RESTORED)
+    if result.repaired.remaining:
+        raise CommandError(
+            "REPAIR_INCOMPLETE",
+            "the backup was restored, but some problems in the restored data could not be repaired",
+            *result.repaired.remaining,
+            *warnings,
         )
-        if not yes and not keys_only:
-            question = f"Discard everything that was added to the store after {created_at}?"
-            typer.confirm(question, abort=True, err=True)
-        url = database_url(settings, config.parent.resolve())
-        genesis = NetworkFile.load(settings.network).genesis
-        with closing(open_vault(settings, config)) as vault:
-            result = asyncio.run(restoration.restore(url, vault, genesis, KINDS, source))
-        warnings = [] if result.had_erasure_log else [_ERASURE_LOGS_LOST]
-        if result.screening.is_screening:
-            warnings.append(_SCREENING_RESTORED)
-        if result.repaired.remaining:
-            raise CommandError(
-                "REPAIR_INCOMPLETE",
-                "the backup was restored, but some problems in the restored data could not be "
-                "repaired",
-                *result.repaired.remaining,
-                *warnings,
-            )
     lines = [
         f"Restored the backup of {created_at}.",
         f"Records deleted again because of later erasures: {result.repaired.records:,}.",
@@ -279,15 +265,10 @@ def prove(
 
     if bool(account) != bool(period):
         raise typer.BadParameter("specify both an account and --period, or neither")
-    try:
-        account_id = parse_account(account) if account else b""
-        proof_count = run_proof_generation(
-            load_config(config), config, account_id, period, show_progress
-        )
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
-    except Refused as refusal:
-        fail(as_json, refusal.detail)
+    account_id = parse_account(account) if account else b""
+    proof_count = run_proof_generation(
+        load_config(config), config, account_id, period, show_progress
+    )
     message = f"generated {proof_count:,} proofs"
     print_result(as_json, {"proofs": proof_count}, message)
 
@@ -337,20 +318,17 @@ def init(
     if network.is_dir():
         network = network / "network.json"
     if missing_paths := [str(path) for path in (network, token, jwks) if not path.is_file()]:
-        fail(as_json, f"{missing_paths[0]}: no such file")
+        fail(f"{missing_paths[0]}: no such file")
     if not is_folder_unused(folder):
-        fail(as_json, f"{folder} is not empty")
-    _check_input_files(network, token, jwks, as_json)
-    try:
-        genesis = NetworkFile.load(network).genesis
-        bank_ids = sorted(resolve_configured_shard(banks or (), genesis) or ())
-        if feed and len(bank_ids) != 1:
-            fail(as_json, "--feed requires exactly one --bank")
-        name = "-".join([NAME, *map(str, bank_ids[:4])])
-        plan = BooksPlan(folder, network, token, jwks, port, host, name, tuple(bank_ids), feed)
-        entry = create_books_folder(plan)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+        fail(f"{folder} is not empty")
+    _check_input_files(network, token, jwks)
+    genesis = NetworkFile.load(network).genesis
+    bank_ids = sorted(resolve_configured_shard(banks or (), genesis) or ())
+    if feed and len(bank_ids) != 1:
+        fail("--feed requires exactly one --bank")
+    name = "-".join([NAME, *map(str, bank_ids[:4])])
+    plan = BooksPlan(folder, network, token, jwks, port, host, name, tuple(bank_ids), feed)
+    entry = create_books_folder(plan)
     network_entry = {"book_shards" if bank_ids else "books": [entry]}
     entry_json = json.dumps(network_entry, indent=2)
     print_result(
@@ -362,7 +340,7 @@ def init(
     )
 
 
-def _check_input_files(network: Path, token: Path, jwks: Path, as_json: bool) -> None:
+def _check_input_files(network: Path, token: Path, jwks: Path) -> None:
     """Exit with an error if an input file is invalid. The books service would otherwise report it
     only at startup.
     """
@@ -370,19 +348,15 @@ def _check_input_files(network: Path, token: Path, jwks: Path, as_json: bool) ->
 
     from tallystick.server.auth.jwks import load_jwks
     from tallystick.server.auth.tokens import verify_jws
-    from tallystick.wallet.errors import BadFile
     from tallystick.wallet.transport.network_file import NetworkFile
 
-    try:
-        NetworkFile.load(network)
-    except BadFile as error:
-        fail(as_json, str(error))
+    NetworkFile.load(network)
     try:
         keys = load_jwks(jwks.read_bytes())
     except (ValueError, JoseError) as error:
-        fail(as_json, f"{jwks} is not a valid set of identity provider public keys: {error}")
+        fail(f"{jwks} is not a valid set of identity provider public keys: {error}")
     try:
         verify_jws(token.read_text("utf-8").strip(), keys)
     except (Refused, UnicodeDecodeError) as error:
         reason = error.detail if isinstance(error, Refused) else "not a text file"
-        fail(as_json, f"the token in {token} cannot be verified with the keys in {jwks}: {reason}")
+        fail(f"the token in {token} cannot be verified with the keys in {jwks}: {reason}")

@@ -11,7 +11,13 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.options import VoteKey
-from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import (
+    INCOMPLETE,
+    CommandError,
+    fail,
+    format_error,
+    print_result,
+)
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bounds
@@ -136,8 +142,8 @@ def init(
     from tallystick.cli.bootstrap.network_init import NetworkPlan
 
     if window > validity:
-        fail(as_json, f"--window {window} must not exceed --validity {validity}")
-    members = _count_validators(members, operators, as_json)
+        fail(f"--window {window} must not exceed --validity {validity}")
+    members = _count_validators(members, operators)
     plan = NetworkPlan(
         folder,
         members,
@@ -149,7 +155,7 @@ def init(
         vote_key_uri=vote_key,
         confidential=bool(operators),
     )
-    network = _create_network(plan, force, latest_level, as_json)
+    network = _create_network(plan, force, latest_level)
     _print_created_network(plan, network, as_json)
     if operators and not latest_level and not as_json:
         typer.echo(
@@ -158,9 +164,9 @@ def init(
         )
 
 
-def _count_validators(members: int, operators: int, as_json: bool) -> int:
+def _count_validators(members: int, operators: int) -> int:
     if operators and members not in (4, operators):
-        fail(as_json, "each operator runs one validator; omit --members")
+        fail("each operator runs one validator; omit --members")
     return operators or members
 
 
@@ -219,25 +225,22 @@ def _print_created_network(plan: "NetworkPlan", network: "CreatedNetwork", as_js
     )
 
 
-def _create_network(
-    plan: "NetworkPlan", force: bool, latest_level: bool, as_json: bool
-) -> "CreatedNetwork":
+def _create_network(plan: "NetworkPlan", force: bool, latest_level: bool) -> "CreatedNetwork":
     """Create a network's files, or exit with an error and leave none of them."""
     from tallystick.cli.bootstrap.network_init import create_network
 
     port_count = plan.port_count if plan.confidential else 2 * plan.members + 2
     if plan.base_port + port_count > 65_536:
         fail(
-            as_json,
             f"--base-port {plan.base_port} is too high: the network needs "
             f"{port_count} ports below 65536",
         )
     if plan.vote_key_uri and plan.members > 1 and "{name}" not in plan.vote_key_uri:
-        fail(as_json, "--vote-key must contain {name}, because each validator needs its own key")
+        fail("--vote-key must contain {name}, because each validator needs its own key")
     try:
-        _prepare_folder(plan.folder, force, as_json)
+        _prepare_folder(plan.folder, force)
     except OSError as error:
-        fail(as_json, f"cannot create the network: {format_error(error)}")
+        fail(f"cannot create the network: {format_error(error)}")
     try:
         network = create_network(plan, unix_ms())
         if latest_level:
@@ -249,7 +252,7 @@ def _create_network(
         _remove_created_files(plan.folder)  # so that a retry finds the directory empty
         if isinstance(error, KeyboardInterrupt):
             raise
-        fail(as_json, f"cannot create the network: {format_error(error)}")
+        fail(f"cannot create the network: {format_error(error)}")
     return network
 
 
@@ -274,21 +277,22 @@ def run_local_network(
     from tallystick.cli.bootstrap.network_init import SETUP_MARKER, NetworkPlan
 
     if not (folder / "genesis.json").exists():
-        members = _count_validators(members, operators, as_json)
+        members = _count_validators(members, operators)
         plan = NetworkPlan(folder, members, max(members, 2), base_port, confidential=operators > 0)
-        _create_network(plan, force=False, latest_level=False, as_json=as_json)
+        _create_network(plan, force=False, latest_level=False)
         (folder / SETUP_MARKER).touch()
     try:
         with local_network.run_validators(folder) as runner:
             if operators and not runner.is_confidential:
-                fail(as_json, f"the network in {folder} is not confidential; specify a new DIR")
+                fail(f"the network in {folder} is not confidential; specify a new DIR")
             local_network.finish_setup(runner)
             books_urls = local_network.start_books_if_installed(runner)
             stop_requested = local_network.catch_stop_signals()
             _print_running_network(runner, books_urls, as_json)
             stop_requested.wait()
     except (OSError, OperationalError, WalletError) as error:
-        fail(as_json, f"cannot run the network in {folder}: {format_error(error)}")
+        message = f"cannot run the network in {folder}: {format_error(error)}"
+        raise CommandError(INCOMPLETE, message) from None
 
 
 def _print_running_network(
@@ -335,7 +339,7 @@ def _compute_fault_tolerance(genesis: Genesis) -> tuple[int, int]:
     return len(members) - members.quorum, members.faults if members.engine == "pbft" else 0
 
 
-def _prepare_folder(folder: Path, force: bool, as_json: bool) -> None:
+def _prepare_folder(folder: Path, force: bool) -> None:
     """Ensure that the directory is empty or absent, or exit with an error. Only files created by an
     earlier `init` are ever deleted.
     """
@@ -344,21 +348,18 @@ def _prepare_folder(folder: Path, force: bool, as_json: bool) -> None:
     if not folder.exists():
         return
     if not folder.is_dir():
-        fail(as_json, f"{folder} is a file; specify an empty or nonexistent directory")
+        fail(f"{folder} is a file; specify an empty or nonexistent directory")
     entry_names = {path.name for path in list_user_entries(folder)}
     if not entry_names:
         return
     if "genesis.json" not in entry_names:
-        fail(as_json, f"{folder} is not empty: specify another directory")
+        fail(f"{folder} is not empty: specify another directory")
     if not force:
         hint = "add --force to delete it, including its keys and ledgers"
-        fail(as_json, f"{folder} is not empty: {hint}")
+        fail(f"{folder} is not empty: {hint}")
     # Locking a data directory fails while its node is running.
     for data_dir in folder.glob("*/*/data"):
-        try:
-            FolderLock(data_dir).release()
-        except OperationalError as error:
-            fail(as_json, str(error))
+        FolderLock(data_dir).release()
     _remove_created_files(folder)
 
 
@@ -412,20 +413,17 @@ def token(
     scopes = parse_known_scopes(scope)
     if len(scopes) != len(set(scope)):
         valid_scopes = ", ".join(valid_scope.value for valid_scope in Scope)
-        fail(as_json, f"--scope must be one of {valid_scopes}; got {', '.join(scope)}")
+        fail(f"--scope must be one of {valid_scopes}; got {', '.join(scope)}")
     try:
         accounts = validate_token_accounts(account or [], scopes)
     except ValueError as error:
-        fail(as_json, str(error))
+        fail(str(error))
     if not 1 <= len(subject) <= 128:
-        fail(as_json, "--subject must be 1 to 128 characters long")
-    genesis = _load_genesis(folder, as_json)
-    bank = _resolve_participant(folder, genesis, participant, as_json) if participant else None
+        fail("--subject must be 1 to 128 characters long")
+    genesis = _load_genesis(folder)
+    bank = _resolve_participant(folder, genesis, participant) if participant else None
     chain = chain_of(genesis_hash(genesis))
-    try:
-        key = load_issuer(folder / "tokens")
-    except OperationalError as error:
-        fail(as_json, str(error))
+    key = load_issuer(folder / "tokens")
     expires_s = time.time_ns() // 1_000_000_000 + days * 86_400
     access_token = issue_token(key, chain, subject, scopes, bank, expires_s, accounts)
     document = {
@@ -439,7 +437,7 @@ def token(
     print_result(as_json, document, access_token)
 
 
-def _load_genesis(folder: Path, as_json: bool) -> Genesis:
+def _load_genesis(folder: Path) -> Genesis:
     path = folder / "genesis.json"
     try:
         with path.open("rb") as file:
@@ -448,14 +446,12 @@ def _load_genesis(folder: Path, as_json: bool) -> Genesis:
         hint = ""
         if isinstance(error, FileNotFoundError):
             hint = ". Was this directory created by `tallystick network init`?"
-        fail(as_json, f"{path}: {error.strerror}{hint}")
+        fail(f"{path}: {error.strerror}{hint}")
     except Refused as refusal:
-        fail(as_json, f"{path} is not a genesis file: {refusal.detail}")
+        fail(f"{path} is not a genesis file: {refusal.detail}")
 
 
-def _resolve_participant(
-    folder: Path, genesis: Genesis, name_or_id: str, as_json: bool
-) -> ParticipantId:
+def _resolve_participant(folder: Path, genesis: Genesis, name_or_id: str) -> ParticipantId:
     """Return the id of a founder, or of the later bank that owns `folder`."""
     from tallystick.wallet.transport.descriptor_file import read_bank_descriptor
 
@@ -465,5 +461,5 @@ def _resolve_participant(
         if name_or_id in (owner.name, str(owner.participant)):
             return owner.participant
     if (bank := banks.find(name_or_id)) is None:
-        fail(as_json, f"there is no participant {name_or_id!r}; genesis lists {banks.describe()}")
+        fail(f"there is no participant {name_or_id!r}; genesis lists {banks.describe()}")
     return bank.id

@@ -10,7 +10,7 @@ import typer
 
 from tallystick.cli.change.commands import confirm_signing
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.wallet_support.option_groups import Group, expand_option_groups
+from tallystick.cli.wallet_support.option_groups import Group
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import report_errors, show_json
 from tallystick.cli.wallet_support.queue_output import build_day_document, format_day_table
@@ -97,7 +97,6 @@ class _Preview(NamedTuple):
 
 
 @app.command()
-@expand_option_groups
 def show(
     asset: Asset,
     zone: Annotated[str, typer.Option(help="Time zone to show. Defaults to this machine's.")] = "",
@@ -131,7 +130,6 @@ def show(
 
 
 @app.command("set")
-@expand_option_groups
 def set_(
     asset: Asset,
     hours: Hours,
@@ -175,7 +173,6 @@ def set_(
 
 
 @app.command()
-@expand_option_groups
 def clear(asset: Asset, dry_run: DryRun = False, yes: Yes = False, *, sender: Sending) -> None:
     """Remove the business days that have not opened, so that the asset settles around the clock."""
     lines = [f"{asset} will settle around the clock after the current business day."]
@@ -186,7 +183,6 @@ def clear(asset: Asset, dry_run: DryRun = False, yes: Yes = False, *, sender: Se
 
 
 @app.command()
-@expand_option_groups
 def extend(
     asset: Asset,
     by: Annotated[str, typer.Option(metavar="DURATION", help="Time to add, such as 90m or 2h.")],

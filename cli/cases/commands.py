@@ -15,11 +15,9 @@ from tallystick.cli.books.commands import Config, Json
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.extras import BOOKS
 from tallystick.cli.operator_support.books_session import (
-    CommandError,
-    exit_on_expected_errors,
     run_with_books,
 )
-from tallystick.cli.operator_support.output import print_result
+from tallystick.cli.operator_support.output import CommandError, print_result
 
 if TYPE_CHECKING:
     from tallystick.network.wire.bank_directory import Banks
@@ -60,8 +58,7 @@ def verify(
     )
     from tallystick.wallet.transport.network_file import load_genesis
 
-    with exit_on_expected_errors(as_json):
-        result = verify_export(read_export(export), load_genesis(genesis), digest)
+    result = verify_export(read_export(export), load_genesis(genesis), digest)
     if not result.ok:
         conclusion = "NOT VERIFIED"
     elif digest:
@@ -121,7 +118,7 @@ def access_log(
             lines.append(f"older entries: --before {page.next}")
         print_result(as_json, asdict(page), *lines, f"head: {page.head}")
 
-    run_with_books(config, as_json, show_entries)
+    run_with_books(config, show_entries)
 
 
 @cases_app.command("verify-log")
@@ -152,7 +149,7 @@ def verify_access_log(
         lines = f"{result.entries:,} entries verified", f"head: {result.head}"
         print_result(as_json, asdict(result), *lines)
 
-    run_with_books(config, as_json, check_log)
+    run_with_books(config, check_log)
 
 
 def _resolve_institution(banks: "Banks", text: str) -> int:

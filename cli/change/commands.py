@@ -18,7 +18,6 @@ from tallystick.cli.change.replay import (
     build_replay_document,
     format_replay_lines,
 )
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.output import escape_controls, show_json
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.network.wire.reason_codes import RejectReason
@@ -33,7 +32,6 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.tx_builder import Terms
 
 
-@expand_option_groups
 def change(
     file: Annotated[
         Path,

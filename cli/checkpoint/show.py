@@ -8,9 +8,8 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.operator_support.options import Config, Json, load_node_settings
-from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
+from tallystick.cli.operator_support.output import print_result, print_text
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.network.wire.errors import OperationalError
 
 
 def show_checkpoint(
@@ -31,24 +30,21 @@ def show_checkpoint(
     verify`."""
     from tallystick.cli.operator_support.node_client import NodeClient
 
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     path = "/v1/checkpoints/" + ("latest" if height is None else str(height))
     if note:
         path += "?form=note"
-    try:
-        if out is not None:
-            check_writable(out)
-        client = NodeClient(
-            settings.api_host,
-            settings.api_port,
-            settings.tls_certificate,
-            token.read_text().strip(),
-        )
-        checkpoint = client.read(path)
-        if out is not None:
-            write_output(out, checkpoint)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    if out is not None:
+        check_writable(out)
+    client = NodeClient(
+        settings.api_host,
+        settings.api_port,
+        settings.tls_certificate,
+        token.read_text().strip(),
+    )
+    checkpoint = client.read(path)
+    if out is not None:
+        write_output(out, checkpoint)
     if out is None:
         print_text(checkpoint.decode().removesuffix("\n"))
     else:

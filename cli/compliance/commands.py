@@ -10,7 +10,6 @@ from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.fraud.commands import check_model_library
 from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, Json
 from tallystick.cli.operator_support.output import fail, format_error, print_result
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Holder
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.wallet.errors import WalletError
@@ -85,7 +84,6 @@ Missing = Annotated[
 
 
 @compliance_app.command("init")
-@expand_option_groups
 def init(
     *,
     officers: Officers = None,
@@ -136,9 +134,9 @@ def init(
         commands = BankSetup(options, report).run()
     except WalletError as error:
         message = f"{error.message.rstrip('.')}."
-        fail(as_json, f"{message} {error.hint}" if error.hint else message)
+        fail(f"{message} {error.hint}" if error.hint else message)
     except (OSError, OperationalError, Refused) as error:
-        fail(as_json, format_error(error))
+        fail(format_error(error))
     document = {"config": str(config), "steps": steps, "next": commands}
     print_result(as_json, document, "Next:", *(f"  {command}" for command in commands))
 
@@ -160,13 +158,11 @@ def check(
     from tallystick.cli.doctor.findings import Verdict
 
     if not config.exists():
-        fail(
-            as_json, f"{config} does not exist; run `tallystick compliance init`, or pass --config"
-        )
+        fail(f"{config} does not exist; run `tallystick compliance init`, or pass --config")
     try:
         findings = asyncio.run(check_bank(config, bank))
     except (OSError, OperationalError, Refused) as error:
-        fail(as_json, format_error(error))
+        fail(format_error(error))
     documents = [
         {
             "subject": finding.subject,

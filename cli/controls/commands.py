@@ -14,7 +14,7 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.controls import reports as control_reports
-from tallystick.cli.wallet_support.option_groups import Group, expand_option_groups
+from tallystick.cli.wallet_support.option_groups import Group
 from tallystick.cli.wallet_support.options import Amount, Json
 from tallystick.cli.wallet_support.output import report_errors, show_json
 from tallystick.cli.wallet_support.submission import Sender, Sending
@@ -123,7 +123,6 @@ def _send_restriction(
 
 def _add_restriction_command(name: str, summary: str) -> None:
     @app.command(name, help=summary)
-    @expand_option_groups
     def command(
         holder: Target, customer: WholeCustomer = False, *, grounds: GroundsOptions, sender: Sending
     ) -> None:
@@ -142,7 +141,6 @@ _add_restriction_command(
 
 
 @app.command()
-@expand_option_groups
 def block(
     holder: Target, amount: Amount, asset: Asset, *, grounds: GroundsOptions, sender: Sending
 ) -> None:
@@ -156,7 +154,6 @@ def block(
 
 
 @app.command()
-@expand_option_groups
 def lift(
     holder: Target,
     only: Annotated[
@@ -195,7 +192,6 @@ def lift(
 
 
 @app.command()
-@expand_option_groups
 def seize(
     holder: Target,
     amount: Amount,
@@ -251,7 +247,6 @@ app.command()(control_reports.reserved)
 
 
 @app.command()
-@expand_option_groups
 def recall(
     holder: Target,
     digest: Annotated[
@@ -281,7 +276,6 @@ def recall(
 
 
 @app.command()
-@expand_option_groups
 def link(
     accounts: Annotated[list[str], typer.Argument(help="Accounts to link (40 hex digits each).")],
     number: Annotated[

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.cli.wallet_support.control_output import format_grounds
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Force, Json, Reader
 from tallystick.cli.wallet_support.output import (
     format_timestamp,
@@ -33,7 +32,6 @@ if TYPE_CHECKING:
 STARTER_TEMPLATE = Path(__file__).with_name("templates") / "limits.toml"
 
 
-@expand_option_groups
 def show(
     holder: Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")],
     *,
@@ -126,7 +124,6 @@ def _build_restriction_document(
     }
 
 
-@expand_option_groups
 def reserved(
     holder: Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")],
     *,
@@ -175,7 +172,6 @@ def _format_amounts(amounts: dict[str, str]) -> str:
     return ", ".join(f"{amount} {asset}" for asset, amount in amounts.items())
 
 
-@expand_option_groups
 def history(
     holder: Annotated[
         str, typer.Argument(metavar="[ACCOUNT]", help="Show only changes for this account.")
@@ -225,7 +221,6 @@ def _format_history_row(change: "RestrictionChange", terms: "Terms") -> tuple[st
     )
 
 
-@expand_option_groups
 def rules(*, reader: Reader, json: Json = False) -> None:
     """List the rules of each tier: the network's, and those of the banks that you may read.
 
@@ -290,7 +285,6 @@ def starter(
             typer.echo(f"{file}: created. Edit it, then run: tallystick change {file} --dry-run")
 
 
-@expand_option_groups
 def gaps(*, reader: Reader, json: Json = False) -> None:
     """List the older rules that a plain transfer avoids, as a change file that closes the gaps."""
     with report_errors(json):

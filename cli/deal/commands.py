@@ -10,7 +10,6 @@ import typer
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.request.commands import read_text_or_file
 from tallystick.cli.wallet_support.instruction_output import build_leg_document, format_leg
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Force, Holder, Json, Payer, Timeout
 from tallystick.cli.wallet_support.outcome_output import YES_NO, build_outcome_document
 from tallystick.cli.wallet_support.output import (
@@ -110,7 +109,6 @@ def compare(
 
 
 @app.command()
-@expand_option_groups
 def commit(
     deal: DealText,
     again: Annotated[
@@ -150,7 +148,6 @@ def commit(
 
 
 @app.command()
-@expand_option_groups
 def cancel(
     deal: DealText,
     *,
@@ -174,7 +171,6 @@ def cancel(
 
 
 @app.command()
-@expand_option_groups
 def status(
     deal: DealText, *, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False
 ) -> None:
@@ -213,7 +209,6 @@ def status(
 
 
 @app.command("list")
-@expand_option_groups
 def list_(
     awaiting_me: Annotated[
         bool, typer.Option("--awaiting-me", help="List only deals that you have yet to commit to.")

@@ -50,7 +50,7 @@ def doctor(
     Changes nothing. Exit codes: 0 if all checks passed, 3 if there are warnings, 1 if there are
     errors.
     """
-    findings = list(_collect_findings(config, as_json))
+    findings = list(_collect_findings(config))
     network_path = network or Path("network.json")
     if bank and token_file is None:
         folder = network_path if network_path.is_dir() else network_path.parent
@@ -88,7 +88,7 @@ def doctor(
     raise typer.Exit(EXIT_CODES[worst_severity])
 
 
-def _collect_findings(config: Path | None, as_json: bool) -> Iterator[Finding]:
+def _collect_findings(config: Path | None) -> Iterator[Finding]:
     from tallystick.cli.doctor.clock import diagnose_clock
     from tallystick.cli.doctor.confidentiality import diagnose_node_access
     from tallystick.cli.doctor.disk import diagnose_disk
@@ -96,7 +96,7 @@ def _collect_findings(config: Path | None, as_json: bool) -> Iterator[Finding]:
     from tallystick.cli.doctor.system_resources import diagnose_machine
     from tallystick.cli.doctor.versions import diagnose_software
 
-    settings = None if config is None else load_node_settings(config, as_json, files=False)
+    settings = None if config is None else load_node_settings(config, files=False)
     yield from diagnose_software()
     yield from diagnose_machine()
     if settings is None:

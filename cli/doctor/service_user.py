@@ -51,9 +51,9 @@ def run_check_as_user(
     except subprocess.TimeoutExpired:
         return NodeCheckResult((f"the check timed out after {CHECK_SECONDS_MAX:.0f} s",))
     try:
-        document = json.loads(process.stdout or process.stderr)
-        if "errors" in document:
-            return NodeCheckResult(tuple(document["errors"]))
+        document = json.loads(process.stdout or "{}")
+        if "stops_the_start" not in document:
+            return NodeCheckResult(tuple(json.loads(process.stderr)["errors"]))
         startup_errors = document["stops_the_start"]
         peer_errors = document["costs_a_link"]
         return NodeCheckResult(tuple(startup_errors), tuple(peer_errors), bool(document["running"]))

@@ -8,7 +8,7 @@ import typer
 
 from tallystick.cli.command_groups import command_group
 from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
+from tallystick.cli.operator_support.output import fail, print_result, print_text
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
 
@@ -69,18 +69,14 @@ def haproxy(
 ) -> None:
     """Generate an HAProxy configuration that passes TLS through to backends that are ready."""
     from tallystick.cli.edge.proxy_plan import build_haproxy_plan
-    from tallystick.wallet.errors import BadFile
 
-    try:
-        plan = build_haproxy_plan(network, listen, web3 or [], user, socket, bank)
-        if wallets is not None:
-            write_output(wallets, plan.render_wallet_network_file(wallets.parent).encode())
-        if out is None:
-            print_text(plan.text.rstrip("\n"))
-            return
-        write_output(out, plan.text.encode())
-    except (OSError, OperationalError, BadFile) as error:
-        fail(as_json, format_error(error))
+    plan = build_haproxy_plan(network, listen, web3 or [], user, socket, bank)
+    if wallets is not None:
+        write_output(wallets, plan.render_wallet_network_file(wallets.parent).encode())
+    if out is None:
+        print_text(plan.text.rstrip("\n"))
+        return
+    write_output(out, plan.text.encode())
     balancers_json = json.dumps({"balancers": plan.balancers}, indent=2)
     print_result(
         as_json,
@@ -125,17 +121,13 @@ def nginx(
     from tallystick.cli.edge.backends import parse_address, validate_host
     from tallystick.cli.edge.nginx import Site
     from tallystick.cli.edge.proxy_plan import build_nginx_plan
-    from tallystick.wallet.errors import BadFile
 
     ca_bundle = out.absolute().with_name(f"{out.name}.books.pem")
-    try:
-        files = (path.absolute() for path in (certificate, key, cache, log))
-        site = Site(parse_address(listen), validate_host(name), *files)
-        plan = build_nginx_plan(network, site, ca_bundle, bank)
-        write_output(ca_bundle, plan.certificates)
-        write_output(out, plan.text.encode())
-    except (OSError, OperationalError, BadFile) as error:
-        fail(as_json, format_error(error))
+    files = (path.absolute() for path in (certificate, key, cache, log))
+    site = Site(parse_address(listen), validate_host(name), *files)
+    plan = build_nginx_plan(network, site, ca_bundle, bank)
+    write_output(ca_bundle, plan.certificates)
+    write_output(out, plan.text.encode())
     url = f"https://{name}:{site.listen.port}/"
     print_result(
         as_json,
@@ -169,7 +161,7 @@ def drain(
         else:
             terminated_count = HaproxyAdmin(socket).drain(name, wait)
     except (OSError, OperationalError) as error:
-        fail(as_json, f"{socket}: {error.strerror}" if isinstance(error, OSError) else str(error))
+        fail(f"{socket}: {error.strerror}" if isinstance(error, OSError) else str(error))
     if back:
         message = f"{name} will receive connections once it is ready"
     else:

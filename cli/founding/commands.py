@@ -8,7 +8,7 @@ import typer
 
 from tallystick.cli.founding.options import Exchange, Folder, PasswordFile, exit_on_error
 from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.cli.operator_support.output import INCOMPLETE, CommandError, fail, print_result
 from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
@@ -114,7 +114,7 @@ def write_charter(
 
     parameters = Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000)
     if bool(validators) == bool(operators):
-        fail(as_json, "specify either --validator or, for a confidential network, --operator")
+        fail("specify either --validator or, for a confidential network, --operator")
     options = CharterOptions(
         name=name,
         engine=engine,
@@ -128,7 +128,7 @@ def write_charter(
         confidential=bool(operators),
     )
     file = exchange / "charter.json"
-    with exit_on_error(as_json):
+    with exit_on_error():
         charter = build_charter(options, unix_ms())
         exchange.mkdir(parents=True, exist_ok=True)
         if file.exists() or find_files_by_format(exchange, "charter"):
@@ -155,7 +155,7 @@ def assemble(exchange: Exchange, as_json: Json = False) -> None:
     from tallystick.cli.founding.summary import build_founding_document, describe_founding
     from tallystick.cli.onboarding.node_descriptors import encode_json_file
 
-    with exit_on_error(as_json):
+    with exit_on_error():
         founding = assemble_founding(exchange, unix_ms())
         write_output(exchange / "genesis.json", genesis_to_json(founding.build_genesis()))
         write_output(exchange / "invitation.json", encode_json_file(founding.build_invitation()))
@@ -185,7 +185,7 @@ def countersign(
     from tallystick.cli.founding.party_folder import PartyFolder, sign_digest
     from tallystick.cli.founding.summary import build_founding_document, describe_founding
 
-    with exit_on_error(as_json):
+    with exit_on_error():
         party = PartyFolder.load(folder, password_file)
         founding = _assemble_for_party(exchange, party)
         must_confirm = not (fingerprint or yes)
@@ -274,7 +274,7 @@ def launch(
     from tallystick.cli.founding.party_folder import PartyFolder
 
     limit_logging_to_errors()
-    with exit_on_error(as_json):
+    with exit_on_error(INCOMPLETE):
         party = PartyFolder.load(folder, password_file)
         founding = _ensure_founder_config(party, exchange)
         if founding is not None and (start_only or from_snapshot):
@@ -292,11 +292,11 @@ def launch(
         try:
             level = asyncio.run(procedure.run(timeout, node, _report))
         except Waiting as reason:
-            fail(
-                as_json,
+            raise CommandError(
+                INCOMPLETE,
                 f"still waiting for {reason}",
                 "the launch is unfinished; repeat this command",
-            )
+            ) from None
     _print_launch_result(party, level, as_json, start_only=start_only)
 
 

@@ -118,7 +118,7 @@ def describe(
         vote_key_uri=vote_key,
     )
     party = PartyFolder(folder.resolve(), name, settings, password_file)
-    with exit_on_error(as_json):
+    with exit_on_error():
         basis = _read_charter_or_network(source, name, bank_id, node_id, via)
         exchange = source if source.is_dir() else source.parent
         out = out or exchange / f"{name}.descriptor.json"

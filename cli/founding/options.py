@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.operator_support.output import fail, format_error
+from tallystick.cli.operator_support.output import FAILED, CommandError, format_error
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.config import ConfigError
 from tallystick.wallet.errors import WalletError
@@ -25,13 +25,13 @@ PasswordFile = Annotated[
 
 
 @contextmanager
-def exit_on_error(as_json: bool) -> Iterator[None]:
-    """Print an error from a file, a key or the network, and exit with 1."""
+def exit_on_error(code: str = FAILED) -> Iterator[None]:
+    """End the command on an error from a file, a key or the network, with the error's hint."""
     try:
         yield
     except WalletError as error:
-        fail(as_json, f"{error.message.rstrip('.')}. {error.hint}".strip())
+        raise CommandError(code, f"{error.message.rstrip('.')}. {error.hint}".strip()) from None
     except ConfigError as error:
-        fail(as_json, *error.errors)
+        raise CommandError(code, *error.errors) from None
     except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+        raise CommandError(code, format_error(error)) from None

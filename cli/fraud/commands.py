@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.earlier_names import CommandWithEarlierFlags
+from tallystick.cli.extras import MissingLibrary
 from tallystick.cli.fraud import history_options as files
 from tallystick.cli.fraud.support import (
     DEFAULT_CONFIG,
@@ -21,7 +21,7 @@ from tallystick.cli.fraud.support import (
     load_signer,
     query_books,
 )
-from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
+from tallystick.cli.operator_support.output import fail, print_result, print_text
 from tallystick.network.wire.errors import OperationalError
 
 if TYPE_CHECKING:
@@ -62,23 +62,19 @@ Features = Annotated[
 
 @fraud_app.callback()
 def check_model_library(context: typer.Context) -> None:
-    if context.invoked_subcommand not in ("install", "models", "rules", "screening", "status"):
-        _require_lightgbm()
-
-
-def _require_lightgbm() -> None:
-    """Exit with a message if LightGBM's native library does not load."""
+    """Raise `MissingLibrary` if the command uses LightGBM and its native library does not load."""
+    if context.invoked_subcommand in ("install", "models", "rules", "screening", "status"):
+        return
     try:
         import_module("lightgbm")
     except OSError as error:
-        typer.echo(f"error: LightGBM cannot be loaded: {error}", err=True)
+        message = f"error: LightGBM cannot be loaded: {error}"
         if "libgomp" in str(error):
-            typer.echo(
-                "Install the OpenMP runtime: sudo apt-get install libgomp1 (Debian, Ubuntu),"
-                " or sudo dnf install libgomp (RHEL, Fedora)",
-                err=True,
+            message += (
+                "\nInstall the OpenMP runtime: sudo apt-get install libgomp1 (Debian, Ubuntu),"
+                " or sudo dnf install libgomp (RHEL, Fedora)"
             )
-        raise typer.Exit(1) from None
+        raise MissingLibrary(message) from None
 
 
 @fraud_app.command("run")
@@ -95,18 +91,15 @@ def run(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
             f"fraud runs; status at {address}/readyz",
         )
 
-    try:
-        settings = load_settings(config)
-        signer = None
-        if settings.keystore is not None:
-            signer = load_signer(settings.keystore, settings.password_file)
-        exit_code = run_fraud(settings, signer, on_ready)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    settings = load_settings(config)
+    signer = None
+    if settings.keystore is not None:
+        signer = load_signer(settings.keystore, settings.password_file)
+    exit_code = run_fraud(settings, signer, on_ready)
     raise typer.Exit(exit_code)
 
 
-@fraud_app.command("train", cls=CommandWithEarlierFlags)
+@fraud_app.command("train")
 def train(
     name: As,
     keystore: Keystore,
@@ -147,30 +140,27 @@ def train(
         combine_training_data,
     )
 
-    try:
-        files.require_history(history, before=before, no_synthetic=no_synthetic)
-        options = files.build_history_options(
-            columns, asset, time_zone, date_order, encoding, skip_bad_rows
-        )
-        settings = load_settings(config)
-        signer = load_signer(keystore, password_file)
-        # Training is slow, so check first that its result can be signed and recorded.
-        check_signer(settings.keys, name, signer)
-        read_approval_state(settings.models, settings.keys, settings.trusted_until)
-        size = DatasetSize(days, people, populations)
-        # An earlier release had only version 1, and its commands must give the same scores.
-        default_version = 2 if history or settings.thresholds or settings.customers else 1
-        version = features or default_version
-        real_examples = _load_training_examples(settings, ledger, history, options, before)
-        examples, source = combine_training_data(
-            None if no_synthetic else size, seed, version, *real_examples
-        )
-        model = build_model(settings.models, examples, source, size, version)
-        state = record_decision(
-            settings.models, settings.keys, "made", model, name, signer, settings.trusted_until
-        )
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    files.require_history(history, before=before, no_synthetic=no_synthetic)
+    options = files.build_history_options(
+        columns, asset, time_zone, date_order, encoding, skip_bad_rows
+    )
+    settings = load_settings(config)
+    signer = load_signer(keystore, password_file)
+    # Training is slow, so check first that its result can be signed and recorded.
+    check_signer(settings.keys, name, signer)
+    read_approval_state(settings.models, settings.keys, settings.trusted_until)
+    size = DatasetSize(days, people, populations)
+    # An earlier release had only version 1, and its commands must give the same scores.
+    default_version = 2 if history or settings.thresholds or settings.customers else 1
+    version = features or default_version
+    real_examples = _load_training_examples(settings, ledger, history, options, before)
+    examples, source = combine_training_data(
+        None if no_synthetic else size, seed, version, *real_examples
+    )
+    model = build_model(settings.models, examples, source, size, version)
+    state = record_decision(
+        settings.models, settings.keys, "made", model, name, signer, settings.trusted_until
+    )
     print_result(
         as_json,
         _approval_state_to_json(state) | {"model": model, "features": version},
@@ -247,22 +237,19 @@ def evaluate(
     )
     from tallystick.services.fraud.models.model_store import load_model
 
-    try:
-        files.require_history(history, since=since, alerts=alerts != 0.5)
-        options = files.build_history_options(
-            columns, asset, time_zone, date_order, encoding, skip_bad_rows
-        )
-        settings = load_settings(config)
-        loaded_model = load_model(settings.models, _resolve_model_name(settings, model))
-        if history is not None:
-            payments = read_history(history, options, load_feature_settings(settings))
-            since_ms = parse_start_time(since, options) if since else 0
-            result = evaluate_history(loaded_model, payments, since_ms, alerts / 100)
-            text = format_history_evaluation(result)
-            print_text(json.dumps(msgspec.to_builtins(result), indent=2) if as_json else text)
-            return
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    files.require_history(history, since=since, alerts=alerts != 0.5)
+    options = files.build_history_options(
+        columns, asset, time_zone, date_order, encoding, skip_bad_rows
+    )
+    settings = load_settings(config)
+    loaded_model = load_model(settings.models, _resolve_model_name(settings, model))
+    if history is not None:
+        payments = read_history(history, options, load_feature_settings(settings))
+        since_ms = parse_start_time(since, options) if since else 0
+        result = evaluate_history(loaded_model, payments, since_ms, alerts / 100)
+        text = format_history_evaluation(result)
+        print_text(json.dumps(msgspec.to_builtins(result), indent=2) if as_json else text)
+        return
     results = evaluate_model(loaded_model, DatasetSize(days, people), EVALUATION_SEED + seed)
     print_text(
         json.dumps(msgspec.to_builtins(results), indent=2) if as_json else format_results(results)
@@ -300,11 +287,8 @@ def models(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Show the active model and any model that is awaiting approval."""
     from tallystick.services.fraud.model_approval import read_approval_state
 
-    try:
-        settings = load_settings(config)
-        state = read_approval_state(settings.models, settings.keys, settings.trusted_until)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    settings = load_settings(config)
+    state = read_approval_state(settings.models, settings.keys, settings.trusted_until)
     last_decision = (
         f"last decision: {state.last}"
         if state.last
@@ -327,15 +311,11 @@ def status(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
         read_last_health_report,
     )
 
-    try:
-        report = query_books(
-            load_settings(config), lambda books: books.database.read(read_last_health_report)
-        )
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    report = query_books(
+        load_settings(config), lambda books: books.database.read(read_last_health_report)
+    )
     if report is None:
         fail(
-            as_json,
             "no fraud service has run on this books database; start one with `tallystick fraud "
             "run`",
         )
@@ -359,15 +339,12 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     from tallystick.services.fraud.replay import make_model_loader, replay_scores
     from tallystick.services.fraud.settings_log import SettingsLog
 
-    try:
-        settings = load_settings(config)
-        model_loader = make_model_loader(settings.models)
-        log = SettingsLog(settings.settings_log)
-        result = query_books(settings, lambda books: replay_scores(books, model_loader, log))
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    settings = load_settings(config)
+    model_loader = make_model_loader(settings.models)
+    log = SettingsLog(settings.settings_log)
+    result = query_books(settings, lambda books: replay_scores(books, model_loader, log))
     if not result.payments and not result.differ:
-        fail(as_json, "the service has not scored any payments yet, so there is nothing to compare")
+        fail("the service has not scored any payments yet, so there is nothing to compare")
     mismatches = [
         (str(decode_position(mismatch.after + 1)), str(decode_position(mismatch.until)))
         for mismatch in result.differ
@@ -423,23 +400,19 @@ def _record_decision(
     from tallystick.services.fraud.model_approval import record_decision
     from tallystick.services.fraud.models.model_store import load_model
 
-    try:
-        settings = load_settings(config)
-        if kind == "approved":
-            model = _resolve_model_name(settings, model)
-            load_model(settings.models, model)  # never approve a model that cannot be loaded
-        signer = load_signer(keystore, password_file)
-        state = record_decision(
-            settings.models, settings.keys, kind, model, name, signer, settings.trusted_until
-        )
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    settings = load_settings(config)
+    if kind == "approved":
+        model = _resolve_model_name(settings, model)
+        load_model(settings.models, model)  # never approve a model that cannot be loaded
+    signer = load_signer(keystore, password_file)
+    state = record_decision(
+        settings.models, settings.keys, kind, model, name, signer, settings.trusted_until
+    )
     if kind == "back" and state.active is not None:
         try:
             load_model(settings.models, state.active)
         except OperationalError as error:
             fail(
-                as_json,
                 f"the model was rolled back, but the previous one cannot be loaded: {error}. "
                 "Restore its directory, or roll back again",
             )

@@ -18,7 +18,7 @@ from tallystick.cli.fraud.support import (
     PasswordFile,
     load_signer,
 )
-from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.errors import OperationalError
 
@@ -49,7 +49,7 @@ def init(
     as_json: Json = False,
 ) -> None:
     """Write a commented file with five starter rules. An existing file is never replaced."""
-    with _report_errors(as_json):
+    with _list_rule_errors():
         content = _load_workspace(config).build_starter_file(bank, asset, legal_threshold)
         write_output(file, content, private=True, replace=False)
     print_result(
@@ -83,7 +83,7 @@ def variables(as_json: Json = False) -> None:
 @monitoring_app.command("check")
 def check(file: RuleFile, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Validate a rule file. Exits with 1 and lists every error if it is invalid."""
-    with _report_errors(as_json):
+    with _list_rule_errors():
         _, draft = _load_workspace(config).read_draft(file)
     names = [rule.name for rule in draft.rules]
     print_result(
@@ -127,7 +127,7 @@ def backtest(
     from tallystick.services.fraud.monitoring import backtest_report as report
     from tallystick.services.fraud.monitoring.backtest import Backtest
 
-    with _report_errors(as_json):
+    with _list_rule_errors():
         workspace = _load_workspace(config)
         rules = workspace.find_draft(draft, bank)
         findings_csv = report.FindingsCsv(workspace.settings, workspace.account_names)
@@ -169,7 +169,7 @@ def propose(
     as_json: Json = False,
 ) -> None:
     """Sign a rule file as its author. It has no effect until a second officer activates it."""
-    with _report_errors(as_json):
+    with _list_rule_errors():
         workspace = _load_workspace(config)
         content, draft = workspace.read_draft(file)
         store = workspace.open_store(draft.bank)
@@ -194,7 +194,7 @@ def activate(
     as_json: Json = False,
 ) -> None:
     """Activate rules that another officer proposed."""
-    with _report_errors(as_json):
+    with _list_rule_errors():
         store = _load_workspace(config).open_store(bank, name)
         store.activate(store.resolve_version(version), name, load_signer(keystore, password_file))
         _print_status(as_json, store)
@@ -210,7 +210,7 @@ def rollback(
     as_json: Json = False,
 ) -> None:
     """Reactivate the previously active rules."""
-    with _report_errors(as_json):
+    with _list_rule_errors():
         store = _load_workspace(config).open_store(bank, name)
         store.roll_back(name, load_signer(keystore, password_file))
         _print_status(as_json, store)
@@ -219,7 +219,7 @@ def rollback(
 @monitoring_app.command("status")
 def status(config: Config = DEFAULT_CONFIG, bank: Bank = None, as_json: Json = False) -> None:
     """Verify and show one bank's active and proposed rules."""
-    with _report_errors(as_json):
+    with _list_rule_errors():
         _print_status(as_json, _load_workspace(config).open_store(bank))
 
 
@@ -252,12 +252,10 @@ def _load_workspace(config: Path) -> "Workspace":
 
 
 @contextmanager
-def _report_errors(as_json: bool) -> Iterator[None]:
+def _list_rule_errors() -> Iterator[None]:
     from tallystick.services.fraud.monitoring.rule_file import RuleFileError
 
     try:
         yield
     except RuleFileError as error:
-        fail(as_json, *error.errors)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+        fail(*error.errors)

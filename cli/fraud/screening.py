@@ -66,10 +66,10 @@ def import_(
     from tallystick.services.fraud.screening.list_import import READERS, import_list
 
     if list_format is ListFormat.OPENSANCTIONS and not name:
-        fail(as_json, "OpenSanctions publishes many lists; name this one, for example --name eu")
+        fail("OpenSanctions publishes many lists; name this one, for example --name eu")
 
     if " " in name.strip():
-        fail(as_json, "a list's name must not contain spaces, for example --name eu")
+        fail("a list's name must not contain spaces, for example --name eu")
 
     async def store_list(
         books: "Books", bank_id: int, _: "FraudConfig"
@@ -81,9 +81,7 @@ def import_(
         )
         return version, is_new, parsed_list.warnings
 
-    version, is_new, warnings = _run_for_bank(
-        config, bank, as_json, store_list, "Nothing was imported."
-    )
+    version, is_new, warnings = _run_for_bank(config, bank, store_list, "Nothing was imported.")
     warnings += _list_stale_warnings([version])
     print_result(
         as_json,
@@ -114,7 +112,7 @@ def embargo(
             await books.database.write_durably(replace_embargoes, bank_id, countries, unix_ms())
         return await books.database.read(read_embargoes, bank_id)
 
-    codes = _run_for_bank(config, bank, as_json, update_embargoes)
+    codes = _run_for_bank(config, bank, update_embargoes)
     print_result(
         as_json, {"countries": codes}, f"Embargoed countries: {', '.join(codes) or 'none'}."
     )
@@ -133,7 +131,7 @@ def remove(
     async def deactivate_list(books: "Books", bank_id: int, _: "FraudConfig") -> None:
         await books.database.write_durably(remove_list, bank_id, name.strip().lower(), unix_ms())
 
-    _run_for_bank(config, bank, as_json, deactivate_list)
+    _run_for_bank(config, bank, deactivate_list)
     print_result(as_json, {"removed": name}, f"{name} is no longer in force.")
 
 
@@ -165,9 +163,7 @@ def status(
         bank_status = await books.database.read(read_bank_status, bank_id)
         return bank_status, versions, unnamed_count, gaps
 
-    screening_status, versions, unnamed_count, gaps = _run_for_bank(
-        config, bank, as_json, read_status
-    )
+    screening_status, versions, unnamed_count, gaps = _run_for_bank(config, bank, read_status)
     problem = screening_status.describe_problem(unix_ms())
     lists = list(map(_list_version_to_json, versions))
     hit_counts = ", ".join(f"{count:,} {state}" for state, count in screening_status.hits.items())
@@ -212,7 +208,6 @@ def check(
     matches = _run_for_bank(
         config,
         bank,
-        as_json,
         lambda books, bank_id, settings: search_lists(
             books,
             bank_id,
@@ -258,7 +253,7 @@ def set_(
             set_dual_approval_to_clear, bank_id, dual_clearing, unix_ms()
         )
 
-    _run_for_bank(config, bank, as_json, store_setting)
+    _run_for_bank(config, bank, store_setting)
     officers = "Two officers" if dual_clearing else "One officer"
     print_result(as_json, {"dual_clearing": dual_clearing}, f"{officers} must clear each hit.")
 
@@ -276,7 +271,7 @@ def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False)
     ) -> "list[BlockedAmount]":
         return await books.run_query(list_blocked_amounts, Viewer("screening", participant=bank_id))
 
-    amounts = _run_for_bank(config, bank, as_json, read_blocked_amounts)
+    amounts = _run_for_bank(config, bank, read_blocked_amounts)
     documents = list(map(_blocked_amount_to_json, amounts))
     lines = []
     for amount, document in zip(amounts, documents, strict=True):
@@ -340,10 +335,7 @@ def evaluate(
     """Measure precision and recall on labelled pairs of names, and list the missed matches."""
     from tallystick.services.fraud.screening import evaluation
 
-    try:
-        report = evaluation.evaluate_matcher(evaluation.read_labelled_name_pairs(pairs), threshold)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    report = evaluation.evaluate_matcher(evaluation.read_labelled_name_pairs(pairs), threshold)
     results = (
         ("at_threshold", f"At threshold {threshold}", report.at_threshold),
         ("cross_validated", "Cross-validated, tuned for F1", report.cross_validated),
@@ -368,7 +360,6 @@ def evaluate(
 def _run_for_bank(
     config: Path,
     bank: str,
-    as_json: bool,
     operation: "Callable[[Books, int, FraudConfig], Awaitable[T]]",
     consequence: str = "",
 ) -> T:
@@ -387,7 +378,7 @@ def _run_for_bank(
         settings = load_settings(config)
         return query_books(settings, run_checked)
     except (OSError, OperationalError) as error:
-        fail(as_json, ". ".join(filter(None, (format_error(error), consequence))))
+        fail(". ".join(filter(None, (format_error(error), consequence))))
 
 
 def _list_stale_warnings(versions: "list[ListVersion]") -> tuple[str, ...]:

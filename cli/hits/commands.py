@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
@@ -60,7 +59,6 @@ class _Decision(NamedTuple):
 
 
 @app.command("list")
-@expand_option_groups
 def list_(
     *,
     decided: Annotated[
@@ -93,7 +91,6 @@ def list_(
 
 
 @app.command()
-@expand_option_groups
 def show(case: Case, hit: Hit, *, reader: Reader, json: Json = False) -> None:
     """Show a hit with the list entries that it matches, the reasons and earlier decisions."""
     with report_errors(json):
@@ -125,7 +122,6 @@ def show(case: Case, hit: Hit, *, reader: Reader, json: Json = False) -> None:
 
 
 @app.command()
-@expand_option_groups
 def clear(
     case: Case,
     hit: Hit,
@@ -143,7 +139,6 @@ def clear(
 
 
 @app.command()
-@expand_option_groups
 def confirm(
     case: Case,
     hit: Hit,

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.cli.request.commands import ReviewDays, parse_split, read_text_or_file
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Holder, Json, Payer, Timeout
 from tallystick.cli.wallet_support.output import (
     format_timestamp,
@@ -36,7 +35,6 @@ DerivedId = Annotated[
 ]
 
 
-@expand_option_groups
 def split(
     asset: Asset,
     shares: Annotated[
@@ -67,7 +65,6 @@ def split(
     sender.send(call)
 
 
-@expand_option_groups
 def authorize(
     creditor: Annotated[str, typer.Argument(help="Payee's account (40 hex digits).")],
     amount: Amount,
@@ -102,7 +99,6 @@ def authorize(
     sender.send(call)
 
 
-@expand_option_groups
 def capture(
     authorization: AuthorizationArgument,
     amount: Amount = "",
@@ -128,7 +124,6 @@ def capture(
     send_and_report(wallet_options, call, json, id_)
 
 
-@expand_option_groups
 def void(
     authorization: AuthorizationArgument,
     *,
@@ -151,7 +146,6 @@ def void(
     send_and_report(wallet_options, call, json, id_)
 
 
-@expand_option_groups
 def authorizations(*, holder: Holder, json: Json = False) -> None:
     """List the open authorizations of your account, oldest first.
 
@@ -177,7 +171,6 @@ def authorizations(*, holder: Holder, json: Json = False) -> None:
             show_pairs({"expires": format_timestamp(document["expires_ms"])} | fields)
 
 
-@expand_option_groups
 def redeem(amount: Amount, asset: Asset, *, sender: Sending) -> None:
     """Destroy units of your own asset that you hold. Only the asset's issuer can redeem."""
 

@@ -8,8 +8,7 @@ from typing import Annotated, Final
 import typer
 
 from tallystick.cli.extras import BOOKS
-from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
-from tallystick.network.wire.errors import OperationalError
+from tallystick.cli.operator_support.output import CommandError, print_result, print_text
 
 EXIT_REJECTED: Final = 1
 EXIT_PENDING: Final = 3
@@ -36,11 +35,8 @@ def run_iso(config: Config, as_json: Json = False) -> None:
             f"iso runs: accepting messages in {settings.folder / 'in'}{http_suffix}",
         )
 
-    try:
-        settings = load_config(config)
-        exit_code = run_gateway(settings, config, on_ready)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    settings = load_config(config)
+    exit_code = run_gateway(settings, config, on_ready)
     raise typer.Exit(exit_code)
 
 
@@ -56,13 +52,14 @@ def send_messages(
     """
     BOOKS.require()
     from tallystick.services.iso.config import load_config
-    from tallystick.services.iso.http_client import submit_file
+    from tallystick.services.iso.http_client import ResponseLost, submit_file
 
     try:
         response = submit_file(load_config(config), file)
-    except (OSError, OperationalError) as error:
-        fail(False, format_error(error))
-    print_text(response.text)
+        print_text(response.text)
+    except (ResponseLost, CommandError) as error:  # exit code 1 would mean that nothing was paid
+        typer.echo(f"error: {error}", err=True)
+        raise typer.Exit(EXIT_PENDING) from None
     if not response.taken or "RJCT" in response.statuses:
         raise typer.Exit(EXIT_REJECTED)
     if "PDNG" in response.statuses:

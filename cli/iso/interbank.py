@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import print_result
 from tallystick.cli.wallet_support.options import PasswordFile
 from tallystick.cli.wallet_support.output import report_errors
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
-from tallystick.network.wire.errors import OperationalError, Refused
 
 if TYPE_CHECKING:
     from tallystick.services.iso.commands import GatewayAdmin
@@ -74,7 +73,7 @@ def create_gateway_descriptor(
             address, new_keys=new_keys, add_to=add_to, signer=signer
         )
 
-    descriptor, file, missing_signatures = _run_with_gateway(config, create_descriptor, as_json)
+    descriptor, file, missing_signatures = _run_with_gateway(config, create_descriptor)
     if missing_signatures:
         lines = [
             f"{file} needs {missing_signatures} more signatures from the bank's root account.",
@@ -110,7 +109,7 @@ def trust_gateway(
     async def trust_or_list(admin: "GatewayAdmin") -> "list[tuple[GatewayDescriptor, str]]":
         return await admin.known() if file is None else [await admin.trust_descriptor(file)]
 
-    gateways = _run_with_gateway(config, trust_or_list, as_json)
+    gateways = _run_with_gateway(config, trust_or_list)
     lines = [
         f"bank {descriptor.bank}, {name}: {descriptor.url}, "
         f"descriptor dated {_format_descriptor_date(descriptor)}"
@@ -140,7 +139,7 @@ def prove_message(
     async def write_proof(admin: "GatewayAdmin") -> None:
         await admin.write_message_proof(payment, out)
 
-    _run_with_gateway(config, write_proof, as_json)
+    _run_with_gateway(config, write_proof)
     print_result(
         as_json,
         {"file": str(out)},
@@ -149,9 +148,7 @@ def prove_message(
     )
 
 
-def _run_with_gateway(
-    config: Path, operation: "Callable[[GatewayAdmin], Awaitable[T]]", as_json: bool
-) -> T:
+def _run_with_gateway(config: Path, operation: "Callable[[GatewayAdmin], Awaitable[T]]") -> T:
     """Open the gateway's files and database and run `operation` on them, exiting with a message on
     error.
     """
@@ -164,12 +161,7 @@ def _run_with_gateway(
         async with open_gateway_admin(load_config(config)) as admin:
             return await operation(admin)
 
-    try:
-        return asyncio.run(run())
-    except Refused as refusal:
-        fail(as_json, refusal.detail)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    return asyncio.run(run())
 
 
 def _descriptor_to_json(descriptor: "GatewayDescriptor") -> dict[str, object]:

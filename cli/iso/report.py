@@ -9,8 +9,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.extras import BOOKS
-from tallystick.cli.operator_support.output import fail, format_error, print_result
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.cli.operator_support.output import fail, print_result
 
 KINDS = ("camt.052", "camt.053", "camt.054")
 
@@ -51,7 +50,7 @@ def report(
     import asyncio
 
     if not BOOKS.is_installed():
-        fail(as_json, BOOKS.install_hint())
+        fail(BOOKS.install_hint())
     from tallystick.network.iso20022.field_formats import FORMATS
     from tallystick.network.iso20022.identifier_codes import find_bic_error, parse_free_form_bic
     from tallystick.services.iso.reports.report_files import write_reports
@@ -69,16 +68,9 @@ def report(
     bic_error = (FORMATS["bic"].find_schema_error(bic) or find_bic_error(bic)) if bic else None
     if bic_error is not None:
         raise typer.BadParameter(f"{bic} {bic_error}", param_hint="--bic")
-    try:
-        files = asyncio.run(
-            write_reports(
-                config, account, report_date, message_type, folder, bic, datetime.now(UTC)
-            )
-        )
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
-    except Refused as refusal:
-        fail(as_json, refusal.detail)
+    files = asyncio.run(
+        write_reports(config, account, report_date, message_type, folder, bic, datetime.now(UTC))
+    )
     names = [str(file) for file in files]
     empty_message = (
         "no file written: the account has never held a currency that ISO 20022 messages can "

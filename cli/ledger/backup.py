@@ -40,17 +40,14 @@ def back_up_ledger(
     """Back up a node's ledger to a directory and print a summary. If an access token is given, the
     data is fetched from the running node.
     """
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     display = ProgressDisplay(as_json)
-    try:
-        keys = load_node_keys(settings) if key is None else load_keys([key])
-        encryption_key = keys[-1] if keys else None
-        open_writer = partial(
-            BackupWriter, destination, load_genesis(settings), display, encryption_key
-        )
-        manifest = _write_backup(settings, open_writer, token)
-    except OperationalError as error:
-        fail(as_json, str(error))
+    keys = load_node_keys(settings) if key is None else load_keys([key])
+    encryption_key = keys[-1] if keys else None
+    open_writer = partial(
+        BackupWriter, destination, load_genesis(settings), display, encryption_key
+    )
+    manifest = _write_backup(settings, open_writer, token)
     display.finish()
     document = {
         "folder": str(destination),
@@ -112,22 +109,19 @@ def restore_ledger(
 ) -> None:
     """Restore a ledger from a backup, and print what was verified and whether the node may vote."""
     if depth not in ("merkle", "execute"):
-        fail(as_json, f"--depth must be merkle or execute; got {depth!r}")
-    settings = load_node_settings(config, as_json)
+        fail(f"--depth must be merkle or execute; got {depth!r}")
+    settings = load_node_settings(config)
     display = ProgressDisplay(as_json)
-    try:
-        result = restore_backup(
-            source,
-            settings.data,
-            load_genesis(settings),
-            Depth[depth.upper()],
-            display,
-            keys=load_node_keys(settings),
-            opens=load_keys(key_sources),
-        )
-        has_signed = _may_have_signed(settings)
-    except OperationalError as error:
-        fail(as_json, str(error))
+    result = restore_backup(
+        source,
+        settings.data,
+        load_genesis(settings),
+        Depth[depth.upper()],
+        display,
+        keys=load_node_keys(settings),
+        opens=load_keys(key_sources),
+    )
+    has_signed = _may_have_signed(settings)
     display.finish()
     print_result(
         as_json,

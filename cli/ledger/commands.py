@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
+from typer.core import TyperCommand
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.operator_support.output import fail, format_error
 
 ledger_app = top_level_group("ledger")
@@ -31,7 +31,7 @@ KeyOption = Annotated[
 Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
-@ledger_app.command("verify")
+@ledger_app.command("verify", cls=TyperCommand)  # lists both --depth and --level
 def verify(
     target: Annotated[
         Path | None, typer.Argument(metavar="[DIR]", help="A data directory, backup or archive.")
@@ -60,7 +60,7 @@ def verify(
     verify_ledger(target, config, genesis, depth, key or (), as_json)
 
 
-@ledger_app.command("repair", cls=CommandWithEarlierFlags)
+@ledger_app.command("repair")
 def repair(
     config: Config,
     rebuild: Annotated[
@@ -141,12 +141,11 @@ def backup(
             delete_old_backups(to, keep)
         except OSError as error:
             fail(
-                as_json,
                 f"the backup was created, but an old one could not be deleted: {format_error(error)}",
             )
 
 
-@ledger_app.command("restore")
+@ledger_app.command("restore", cls=TyperCommand)  # lists both --depth and --level
 def restore(
     source: Annotated[Path, typer.Argument(metavar="BACKUP", help="The backup directory.")],
     config: Config,
@@ -169,7 +168,7 @@ def restore(
     restore_ledger(source, config, depth, key or (), as_json)
 
 
-@ledger_app.command("prune", cls=CommandWithEarlierFlags)
+@ledger_app.command("prune")
 def prune(
     config: Config,
     archive: Annotated[
@@ -246,7 +245,7 @@ def export(
     from tallystick.network.wire.errors import OperationalError
     from tallystick.network.wire.genesis import genesis_from_json
 
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     try:
         if cosigned is not None:
             added_count = add_cosignatures(tiles, cosigned.read_bytes())
@@ -264,7 +263,7 @@ def export(
         )
         result = export_tiles(tiles, client, genesis_from_json(settings.genesis.read_bytes()))
     except (OSError, OperationalError) as error:
-        fail(as_json, str(error))
+        fail(str(error))
     document = {"size": result.size, "files": result.written}
     print_result(
         as_json,

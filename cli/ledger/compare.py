@@ -13,7 +13,7 @@ import typer
 from tallystick.cli.ledger.ledger_source import locate_ledger, open_ledger_location, read_genesis
 from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.node_client import NodeClient
-from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.proofs.json_format import from_document, receipt_from_bytes
 from tallystick.network.proofs.quorum_certificates import Certificate
@@ -46,14 +46,11 @@ def compare_ledgers(
     certificate and token for a node given by URL.
     """
     display = ProgressDisplay(as_json)
-    try:
-        if evidence is not None:
-            check_writable(evidence)
-        difference = _find_difference(names, genesis, credentials, key_sources, display)
-        if evidence is not None and difference.differs:
-            write_output(evidence, (json.dumps(difference.to_document(), indent=2) + "\n").encode())
-    except (OperationalError, OSError) as error:
-        fail(as_json, format_error(error))
+    if evidence is not None:
+        check_writable(evidence)
+    difference = _find_difference(names, genesis, credentials, key_sources, display)
+    if evidence is not None and difference.differs:
+        write_output(evidence, (json.dumps(difference.to_document(), indent=2) + "\n").encode())
     display.finish()
     lines = [difference.message]
     if evidence is not None and difference.differs:

@@ -24,7 +24,7 @@ def prune_ledger(
     """Archive or restore blocks and print how many were moved. Exit with 1, listing each gap and
     damaged file, if some blocks could not be restored.
     """
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     display = ProgressDisplay(as_json)
     try:
         block_archive = Archive(archive, (*load_keys(key_sources), *load_node_keys(settings)))
@@ -36,7 +36,7 @@ def prune_ledger(
                 result = prune(store, load_genesis(settings), block_archive, display, keep_ms)
     except OperationalError as error:
         display.finish()
-        fail(as_json, str(error))
+        fail(str(error))
     display.finish()
     document: dict[str, object] = {
         "blocks": result.blocks,

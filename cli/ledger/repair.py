@@ -14,7 +14,7 @@ from tallystick.cli.ledger.ledger_source import (
 )
 from tallystick.cli.ledger.progress_output import ProgressDisplay, format_findings
 from tallystick.cli.operator_support.options import load_node_settings
-from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.cli.operator_support.output import print_result
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.node.composition import create_peer_connections
 from tallystick.node.config import NodeConfig
@@ -39,7 +39,7 @@ def repair_ledger(
     """Repair a node's ledger and print the result. Exit with 4 if re-executing certified blocks
     gives a different result.
     """
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     display = ProgressDisplay(as_json)
     configure_logging(settings.name, "error")  # keep logs out of the command's output
     try:
@@ -62,8 +62,6 @@ def repair_ledger(
                 discard_pending=discard_pending,
             )
         )
-    except OperationalError as error:
-        fail(as_json, str(error))
     except InvariantError as error:
         display.finish()
         typer.echo(

@@ -27,12 +27,12 @@ from tallystick.node.maintenance.verify.procedure import verify
 DEPTHS = tuple(depth.name.lower() for depth in Depth)
 
 
-def parse_depth(text: str, as_json: bool) -> Depth:
+def parse_depth(text: str) -> Depth:
     """Parse the `--depth` option, which sets how thoroughly the ledger is verified. Exit with 1 if
     the value is unknown.
     """
     if text not in DEPTHS:
-        fail(as_json, f"--depth must be one of {', '.join(DEPTHS)}; got {text!r}")
+        fail(f"--depth must be one of {', '.join(DEPTHS)}; got {text!r}")
     return Depth[text.upper()]
 
 
@@ -45,23 +45,20 @@ def verify_ledger(
     as_json: bool,
 ) -> None:
     """Verify a ledger, print the findings, and exit with the corresponding code."""
-    parsed_depth = parse_depth(depth, as_json)
+    parsed_depth = parse_depth(depth)
     display = ProgressDisplay(as_json)
     archive_report: ArchiveReport | None = None
-    try:
-        if target is not None and target.is_dir() and Archive(target).has_files:
-            verify_archive(target, config, genesis, key_sources, display, as_json)
-        location = locate_ledger(target, config, genesis, key_sources)
-        archive = None
-        if location.archive is not None:
-            archive = Archive(location.archive, _collect_keys(location, key_sources))
-        with open_ledger_location(location) as (store, scratch):
-            check_network(store, location.genesis)
-            report = verify(store, location.genesis, parsed_depth, display, scratch=scratch)
-            if archive is not None and archive.has_files and parsed_depth >= Depth.MERKLE:
-                archive_report = check_archive(archive, location.genesis, store, display)
-    except OperationalError as error:
-        fail(as_json, str(error))
+    if target is not None and target.is_dir() and Archive(target).has_files:
+        verify_archive(target, config, genesis, key_sources, display, as_json)
+    location = locate_ledger(target, config, genesis, key_sources)
+    archive = None
+    if location.archive is not None:
+        archive = Archive(location.archive, _collect_keys(location, key_sources))
+    with open_ledger_location(location) as (store, scratch):
+        check_network(store, location.genesis)
+        report = verify(store, location.genesis, parsed_depth, display, scratch=scratch)
+        if archive is not None and archive.has_files and parsed_depth >= Depth.MERKLE:
+            archive_report = check_archive(archive, location.genesis, store, display)
     seconds = display.finish()
     document = _report_to_json(report, seconds)
     lines = _format_report(report, location.folder, seconds)

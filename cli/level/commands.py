@@ -26,7 +26,6 @@ from tallystick.cli.level.upgrade import (
     upgrade_to_latest,
     write_readiness_file,
 )
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Force, Json, Reader
 from tallystick.cli.wallet_support.output import (
     EXIT_OK,
@@ -69,7 +68,6 @@ ReadyFiles = Annotated[
 
 
 @app.command()
-@expand_option_groups
 def show(reader: Reader, json: Json = False) -> None:
     """Show the protocol level and each node's release.
 
@@ -91,7 +89,6 @@ def show(reader: Reader, json: Json = False) -> None:
 
 
 @app.command()
-@expand_option_groups
 def ready(
     level: Level = None,
     ready_files: ReadyFiles = None,
@@ -149,7 +146,6 @@ def ready(
 
 
 @app.command()
-@expand_option_groups
 def clients(
     level: Annotated[
         int | None,
@@ -183,7 +179,6 @@ def clients(
 
 
 @app.command("raise")
-@expand_option_groups
 def raise_(
     level: Level = None,
     latest: Annotated[

@@ -9,9 +9,9 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.fraud.history_options import parse_column_options
-from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 
 if TYPE_CHECKING:
@@ -91,9 +91,7 @@ def simulate_file(
         if chart is not None:
             write_output(chart, render_chart(payment_day, results, summary).encode())
     except Refused as refusal:
-        fail(as_json, f"{file}: {refusal.detail}")
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+        fail(f"{file}: {refusal.detail}")
     heading = "".join(char if char.isprintable() else " " for char in summary)
     document = report.results_to_json(payment_day, results, focus_bank)
     print_result(as_json, document, heading, "", *report.format_table(payment_day, results))

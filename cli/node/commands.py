@@ -2,6 +2,7 @@
 `tallystick observer run`.
 """
 
+import atexit
 import json
 import os
 from collections.abc import Callable
@@ -60,7 +61,7 @@ def check(config: Config, as_json: Json = False) -> None:
     from tallystick.cli.node.config_check import check_startup
     from tallystick.server.process.log_setup import configure_logging
 
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     configure_logging(settings.name, "error")
     problems = check_startup(settings)
     document = {
@@ -101,11 +102,11 @@ def prepare_spare(
     """
     from tallystick.cli.bootstrap import spare_node
 
-    settings = load_node_settings(config, as_json, files=False)  # its disk and keys may be lost
+    settings = load_node_settings(config, files=False)  # its disk and keys may be lost
     try:
         new_node = spare_node.prepare_spare(settings, spare, folder, peer_port, api_port, vote_key)
     except (OSError, OperationalError) as error:
-        fail(as_json, str(error))
+        fail(str(error))
     document = {
         "folder": str(new_node.folder),
         "vote_key": new_node.keys.vote_key.hex(),
@@ -149,7 +150,7 @@ def make_keys(
     try:
         member_keys = create_member_keys(folder, name, vote_key)
     except (OperationalError, OSError) as error:
-        fail(as_json, f"{folder}: {error}")
+        fail(f"{folder}: {error}")
     document = {
         "folder": str(folder),
         "tls_key_hash": member_keys.tls_key_hash.hex(),
@@ -183,7 +184,7 @@ def _run_node(
     from tallystick.server.process.log_writer import LogOutput, detach_output
     from tallystick.server.process.supervisor import run_process
 
-    settings = load_node_settings(path, as_json)
+    settings = load_node_settings(path)
     configure_logging(settings.name, settings.log_level)
     if join:
         from tallystick.cli.node.join import join_from_snapshot
@@ -205,13 +206,13 @@ def _run_node(
         exit_code = run_process(build_node, on_ready)
     except OperationalError as error:
         LOG.drain()
-        fail(as_json, str(error))
+        fail(str(error))
     except PermissionError as error:
         LOG.drain()
-        fail(as_json, f"{error.filename}: {error.strerror}")
+        fail(f"{error.filename}: {error.strerror}")
     output.drain()
     LOG.drain()
-    detach_output()
+    atexit.register(detach_output)  # after the error boundary has printed its document
     raise typer.Exit(exit_code)
 
 
@@ -227,20 +228,19 @@ def status(
     """Show whether the running node is ready and, if not, why. Exits with 1 if the node is not
     ready."""
     # the caller may not be able to read the keys
-    settings = load_node_settings(config, as_json, files=False)
-    bearer = None if token is None else read_bearer_token(token, as_json)
+    settings = load_node_settings(config, files=False)
+    bearer = None if token is None else read_bearer_token(token)
     try:
         readiness = query_node(settings, "/readyz", None)
         node_status = None if bearer is None else query_node(settings, "/v1/status", bearer)
     except (OSError, ValueError) as error:
         address = f"{settings.api_host}:{settings.api_port}"
         fail(
-            as_json,
             f"no response from {settings.name} at {address}: {error}. Is it running? If it "
             "halted, `tallystick why-stalled` shows why",
         )
     if node_status is not None and "height" not in node_status:
-        exit_with_node_error(settings, node_status, as_json)
+        exit_with_node_error(settings, node_status)
     document = {"node": settings.name, **readiness, "status": node_status}
     unready_reasons = readiness.get("missing")
     lines = [f"{settings.name}: {'ready' if readiness.get('ready') else 'not ready'}"]
@@ -268,9 +268,9 @@ def hand_over(
     the leader afterwards, or 1 if it still is or does not respond.
     """
     # the caller may not be able to read the keys
-    settings = load_node_settings(config, as_json, files=False)
+    settings = load_node_settings(config, files=False)
     path = "/v1/operations/hand-over" + ("" if to is None else f"?to={to}")
-    bearer = read_bearer_token(token, as_json)
+    bearer = read_bearer_token(token)
     try:
         response = query_node(settings, path, bearer, "POST")
         leader = None
@@ -279,7 +279,6 @@ def hand_over(
     except (OSError, ValueError) as error:
         address = f"{settings.api_host}:{settings.api_port}"
         fail(
-            as_json,
             f"no response from {settings.name} at {address}: {error}. Is it running? If it "
             "halted, `tallystick why-stalled` shows why",
         )
@@ -293,10 +292,9 @@ def hand_over(
         )
         return
     if "handed_over" not in response:
-        exit_with_node_error(settings, response, as_json)
+        exit_with_node_error(settings, response)
     if not response["handed_over"]:
         fail(
-            as_json,
             f"no other validator took over in time; validator {response['leader']} is the leader",
         )
     leader, view = response["leader"], response["view"]

@@ -15,7 +15,7 @@ from tallystick.cli.operator_support.node_request import (
     read_bearer_token,
 )
 from tallystick.cli.operator_support.options import Config, Json, load_node_settings
-from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import Refused
 from tallystick.node.config import NodeConfig
@@ -32,14 +32,14 @@ def why_stalled(
     """Show which validators the node is waiting for, since when, and what would unblock it. Exits
     with 1 if the node is stalled, halted or not responding.
     """
-    settings = load_node_settings(config, as_json)
-    bearer = read_bearer_token(token, as_json)
+    settings = load_node_settings(config)
+    bearer = read_bearer_token(token)
     try:
         response = query_node(settings, "/v1/why-stalled", bearer)
     except (OSError, ValueError) as error:
-        _fail_no_response(settings, as_json, error)
+        _fail_no_response(settings, error)
     if "stalled" not in response:
-        exit_with_node_error(settings, response, as_json)
+        exit_with_node_error(settings, response)
     print_result(as_json, response, *_format_stall_report(settings.name, response))
     raise typer.Exit(1 if response["stalled"] else 0)
 
@@ -63,36 +63,33 @@ def list_evidence(
         evidence_to_bytes,
     )
 
-    settings = load_node_settings(config, as_json)
-    bearer = read_bearer_token(token, as_json)
-    documents = _fetch_all_evidence(settings, bearer, as_json)
+    settings = load_node_settings(config)
+    bearer = read_bearer_token(token)
+    documents = _fetch_all_evidence(settings, bearer)
     try:
         files = [evidence_from_document(document) for document in documents]
     except Refused as refusal:
-        fail(as_json, f"{settings.name} returned invalid evidence: {refusal.detail}")
+        fail(f"{settings.name} returned invalid evidence: {refusal.detail}")
     if out is not None:
-        try:
-            out.mkdir(parents=True, exist_ok=True)
-            for number, file in enumerate(files):
-                write_output(out / f"evidence-{number}.json", evidence_to_bytes(file))
-        except OSError as error:
-            fail(as_json, format_error(error))
+        out.mkdir(parents=True, exist_ok=True)
+        for number, file in enumerate(files):
+            write_output(out / f"evidence-{number}.json", evidence_to_bytes(file))
     lines = [file.evidence.sentence for file in files] or [f"{settings.name} holds no evidence"]
     print_result(as_json, {"evidence": documents, "total": len(documents)}, *lines)
 
 
-def _fetch_all_evidence(settings: NodeConfig, bearer: str, as_json: bool) -> list[object]:
+def _fetch_all_evidence(settings: NodeConfig, bearer: str) -> list[object]:
     """Fetch all pages of evidence from the node."""
     documents: list[object] = []
     while True:
         try:
             response = query_node(settings, f"/v1/evidence?from={len(documents)}", bearer)
         except (OSError, ValueError) as error:
-            _fail_no_response(settings, as_json, error)
+            _fail_no_response(settings, error)
         page = response.get("evidence")
         total = response.get("total")
         if not isinstance(page, list) or not isinstance(total, int):
-            exit_with_node_error(settings, response, as_json)
+            exit_with_node_error(settings, response)
         documents += page
         if not page or len(documents) >= total:
             return documents
@@ -120,7 +117,7 @@ def _format_member(member: dict[str, Any]) -> str:
     return f"{label}, connected"
 
 
-def _fail_no_response(settings: NodeConfig, as_json: bool, error: Exception) -> NoReturn:
+def _fail_no_response(settings: NodeConfig, error: Exception) -> NoReturn:
     """Exit with an error because the node does not respond, including its last halt diagnosis if
     there is one.
     """
@@ -133,7 +130,7 @@ def _fail_no_response(settings: NodeConfig, as_json: bool, error: Exception) -> 
         path, halt_reason = diagnosis
         messages.append(f"it last halted with: {halt_reason}")
         messages.append(f"read {path} before restarting the node")
-    fail(as_json, *messages)
+    fail(*messages)
 
 
 def _read_last_diagnosis(folder: Path) -> tuple[Path, str] | None:

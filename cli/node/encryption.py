@@ -43,24 +43,20 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
     from tallystick.node.storage.key_sources import open_keys
     from tallystick.node.storage.keyring import has_keyring, read_keyring_header
 
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
+    keys = open_keys(settings.storage.sources, settings.source.parent)
+    if not keys or not has_keyring(settings.data):
+        fail(
+            f"the data in {settings.data} is not encrypted; see `tallystick node encrypt`",
+        )
+    rotate_key_files(settings, keys)  # a running node may be unable to write them
     try:
-        keys = open_keys(settings.storage.sources, settings.source.parent)
-        if not keys or not has_keyring(settings.data):
-            fail(
-                as_json,
-                f"the data in {settings.data} is not encrypted; see `tallystick node encrypt`",
-            )
-        rotate_key_files(settings, keys)  # a running node may be unable to write them
-        try:
-            _rekey_stopped_node(settings, wait, as_json)
-            is_running = False
-        except FolderInUse as in_use_error:
-            _rekey_running_node(settings.data, in_use_error.holder, keys[-1].id, wait, as_json)
-            is_running = True
-        keyring = read_keyring_header(settings.data)
-    except OperationalError as error:
-        fail(as_json, str(error))
+        _rekey_stopped_node(settings, wait, as_json)
+        is_running = False
+    except FolderInUse as in_use_error:
+        _rekey_running_node(settings.data, in_use_error.holder, keys[-1].id, wait)
+        is_running = True
+    keyring = read_keyring_header(settings.data)
     document = {"key": keyring.key, "rewriting": keyring.rewriting, "running": is_running}
     row_state = (
         "are being re-encrypted, a few per block"
@@ -93,7 +89,7 @@ def _rekey_stopped_node(settings: NodeConfig, wait: bool, as_json: bool) -> None
         store.close()
 
 
-def _rekey_running_node(folder: Path, pid: int, key_id: str, wait: bool, as_json: bool) -> None:
+def _rekey_running_node(folder: Path, pid: int, key_id: str, wait: bool) -> None:
     """Signal the node that is using `folder` to rotate its key, and wait until its keyring shows
     the change.
     """
@@ -108,13 +104,12 @@ def _rekey_running_node(folder: Path, pid: int, key_id: str, wait: bool, as_json
         if header.sequence != initial_sequence and header.key == key_id:
             break
         if time.monotonic() > deadline:
-            fail(as_json, f"process {pid} did not switch to key {key_id}; check its log")
+            fail(f"process {pid} did not switch to key {key_id}; check its log")
         if time.monotonic() > next_signal_at:  # a node that is just starting ignores the signal
             try:
                 os.kill(pid, REKEY_SIGNAL)
             except (ProcessLookupError, PermissionError) as error:
                 fail(
-                    as_json,
                     f"process {pid} is using {folder} and cannot be signalled: {error.strerror}",
                 )
             next_signal_at = time.monotonic() + RESIGNAL_INTERVAL_S
@@ -133,17 +128,17 @@ def encrypt(config: Config, as_json: Json = False) -> None:
     from tallystick.node.storage.key_sources import open_keys
     from tallystick.node.storage.store_factory import encrypt_database
 
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     try:
         keys = open_keys(settings.storage.sources, settings.source.parent)
         if not keys:
-            fail(as_json, f"{config} has no storage key; set `key` in [storage]")
+            fail(f"{config} has no storage key; set `key` in [storage]")
         key = keys[0]
         row_count = encrypt_database(
             settings.data, key, lambda rows: _print_progress(as_json, rows)
         )
     except (OperationalError, OSError) as error:
-        fail(as_json, str(error))
+        fail(str(error))
     print_result(
         as_json,
         {"key": key.id, "rows": row_count},
@@ -165,15 +160,12 @@ def encrypt_keys(
     """
     from tallystick.node.node_keys import KeyFiles, list_key_files
 
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     files = KeyFiles.from_config(settings)
-    try:
-        if not files.storage_keys():
-            fail(as_json, f"{config} has no storage key; set `key` in [storage]")
-        storage_key = files.storage_keys()[0]
-        paths = files.rewrite(list_key_files(settings, tls=tls), storage_key)
-    except OperationalError as error:
-        fail(as_json, str(error))
+    if not files.storage_keys():
+        fail(f"{config} has no storage key; set `key` in [storage]")
+    storage_key = files.storage_keys()[0]
+    paths = files.rewrite(list_key_files(settings, tls=tls), storage_key)
     print_result(
         as_json,
         {"key": storage_key.id, "files": list(map(str, paths))},
@@ -186,11 +178,8 @@ def decrypt_keys(config: Config, as_json: Json = False) -> None:
     """Store a node's keys as plaintext files, as older releases and other tools require."""
     from tallystick.node.node_keys import KeyFiles, list_key_files
 
-    settings = load_node_settings(config, as_json)
-    try:
-        paths = KeyFiles.from_config(settings).rewrite(list_key_files(settings), None)
-    except OperationalError as error:
-        fail(as_json, str(error))
+    settings = load_node_settings(config)
+    paths = KeyFiles.from_config(settings).rewrite(list_key_files(settings), None)
     document = {"files": list(map(str, paths))}
     print_result(as_json, document, f"{settings.name}: decrypted {_format_file_names(paths)}.")
 

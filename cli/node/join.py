@@ -28,7 +28,7 @@ def join_from_snapshot(settings: NodeConfig, as_json: bool) -> None:
         result = asyncio.run(download_ledger(settings, display, has_signed))
     except (OSError, OperationalError) as error:
         display.finish()
-        fail(as_json, str(error))
+        fail(str(error))
     seconds = display.finish()
     if result is not None:
         document = {

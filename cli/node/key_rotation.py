@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 import typer
 
 from tallystick.cli.operator_support.options import Config, load_node_settings
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.quorum_check import ForceChange, check_quorum
 from tallystick.cli.wallet_support.submission import Sender, Sending
@@ -28,7 +27,6 @@ POLL_INTERVAL_S: Final = 0.2
 _RESUME_HINT: Final = "Keep the .next key files, and run the same command again."
 
 
-@expand_option_groups
 def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) -> None:
     """Replace your validator's vote key and checkpoint key while it runs.
 
@@ -38,7 +36,7 @@ def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) 
     """
     from tallystick.cli.node.rotation_files import RotationFiles
 
-    settings = load_node_settings(config, sender.json)
+    settings = load_node_settings(config)
 
     async def rotate(wallet: "Wallet") -> "Outcome":
         try:

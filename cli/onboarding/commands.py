@@ -40,11 +40,10 @@ def invite(
     )
     from tallystick.server.auth.jwks import load_jwks
 
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     host = host or settings.peer_host
     if settings.role == "member" and host in UNREACHABLE_HOSTS:
         fail(
-            as_json,
             f"{settings.name} listens on {host}; use --host to give the address at which other "
             "nodes can reach it",
         )
@@ -76,7 +75,7 @@ def invite(
         invitation.parse_genesis()  # raises if it is invalid
         write_output(out, encode_json_file(invitation))
     except (OSError, ValueError, OperationalError) as error:
-        fail(as_json, format_error(error))
+        fail(format_error(error))
     invitation_fingerprint = invitation.fingerprint
     document = {"file": str(out), "peers": len(descriptors), "fingerprint": invitation_fingerprint}
     message = f"Send {out} to the new bank. It lists {len(descriptors)} nodes"
@@ -143,27 +142,24 @@ def prepare(
     )
 
     is_validator = id_ < OBSERVER_ID_MIN
-    _check_node_options(is_validator, host, vote_key, name, folder, as_json)
-    try:
-        check_node_address(host, peer_port if host else 0, "--host")
-        parsed_invitation = read_invitation(invitation)
-        bank_id = 0
-        if is_validator:
-            bank_id = _resolve_participant(parsed_invitation.parse_genesis(), participant or name)
-        node_settings = NewNodeSettings(
-            id=id_,
-            name=name,
-            participant=bank_id,
-            host=host if is_validator else "",
-            peer_port=peer_port,
-            api_port=api_port,
-            configuration=folder.resolve() if folder else CONFIG_ROOT / name,
-            data=folder.resolve() / "node" if folder else DATA_ROOT / name,
-            vote_key_uri=vote_key,
-        )
-        new_node = prepare_node(parsed_invitation, node_settings)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    _check_node_options(is_validator, host, vote_key, name, folder)
+    check_node_address(host, peer_port if host else 0, "--host")
+    parsed_invitation = read_invitation(invitation)
+    bank_id = 0
+    if is_validator:
+        bank_id = _resolve_participant(parsed_invitation.parse_genesis(), participant or name)
+    node_settings = NewNodeSettings(
+        id=id_,
+        name=name,
+        participant=bank_id,
+        host=host if is_validator else "",
+        peer_port=peer_port,
+        api_port=api_port,
+        configuration=folder.resolve() if folder else CONFIG_ROOT / name,
+        data=folder.resolve() / "node" if folder else DATA_ROOT / name,
+        vote_key_uri=vote_key,
+    )
+    new_node = prepare_node(parsed_invitation, node_settings)
     fingerprint = compute_node_fingerprint(new_node.descriptor)
     document = {
         "config": str(new_node.config),
@@ -190,18 +186,17 @@ def prepare(
 
 
 def _check_node_options(
-    is_validator: bool, host: str, vote_key: str, name: str, folder: Path | None, as_json: bool
+    is_validator: bool, host: str, vote_key: str, name: str, folder: Path | None
 ) -> None:
     """Exit with an error if the options of `prepare` do not fit together."""
     if is_validator and not host:
         fail(
-            as_json,
             "a validator requires --host: the address at which other banks' nodes can reach it",
         )
     if vote_key and not is_validator:
-        fail(as_json, "an observer has no vote key; omit --vote-key")
+        fail("an observer has no vote key; omit --vote-key")
     if folder is None and "/" in name:
-        fail(as_json, f"{name!r} cannot be used as a directory name; specify --folder")
+        fail(f"{name!r} cannot be used as a directory name; specify --folder")
 
 
 def add_peer(
@@ -215,12 +210,12 @@ def add_peer(
     from tallystick.cli.onboarding.add_peer import add_peer as add_peer_to_config
     from tallystick.cli.onboarding.node_descriptors import read_peer
 
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     try:
         peer, fingerprint = read_peer(card, settings.genesis)
         is_new = add_peer_to_config(settings, peer)
     except (OSError, ValueError, OperationalError, BadFile) as error:
-        fail(as_json, format_error(error))
+        fail(format_error(error))
     if is_new:
         message = (
             f"Added {peer.name} ({peer.id}) as a peer of {settings.name}. Ask that bank to read "
@@ -252,21 +247,21 @@ def host_bank(
     from tallystick.wallet.transport.descriptor_file import read_bank_descriptor, read_descriptor
     from tallystick.wallet.transport.network_file import load_genesis
 
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     if settings.role != "member":
-        fail(as_json, f"{settings.name} is an observer, and only a validator accepts transactions")
+        fail(f"{settings.name} is an observer, and only a validator accepts transactions")
     try:
         genesis = load_genesis(settings.genesis)
         bank = read_descriptor(descriptor)
         if bank.entry not in genesis.participants:  # otherwise the founder's root keys signed it
             bank = read_bank_descriptor(descriptor, genesis)
             if (founder := Banks.of(genesis).get(bank.participant)) is not None:
-                fail(as_json, f"{descriptor} claims the number of {founder.name}")
+                fail(f"{descriptor} claims the number of {founder.name}")
         if bank.participant != bank_id:
-            fail(as_json, f"{descriptor} is for bank number {bank.participant}, not {bank_id}")
+            fail(f"{descriptor} is for bank number {bank.participant}, not {bank_id}")
         is_new = add_hosted_bank(settings, bank)
     except (OSError, ValueError, OperationalError, BadFile) as error:
-        fail(as_json, format_error(error))
+        fail(format_error(error))
     if settings.issuers:
         next_step = "A running node applies the change by itself."
     else:

@@ -1,13 +1,10 @@
-"""Opens the books database and its key database for a command, and reports the command's errors."""
+"""Opens the books database and its key database for a command."""
 
-import json
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
-from tallystick.cli.operator_support.output import fail, format_error, print_text
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.errors import OperationalError
 
 if TYPE_CHECKING:
     from tallystick.services.books.config import BooksConfig
@@ -17,44 +14,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class CommandError(OperationalError):
-    """An error with its own code in the JSON output."""
-
-    def __init__(self, code: str, *messages: str, hint: str = "") -> None:
-        super().__init__("; ".join(messages))
-        self.code, self.messages, self.hint = code, messages, hint
-
-
-@contextmanager
-def exit_on_expected_errors(as_json: bool) -> Iterator[None]:
-    """Turn an expected error into a message and exit code 1."""
-    from tallystick.wallet.errors import BadFile
-
-    try:
-        yield
-    except CommandError as error:
-        _fail(as_json, error.code, error.messages, error.hint)
-    except (OSError, BadFile) as error:
-        _fail(as_json, BadFile.code, [format_error(error)])
-    except OperationalError as error:
-        _fail(as_json, "FAILED", [str(error)])
-    except Refused as refusal:
-        _fail(as_json, refusal.reason.code, [refusal.detail])
-
-
-def _fail(as_json: bool, code: str, messages: Sequence[str], hint: str = "") -> NoReturn:
-    """Print the error to standard error and exit. With `as_json`, also print an error document to
-    standard output, in the format of the wallet commands.
-    """
-    if as_json:
-        error = {"code": code, "sentence": "; ".join(messages), "hint": hint}
-        print_text(json.dumps({"error": error}, indent=2))
-    fail(as_json, *messages)
-
-
-def run_with_books(
-    config: Path, as_json: bool, operation: "Callable[[Books, BooksConfig], Awaitable[T]]"
-) -> T:
+def run_with_books(config: Path, operation: "Callable[[Books, BooksConfig], Awaitable[T]]") -> T:
     """Open the books database from a configuration file, apply pending migrations, and run the
     given async function on it.
     """
@@ -86,8 +46,7 @@ def run_with_books(
             await database.close()
             vault.close()
 
-    with exit_on_expected_errors(as_json):
-        return asyncio.run(run())
+    return asyncio.run(run())
 
 
 def read_erased_key_ids(certificates: Sequence[Path]) -> list["PersonId"]:

@@ -6,40 +6,33 @@ from pathlib import Path
 from typing import NoReturn
 
 from tallystick.cli.operator_support.output import fail
-from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 
 STATUS_SECONDS_MAX = 5.0
 
 
-def read_bearer_token(path: Path, as_json: bool) -> str:
+def read_bearer_token(path: Path) -> str:
     """Read a token from a file. If the file is TOML, use its client credentials to obtain a token
     from the identity provider. Exit with an error on failure.
     """
     if path.suffix == ".toml":
-        return _fetch_app_token(path, as_json)
+        return _fetch_app_token(path)
     try:
         return path.read_text("utf-8").strip()
     except (OSError, UnicodeDecodeError) as error:
         reason = getattr(error, "strerror", None) or "not a text file"
-        fail(as_json, f"cannot read token file {path}: {reason}")
+        fail(f"cannot read token file {path}: {reason}")
 
 
-def _fetch_app_token(path: Path, as_json: bool) -> str:
+def _fetch_app_token(path: Path) -> str:
     import asyncio
 
-    from tallystick.wallet.errors import BadFile
     from tallystick.wallet.transport.app_token import AppToken
 
-    try:
-        return asyncio.run(AppToken.load(path).current())
-    except (BadFile, OperationalError) as error:
-        fail(as_json, str(error))
+    return asyncio.run(AppToken.load(path).current())
 
 
-def exit_with_node_error(
-    settings: NodeConfig, response: Mapping[str, object], as_json: bool
-) -> NoReturn:
+def exit_with_node_error(settings: NodeConfig, response: Mapping[str, object]) -> NoReturn:
     """Exit with the node's error, adding a hint on how to get a token if authorization failed."""
     messages = [f"{settings.name} refused: {response.get('code')}: {response.get('detail')}"]
     if response.get("code") in ("FORBIDDEN", "UNAUTHENTICATED"):
@@ -48,7 +41,7 @@ def exit_with_node_error(
             "issues tokens; in a network created by `tallystick network init`, see tokens/ or "
             "run `tallystick network token`"
         )
-    fail(as_json, *messages)
+    fail(*messages)
 
 
 def query_node(

@@ -24,11 +24,11 @@ VoteKey = Annotated[
 Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
-def load_node_settings(path: Path, as_json: bool, *, files: bool = True) -> NodeConfig:
+def load_node_settings(path: Path, *, files: bool = True) -> NodeConfig:
     """Load a node's configuration, or exit listing all its errors. If `files` is False, the files
     that it refers to need not exist.
     """
     try:
         return load_config(path, files=files)
     except ConfigError as error:
-        fail(as_json, *(f"{path}: {message}" for message in error.errors))
+        fail(*(f"{path}: {message}" for message in error.errors))

@@ -1,4 +1,6 @@
-"""Prints the results and errors of the operator commands, as text or as JSON."""
+"""Prints the results of the operator commands, and raises the errors that `error_boundary`
+prints.
+"""
 
 import errno
 import json
@@ -10,6 +12,18 @@ import typer
 from tallystick.common.terminal_output import safe_output
 
 EXIT_FAILED = 1
+FAILED = "FAILED"
+"""The error code of a failure that has no more specific one."""
+INCOMPLETE = "INCOMPLETE"
+"""The error code of a set-up command that stopped, and may have sent some of its transactions."""
+
+
+class CommandError(Exception):
+    """Ends a command with exit code 1. `code` and `hint` appear only in the JSON output."""
+
+    def __init__(self, code: str, *messages: str, hint: str = "") -> None:
+        super().__init__("; ".join(messages))
+        self.code, self.messages, self.hint = code, messages, hint
 
 
 def print_result(as_json: bool, document: Mapping[str, object], *lines: str) -> None:
@@ -25,13 +39,11 @@ def print_text(text: str) -> None:
         typer.echo(text)
         output.flush()
         if output.write_error is not None and not output.is_broken_pipe:
-            fail(
-                False,
-                f"standard output: {getattr(output.write_error, 'strerror', output.write_error)}",
-            )
+            reason = getattr(output.write_error, "strerror", output.write_error)
+            fail(f"standard output: {reason}")
 
 
-def format_error(error: Exception, folder: object = None) -> str:
+def format_error(error: BaseException, folder: object = None) -> str:
     """Format an exception for the user. An `OSError` is shown as "file: reason", without its error
     number. A failed write names no file, so for a full disk `folder` is shown instead.
     """
@@ -42,11 +54,6 @@ def format_error(error: Exception, folder: object = None) -> str:
     return str(error)
 
 
-def fail(as_json: bool, *messages: str) -> NoReturn:
-    """Print error messages to standard error and exit with 1."""
-    if as_json:
-        typer.echo(json.dumps({"errors": list(messages)}), err=True)
-    else:
-        for message in messages:
-            typer.echo(f"error: {message}", err=True)
-    raise typer.Exit(EXIT_FAILED)
+def fail(*messages: str) -> NoReturn:
+    """End the command with these error messages and exit code 1."""
+    raise CommandError(FAILED, *messages)

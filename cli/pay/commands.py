@@ -12,7 +12,6 @@ import typer
 
 from tallystick.cli.pay.payment_file.options import FileJob, FileOptions
 from tallystick.cli.request.commands import ReviewDays, read_text_or_file
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Json, Payer, Timeout
 from tallystick.cli.wallet_support.output import EXIT_USAGE, is_interactive
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
@@ -33,7 +32,6 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.payment_request import PaymentRequest
 
 
-@expand_option_groups
 def pay(
     creditor: Annotated[
         str,

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import (
     EXIT_USAGE,
@@ -65,7 +64,6 @@ def _call_payee_directory(options: WalletOptions, call: "Callable[[Payees], Awai
 
 
 @app.command("list")
-@expand_option_groups
 def list_(
     text: Text = "",
     *,
@@ -108,7 +106,6 @@ def list_(
 
 
 @app.command()
-@expand_option_groups
 def add(
     payee: Annotated[
         str, typer.Argument(metavar="NAME", help="Payee's name, as used in your payment files.")
@@ -165,7 +162,6 @@ def add(
 
 
 @app.command()
-@expand_option_groups
 def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
     """Remove a payee from the directory. Past payments still show the payee's name."""
 
@@ -192,7 +188,6 @@ def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
 
 
 @app.command("import")
-@expand_option_groups
 def import_(
     file: Annotated[
         Path,

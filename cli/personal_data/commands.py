@@ -16,11 +16,10 @@ import typer
 from tallystick.cli.books.commands import Config, Json
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.books_session import (
-    CommandError,
     read_erased_key_ids,
     run_with_books,
 )
-from tallystick.cli.operator_support.output import print_result
+from tallystick.cli.operator_support.output import CommandError, print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
@@ -54,7 +53,7 @@ def show(person: Person, config: Config, as_json: Json = False) -> None:
         document = subject_data_to_json(data, settings.keep_years, today)
         print_result(as_json, document, *format_subject_data(data, settings.keep_years, today))
 
-    run_with_books(config, as_json, show_person)
+    run_with_books(config, show_person)
 
 
 @people_app.command("export")
@@ -100,7 +99,7 @@ def export(
             messages.append(f"The file does not mention the legal hold: {hold_reason}")
         print_result(as_json, result, *messages)
 
-    run_with_books(config, as_json, export_person)
+    run_with_books(config, export_person)
 
 
 @people_app.command("erase")
@@ -160,7 +159,7 @@ def erase(
             return
         await _erase_person(books, settings, person_id, certificate, request, yes, as_json)
 
-    run_with_books(config, as_json, erase_or_hold)
+    run_with_books(config, erase_or_hold)
 
 
 @people_app.command("separate")
@@ -213,7 +212,7 @@ def separate(
             *lines,
         )
 
-    run_with_books(config, as_json, separate_person)
+    run_with_books(config, separate_person)
 
 
 @people_app.command("repair")
@@ -251,7 +250,7 @@ def repair(
             f" Keys destroyed: {result.keys:,}.",
         )
 
-    run_with_books(config, as_json, reconcile_keys)
+    run_with_books(config, reconcile_keys)
 
 
 def _list_linked_identifiers(books: "Books", identifier: str) -> list[str]:

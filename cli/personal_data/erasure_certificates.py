@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Json, Payer, Timeout
 from tallystick.cli.wallet_support.output import report_errors
 from tallystick.cli.wallet_support.submission import send_and_report
@@ -18,7 +17,6 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.outcomes import Outcome
 
 
-@expand_option_groups
 def certify(
     certificate: Annotated[
         Path, typer.Argument(help="Erasure certificate written by `personal-data erase`.")

@@ -6,8 +6,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.earlier_names import CommandWithEarlierFlags
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Holder, Json, Payer, Timeout
 from tallystick.cli.wallet_support.outcome_output import show_outcome
 from tallystick.cli.wallet_support.output import (
@@ -45,8 +43,7 @@ OtherPayer = Annotated[
 ]
 
 
-@app.command(cls=CommandWithEarlierFlags)
-@expand_option_groups
+@app.command()
 def pay(
     creditor: Annotated[str, typer.Argument(help="Payee's account (40 hex digits).")],
     amount: Amount,
@@ -103,7 +100,6 @@ def pay(
 
 
 @app.command()
-@expand_option_groups
 def show(
     asset: Asset,
     bank: Annotated[
@@ -150,7 +146,6 @@ def show(
 
 
 @app.command("wait")
-@expand_option_groups
 def wait_(
     payment: PaymentArgument,
     payer: OtherPayer = "",
@@ -173,7 +168,6 @@ def wait_(
 
 
 @app.command()
-@expand_option_groups
 def cancel(
     payment: PaymentArgument,
     payer: OtherPayer = "",
@@ -195,7 +189,6 @@ def cancel(
 
 
 @app.command("priority")
-@expand_option_groups
 def priority_(
     payment: PaymentArgument,
     priority: Annotated[str, typer.Argument(help="normal, high or urgent.")],
@@ -218,7 +211,6 @@ def priority_(
 
 @app.command("move-to-front")
 @app.command("front", hidden=True)
-@expand_option_groups
 def move_to_front(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
     """Move a queued payment ahead of the others of its priority."""
     sender.send(
@@ -230,7 +222,6 @@ def move_to_front(payment: PaymentArgument, payer: OtherPayer = "", *, sender: S
 
 @app.command("move-to-end")
 @app.command("end", hidden=True)
-@expand_option_groups
 def move_to_end(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
     """Move a queued payment behind the others of its priority."""
     sender.send(

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import (
     DEFAULT_GENESIS_FILE,
     TIMEOUT_S,
@@ -50,7 +49,6 @@ app = top_level_group("receipt")
 
 
 @app.command()
-@expand_option_groups
 def show(
     account: Annotated[str, typer.Argument(help="Payer's account (40 hex digits).")],
     id_: Annotated[
@@ -88,7 +86,6 @@ def show(
 
 
 @app.command()
-@expand_option_groups
 def absent(
     account: Annotated[str, typer.Argument(help="Payer's account (40 hex digits).")],
     id_: Annotated[

@@ -10,7 +10,6 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.record.governance_history import changes
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import (
     DEFAULT_GENESIS_FILE,
     Force,
@@ -72,7 +71,6 @@ app.command()(changes)
 
 
 @app.command()
-@expand_option_groups
 def show(
     record: Annotated[
         str,

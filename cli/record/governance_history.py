@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import (
     escape_controls,
@@ -34,7 +33,6 @@ COLUMNS = ("signed (UTC)", "what", "before", "after", "from block", "signed by",
 RULE_COLUMNS = ("signed (UTC)", "rules for", "", "rule", "signed by", "position")
 
 
-@expand_option_groups
 def changes(
     *,
     asset: Annotated[

@@ -48,15 +48,15 @@ def freeze(
     """
     from tallystick.cli.recover.local_node import freeze_node
 
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     if not yes:
         if not sys.stdin.isatty():
-            fail(as_json, f"{FREEZE_WARNING} Pass --yes to confirm")
+            fail(f"{FREEZE_WARNING} Pass --yes to confirm")
         typer.confirm(f"{FREEZE_WARNING} Freeze {settings.name}?", abort=True, err=True)
     try:
         report = freeze_node(settings, out, generation, never_voted)
     except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+        fail(format_error(error))
     height = 0 if report.final is None else report.final.height
     print_result(
         as_json,
@@ -88,7 +88,7 @@ def plan(
         recovery_plan = build_plan(read_genesis(genesis), reports)
         write_plan(out, reports)
     except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+        fail(format_error(error))
     print_result(
         as_json,
         {"plan": str(out), **plan_to_json(recovery_plan)},
@@ -111,12 +111,12 @@ def apply(
     from tallystick.node.maintenance.disaster.plan import build_plan, describe_plan
     from tallystick.node.preflight import load_genesis
 
-    settings = load_node_settings(config, as_json)
+    settings = load_node_settings(config)
     try:
         recovery_plan = build_plan(load_genesis(settings), read_plan(plan_file))
         result = apply_recovery_plan(settings, recovery_plan, as_json)
     except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+        fail(format_error(error))
     if result.was_running:
         outcome = f"{settings.name} already takes part in this generation. Nothing was changed."
     elif result.is_revived:

@@ -9,8 +9,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
-from tallystick.network.wire.errors import OperationalError
+from tallystick.cli.operator_support.output import print_result, print_text
 
 relay_app = top_level_group("relay")
 
@@ -55,11 +54,8 @@ def run(
             f"relay runs: {settings.topic} at {', '.join(settings.brokers)}{status_suffix}",
         )
 
-    try:
-        settings = load_config(config)
-        exit_code = run_relay(settings, start_height, once, on_ready)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    settings = load_config(config)
+    exit_code = run_relay(settings, start_height, once, on_ready)
     raise typer.Exit(exit_code)
 
 
@@ -71,12 +67,9 @@ def topics(config: Config) -> None:
     from tallystick.services.relay.config import load_config
     from tallystick.services.relay.topics import format_create_commands
 
-    try:
-        print_text(
-            "\n".join(command.strip() for command in format_create_commands(load_config(config)))
-        )
-    except (OSError, OperationalError) as error:
-        fail(False, format_error(error))
+    print_text(
+        "\n".join(command.strip() for command in format_create_commands(load_config(config)))
+    )
 
 
 @relay_app.command("schema")

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import (
     TIMEOUT_S,
     Amount,
@@ -46,7 +45,6 @@ ReviewDays = Annotated[
 ]
 
 
-@expand_option_groups
 def request(
     amount: Amount,
     asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")],
@@ -153,7 +151,6 @@ def request(
             typer.echo(render_for_terminal(text))
 
 
-@expand_option_groups
 def refund(
     place: Annotated[
         str,
@@ -226,7 +223,6 @@ def refund(
     send_and_report(who, send_refund, json)
 
 
-@expand_option_groups
 def badge(
     account_id: Annotated[
         str, typer.Argument(metavar="ACCOUNT", help="Customer's account (40 hex digits).")

@@ -10,7 +10,6 @@ import typer
 from tallystick.cli.account.history import build_entry_document
 from tallystick.cli.instructions.commands import build_authorization_document
 from tallystick.cli.request.commands import read_text_or_file
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Holder, Json, Timeout
 from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
@@ -41,7 +40,6 @@ CANCEL_EXIT_CODES: Final = {"cancelled": EXIT_OK, "processing": EXIT_NOT_FINAL}
 RequestText = Annotated[str, typer.Argument(help="The payment request, as text, a link or a file.")]
 
 
-@expand_option_groups
 def request_status(
     request: RequestText,
     *,
@@ -76,7 +74,6 @@ def request_status(
     raise typer.Exit(EXIT_CODES.get(status.state, EXIT_NOT_FINAL))
 
 
-@expand_option_groups
 def request_cancel(
     request: RequestText, *, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False
 ) -> None:

@@ -11,7 +11,7 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.extras import BOOKS
-from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import check_writable
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.wallet.errors import NotSent
@@ -74,10 +74,8 @@ def replay(
             )
         else:
             document, lines = _run_on_ledger(config, run_replay)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
     except (Refused, NotSent) as refusal:
-        fail(as_json, f"{file}: {refusal.detail}")
+        fail(f"{file}: {refusal.detail}")
     if chart is not None:
         lines.append(f"chart written to {chart}")
     print_result(as_json, document, *lines)

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import (
     EXIT_OK,
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
     from tallystick.wallet.reads.node_reader import NodeStatus
 
 
-@expand_option_groups
 def status(reader: Reader, json: Json = False) -> None:
     """Show each node's height, view, leader, state root and lag.
 

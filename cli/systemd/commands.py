@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.cli.operator_support.options import Config, Json, load_node_settings
-from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
-from tallystick.network.wire.errors import OperationalError
+from tallystick.cli.operator_support.output import fail, print_result, print_text
 
 if TYPE_CHECKING:
     from tallystick.cli.systemd.unit_files import Service
@@ -79,20 +78,17 @@ def install_node(
         build_tiles_task,
     )
 
-    _require_root(only_print, as_json)
-    settings = load_node_settings(config, as_json, files=not only_print)
+    _require_root(only_print)
+    settings = load_node_settings(config, files=not only_print)
     task_folders = [(build_backup_task, backups), (build_tiles_task, tiles)]
     if (backups or tiles) and (token is None or not token.is_file()):
-        fail(as_json, "--backups and --tiles require --token FILE to query the running node")
-    try:
-        service = build_node_service(settings, name, join)
-        tasks = [
-            build_task(settings, service, token, folder)
-            for build_task, folder in task_folders
-            if folder and token
-        ]
-    except OperationalError as error:
-        fail(as_json, str(error))
+        fail("--backups and --tiles require --token FILE to query the running node")
+    service = build_node_service(settings, name, join)
+    tasks = [
+        build_task(settings, service, token, folder)
+        for build_task, folder in task_folders
+        if folder and token
+    ]
     _install_units(service, only_print, as_json, tasks)
 
 
@@ -186,19 +182,15 @@ def _build_and_install(
     """Install the service that `build_service` returns, or exit with the message of its
     `OperationalError`.
     """
-    _require_root(only_print, as_json)
-    try:
-        service = build_service()
-    except OperationalError as error:
-        fail(as_json, str(error))
+    _require_root(only_print)
+    service = build_service()
     _install_units(service, only_print, as_json)
 
 
-def _require_root(only_print: bool, as_json: bool) -> None:
+def _require_root(only_print: bool) -> None:
     """Exit with an error unless the user is root or only wants to print the unit."""
     if not only_print and os.geteuid() != 0:
         fail(
-            as_json,
             "installing a service requires root; use --print to see the unit without installing it",
         )
 
@@ -210,27 +202,24 @@ def _install_units(
     from tallystick.cli.doctor.service_user import run_check_as_user
     from tallystick.cli.systemd.installer import check_paths_visible, install_service
 
-    try:
-        if only_print:
-            texts = [service.text]
-            for task in tasks:
-                texts += [task.text, task.timer_text]
-            print_text("\n\n".join(text.rstrip() for text in texts))
-            return
-        for unit in (service, *tasks):
-            check_paths_visible(unit)
-        account, changes = install_service(service, Path("/"))
+    if only_print:
+        texts = [service.text]
         for task in tasks:
-            _, task_changes = install_service(task, Path("/"))
-            changes += task_changes
-        is_node = service.kind in ("node", "observer")
-        errors = (
-            run_check_as_user(account.uid, account.gid, service.config).startup_errors
-            if is_node
-            else ()
-        )
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+            texts += [task.text, task.timer_text]
+        print_text("\n\n".join(text.rstrip() for text in texts))
+        return
+    for unit in (service, *tasks):
+        check_paths_visible(unit)
+    account, changes = install_service(service, Path("/"))
+    for task in tasks:
+        _, task_changes = install_service(task, Path("/"))
+        changes += task_changes
+    is_node = service.kind in ("node", "observer")
+    errors = (
+        run_check_as_user(account.uid, account.gid, service.config).startup_errors
+        if is_node
+        else ()
+    )
     units = [service.unit, *(f"{task.unit}.timer" for task in tasks)]
     document = {"units": units, "done": list(changes), "faults": list(errors)}
     lines = [*changes, *(f"fix before starting: {problem}" for problem in errors)]

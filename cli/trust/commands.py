@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import report_errors, show_json
 
@@ -14,7 +13,6 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
 
-@expand_option_groups
 def update_trust(
     admissions: Annotated[
         list[Path] | None,

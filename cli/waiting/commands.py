@@ -12,13 +12,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.wallet_support.control_output import (
     describe_control_findings,
     format_control_finding,
 )
 from tallystick.cli.wallet_support.instruction_output import build_leg_document
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Holder, Json
 from tallystick.cli.wallet_support.outcome_output import (
     build_finding_document,
@@ -63,7 +61,6 @@ Digest = Annotated[str, typer.Argument(help="Digest of the payment, as shown by 
 
 
 @app.command("list")
-@expand_option_groups
 def list_(*, holder: Holder, json: Json = False) -> None:
     """List your bank's held payments, oldest first.
 
@@ -87,7 +84,6 @@ def list_(*, holder: Holder, json: Json = False) -> None:
 
 @app.command("release")
 @app.command("let-go", hidden=True)
-@expand_option_groups
 def release(payment: Digest, *, sender: Sending) -> None:
     """Release a held payment.
 
@@ -110,7 +106,6 @@ def release(payment: Digest, *, sender: Sending) -> None:
 
 
 @app.command()
-@expand_option_groups
 def deny(payment: Digest, *, sender: Sending) -> None:
     """Deny a held payment. The reserved funds return to the payer immediately."""
 
@@ -121,7 +116,6 @@ def deny(payment: Digest, *, sender: Sending) -> None:
 
 
 @app.command()
-@expand_option_groups
 def cancel(payment: Digest, *, sender: Sending) -> None:
     """Cancel one of your own held payments, or free the funds of one that is overdue."""
 
@@ -131,9 +125,8 @@ def cancel(payment: Digest, *, sender: Sending) -> None:
     sender.send(cancel_payment)
 
 
-@app.command("set-reviewers", cls=CommandWithEarlierFlags)
-@app.command("appoint", hidden=True, cls=CommandWithEarlierFlags)
-@expand_option_groups
+@app.command("set-reviewers")
+@app.command("appoint", hidden=True)
 def set_reviewers(
     reviewer: Annotated[
         list[str] | None,
@@ -167,7 +160,6 @@ def set_reviewers(
     sender.send(replace_reviewers)
 
 
-@expand_option_groups
 def limits(*, holder: Holder, json: Json = False) -> None:
     """Show how much an account can still send, and which limit applies.
 

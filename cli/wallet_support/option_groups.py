@@ -5,7 +5,6 @@ them into one value.
     Reader = Annotated[Who, Group(_reader)]
 
     @app.command()
-    @grouped
     def status(reader: Reader, json: Json = False) -> None: ...
 
 On the command line, `status` then accepts --network, --as and --json. The groups themselves are
@@ -23,7 +22,7 @@ T = TypeVar("T")
 class Group(Generic[T]):
     """Annotation that marks a command parameter as a group of command-line options.
 
-    Each parameter of the factory function `make` becomes an option, and the command receives the
+    Each parameter of the factory function becomes an option, and the command receives the
     function's result. Groups can be nested.
     """
 
@@ -32,8 +31,8 @@ class Group(Generic[T]):
 
 
 def expand_option_groups(command: Callable[..., T]) -> Callable[..., T]:
-    """Decorate a command so that Typer sees each option group as individual options. The result
-    accepts keyword arguments only.
+    """Wrap a command so that Typer sees each option group as individual options. The result
+    accepts keyword arguments only. `command_groups` does this for every command.
     """
     parameters = signature(command, eval_str=True).parameters.values()
     factories = {parameter.name: _find_group_factory(parameter) for parameter in parameters}

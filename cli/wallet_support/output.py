@@ -113,10 +113,7 @@ def report_errors(json: bool) -> Iterator[None]:
                 if SENT_RECORD.references:
                     ignore_interrupts()
                 if SENT_RECORD.references and _is_exit_code_misleading(error):
-                    exit_code = SENT_RECORD.exit_code
-                    if exit_code is None:
-                        exit_code = EXIT_NOT_FINAL
-                    exit_with_error(_build_error_after_sending(error), json, exit_code)
+                    exit_after_sending(error, json)
                 _report_error(error, json)
         if SENT_RECORD.references:
             ignore_interrupts()
@@ -159,6 +156,14 @@ def _is_exit_code_misleading(error: BaseException) -> bool:
     if isinstance(error, WalletError) and not isinstance(error, Refused):
         return type(error) is WalletError or exit_code_for_error(error) == EXIT_USAGE
     return True
+
+
+def exit_after_sending(error: BaseException, json: bool) -> NoReturn:
+    """Report an error that occurred after a transaction was sent, and exit with the code of its
+    outcome, or `EXIT_NOT_FINAL` if that is unknown.
+    """
+    exit_code = EXIT_NOT_FINAL if SENT_RECORD.exit_code is None else SENT_RECORD.exit_code
+    exit_with_error(_build_error_after_sending(error), json, exit_code)
 
 
 def _build_error_after_sending(error: BaseException) -> WalletError:

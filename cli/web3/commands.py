@@ -6,8 +6,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.operator_support.output import fail, format_error, print_result
-from tallystick.network.wire.errors import OperationalError
+from tallystick.cli.operator_support.output import print_result
 
 web3_app = top_level_group("web3")
 
@@ -33,8 +32,5 @@ def run(
             "Authorization: Bearer TOKEN",
         )
 
-    try:
-        exit_code = run_web3_server(load_config(config), config, host, port, on_ready)
-    except (OSError, OperationalError) as error:
-        fail(as_json, format_error(error))
+    exit_code = run_web3_server(load_config(config), config, host, port, on_ready)
     raise typer.Exit(exit_code)

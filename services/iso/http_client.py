@@ -5,6 +5,7 @@ certificate.
 import re
 from dataclasses import dataclass
 from pathlib import Path
+from ssl import SSLCertVerificationError
 from typing import Final
 
 from tallystick.common.address import HostPort
@@ -19,6 +20,10 @@ from tallystick.wallet.transport.secret_file import read_secret_text
 MARGIN_S: Final = 30
 """Added to the gateway's own response timeout to give the client's timeout."""
 _STATUS: Final = re.compile("<TxSts>([A-Z]{4})</TxSts>")
+
+
+class ResponseLost(OperationalError):
+    """The gateway may have received the file, but gave no status for its payments."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +44,8 @@ def submit_file(config: IsoConfig, file: Path) -> GatewayResponse:
     """Submit a file to the gateway and return its response.
 
     Raises:
-        OperationalError: The gateway does not respond, or the file must go through its `in` folder.
+        ResponseLost: The payments in the file may have been made.
+        OperationalError: The gateway has not accepted the file.
     """
     if not config.listen:
         raise OperationalError(
@@ -63,11 +69,13 @@ def submit_file(config: IsoConfig, file: Path) -> GatewayResponse:
     except WalletError as error:
         raise OperationalError(str(error)) from None
     except OSError as error:
-        raise OperationalError(
+        is_unsent = isinstance(error, ConnectionRefusedError | SSLCertVerificationError)
+        raise (OperationalError if is_unsent else ResponseLost)(
             f"no response from the gateway at {config.listen} ({error}); it is safe to resend "
             "the file, which is paid at most once"
         ) from None
     text = body.decode()
     if status not in (200, 422):
-        raise OperationalError(f"the gateway returned HTTP {status}: {text[:500]}")
+        message = f"the gateway returned HTTP {status}: {text[:500]}"
+        raise ResponseLost(message) if status >= 500 else OperationalError(message)
     return GatewayResponse(text, status == 200)

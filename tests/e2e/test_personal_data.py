@@ -109,7 +109,7 @@ def test_open_case_blocks_erasure_and_is_not_exported(
             ).entries < 2:
                 await asyncio.sleep(0.2)
 
-    run_with_books(Path(config), False, raise_alert)
+    run_with_books(Path(config), raise_alert)
     assert "case 1 event 2: alert" in run_documented_command(
         f"tallystick cases access-log BANK-A --config {config}"
     )
