@@ -1,4 +1,4 @@
-"""Mutants that trust a field which no hash or signature covers, or let a bad copy block a good one."""
+"""Mutants that trust a field which no signature covers, or let a bad copy block a good one."""
 
 import pytest
 
@@ -26,7 +26,7 @@ def keeps_first_list_that_matches_root(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ProposalValidator, "cache", cache)
 
 
-@mutant(make_test_killer(FALSE_LIST_TEST, "unrelated", 3), make_seed_killer(900_004))
+@mutant(make_test_killer(FALSE_LIST_TEST, "unrelated", 3), make_seed_killer(900_042))
 def keeps_first_list_without_checking_it(patch: pytest.MonkeyPatch) -> None:
     """Accept any list of ids with a block and keep the first, so that a leader can stop the network
     by sending one validator a false list.
@@ -40,6 +40,7 @@ def keeps_first_list_without_checking_it(patch: pytest.MonkeyPatch) -> None:
     make_test_killer(
         test_rollback_detection.test_own_view_change_with_added_height_does_not_halt_node
     ),
+    make_seed_killer(900_020),
 )
 def believes_unsigned_fields_of_its_own_statements(patch: pytest.MonkeyPatch) -> None:
     """Look up a view change in the guard at a height that a peer added, and halt."""
