@@ -329,7 +329,10 @@ HINTS = {
     "id is used up, so send a smaller or later payment with a new id.",
     RejectReason.ENDORSEMENT_MISSING: "Write the transaction with --approvals FILE. The limit "
     "author or cosigner then runs `tallystick approval endorse FILE` before it is sent. From "
-    "protocol level 7, a reviewer needs a cosigner even if two of its keys sign.",
+    "protocol level 7, a reviewer needs a cosigner even if two of its keys sign. From "
+    "level 8, a second key or a reviewer that one person has added counts only after 7 days.",
+    RejectReason.SECOND_PERSON: "From protocol level 8, a reviewer whom one key of the root "
+    "account has appointed or given new keys can count as that account for 7 days.",
     RejectReason.ALREADY_LINKED: "No account was linked. Check the customer number and key. "
     "`tallystick controls show ACCOUNT` shows an account's customer.",
     RejectReason.NO_CUSTOMER: "Link the account with `tallystick controls link`, or omit "

@@ -58,6 +58,7 @@ CASES = {
     OPEN_AUTHORIZATIONS_CASE: Case(5, "level 5"),
     "level 6": Case(6, "level 5"),
     "level 7": Case(7, "level 6"),
+    "level 8": Case(8, "level 7"),
 }
 """The second case shows the noise."""
 

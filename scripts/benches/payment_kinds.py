@@ -44,8 +44,9 @@ CASES: dict[str, tuple[int, type[Transaction]]] = {
     "Payment, level 3": (3, Payment),
     "Transfer, level 6": (6, Transfer),
     "Transfer, level 7": (7, Transfer),
+    "Transfer, level 8": (8, Transfer),
 }
-BASELINES = {"Transfer, level 7": "Transfer, level 6"}
+BASELINES = {"Transfer, level 7": "Transfer, level 6", "Transfer, level 8": "Transfer, level 7"}
 """The case that a case is compared with, if that is not the first."""
 
 

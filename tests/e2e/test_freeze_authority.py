@@ -98,6 +98,23 @@ def test_multi_key_reviewer_needs_cosigner_until_made_authority(
             assert [bank.needs_cosigner(plan) for plan in (by_bank, by_order)] == [True, False]
 
 
+def test_root_account_needs_cosigner_after_giving_itself_a_second_key(net: RunningNetwork) -> None:
+    with net.blocking_wallet("bank-b") as bank:
+        assert bank.replace_keys([bank.wallet.signer.key, LocalSigner.generate().key], threshold=2)
+        seizure = bank.plan_seizure(net.account("bank-a"), bank.account, "1.00", "USD")
+        assert bank.needs_cosigner(seizure)
+    shown = run_wallet_command(
+        "record",
+        "show",
+        f"key-origin/{bank.account.hex()}",
+        "--as",
+        "bank-b",
+        "--network",
+        net.folder,
+    )
+    assert "one_person_until_ms" in shown
+
+
 def test_rules_with_same_number_have_distinct_labels(net: RunningNetwork) -> None:
     rule = {
         "asset": "USD",

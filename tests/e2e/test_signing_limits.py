@@ -12,9 +12,13 @@ from msgspec.structs import replace
 from tallystick import LocalSigner, Settled
 from tallystick.errors import NotAccepted, NotSent, SecondSignatureRequired
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Leg, Resolve
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import approvals
+from tallystick.wallet.core.tx_builder import build_envelope
 from tallystick.wallet.history.approvals import ApprovalPending
 from tests.e2e.commands import run_command_line
 
@@ -27,6 +31,28 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
         running.raise_to_latest_level()
         running.start_books()
         yield running
+
+
+def cancel_hold_with_one_key(network, wallet, signers) -> None:
+    with network.blocking_wallet("bank-b") as bank:
+        assert bank.restrict(wallet.account, RestrictionFlag.REVIEW)
+    terms, payee, now_ms = wallet.wallet.terms, network.account("bank-a"), wallet.wallet.now_ms()
+    envelope = build_envelope(terms, wallet.account, b"3" * 32, now_ms, None)
+    hold = Instruction(
+        *envelope, (Leg(wallet.account, payee, "USD", 100),), now_ms + 600_000, options=1
+    )
+    approval = approvals.create_approval(
+        hold, wallet.wallet.digester, tuple(sorted(signer.key for signer in signers)), 2
+    )
+    for signer in signers:
+        approval = approvals.sign(approval, signer)
+    held = wallet.send(approvals.build_signed_transaction(approval), wait="ordered")
+    target = wallet.account, hold.id, held.reference.digest
+    envelope = build_envelope(terms, wallet.account, b"4" * 32, now_ms, None)
+    cancellation = Resolve(*envelope, *target, int(ResolveAction.CANCEL), "USD", 100)
+    assert wallet.signatures_required(cancellation) == 1
+    assert wallet.send(wallet.sign(cancellation))
+    assert wallet.balance().minor["USD"] == 48_400
 
 
 def test_payment_above_signing_limit_requires_two_keys(network: RunningNetwork) -> None:
@@ -70,6 +96,7 @@ def test_payment_above_signing_limit_requires_two_keys(network: RunningNetwork) 
         assert wallet.send(approvals.build_signed_transaction(approval))
         assert wallet.balance().minor["USD"] == 48_400
         assert len([entry for entry in wallet.history(receipts=True) if entry.amount]) == 3
+        cancel_hold_with_one_key(network, wallet, (anna, ben))
 
     report = json.loads(
         run_command_line(f"account signing-limits {account.hex()} --as bank-b --json").stdout

@@ -6,17 +6,20 @@ The ledger's rule is in `tallystick.network.proofs.signing_limits`.
 from tallystick.network.proofs.signing_limits import (
     decode_limit_usages,
     find_signing_limit_error,
+    is_one_key_cancellation,
 )
-from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import SetSigningLimits, Transaction
+from tallystick.network.wire.transactions import Resolve, SetSigningLimits, Transaction
 from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.argument_checks import (
     convert_refusals,
     parse_account_id,
     parse_or_generate_id,
 )
+from tallystick.wallet.core.outcomes import Reference, get_instruction
 from tallystick.wallet.core.signing_limits import (
+    CANCELLATION_LEVEL,
     LEVEL,
     LimitAmounts,
     SigningAllowance,
@@ -24,7 +27,7 @@ from tallystick.wallet.core.signing_limits import (
     parse_signing_limits,
 )
 from tallystick.wallet.core.tx_builder import build_envelope
-from tallystick.wallet.errors import NotAccepted, NotSent
+from tallystick.wallet.errors import NotAccepted, NotFound, NotSent
 
 
 class SigningLimitsMixin(WalletBase):
@@ -110,7 +113,8 @@ class SigningLimitsMixin(WalletBase):
             transaction: The transaction. Its signatures are ignored.
 
         Returns:
-            1 for a debit within the account's signing limits, and otherwise its threshold.
+            1 for a debit within the account's signing limits or, from protocol level 8, for the
+            cancellation of a held or queued payment. Otherwise the account's threshold.
 
         Raises:
             NotFound: The sending account does not exist.
@@ -120,11 +124,36 @@ class SigningLimitsMixin(WalletBase):
         """
         account_id = AccountId(transaction.account)
         threshold = (await self.balance(account_id)).threshold
+        if threshold > 1 and await self._can_one_key_cancel(transaction):
+            return 1
         if threshold == 1 or not transaction.totals_by_asset():
             return threshold
         limits_record = await self._fetch_signing_limits(account_id)
         limit_error = find_signing_limit_error(limits_record, transaction, self.now_ms())
         return threshold if limit_error else 1
+
+    async def _can_one_key_cancel(self, transaction: Transaction) -> bool:
+        """Return whether this cancels a held or queued payment of an account with limits."""
+        if not is_one_key_cancellation(transaction, 0, lambda _: None):
+            return False
+        account_id = AccountId(transaction.account)
+        if await self._fetch_signing_limits(account_id) is None:
+            return False
+        if (await self.level()).level < CANCELLATION_LEVEL:
+            return False
+        if not isinstance(transaction, Resolve):
+            return True
+        payment_id, digest = PaymentId(transaction.payment_id), TxDigest(transaction.payment)
+        try:
+            outcome = await self._fetch_latest_outcome(
+                Reference(account_id, payment_id, digest, BodyId(b""))
+            )
+        except NotFound:
+            return False
+        instruction = get_instruction(outcome)
+        return instruction is not None and not (
+            instruction.is_authorization or instruction.counterparty
+        )
 
     async def _fetch_signing_limits(self, account_id: AccountId) -> bytes | None:
         """Return an account's record, or None if it has none or the nodes predate the record."""

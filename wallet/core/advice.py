@@ -6,7 +6,9 @@ from typing import Final
 from tallystick.network.proofs.payment_refs import decode_refund_reference, get_payment_reference
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
+    Change,
     ChangeBank,
+    ChangePolicy,
     Decide,
     Instruction,
     Payment,
@@ -140,6 +142,14 @@ _REFUND_ADVICE: Final[Mapping[RejectReason, str]] = {
     "still be sent. Repeat the refund later, or refund a part.",
     RejectReason.CANCELLED: "Nothing was refunded. To refund after all, pass a new name.",
 }
+_STALE_ROLE: Final = (
+    "From protocol level 8, this also happens if a bank has recently replaced the new holder's "
+    "keys. Check them with the holder, and give them as `keys` and `threshold` in [[role]]. "
+    "Below level 8, omit those fields."
+)
+_TOO_MANY_SETTLEMENT_ACCOUNTS: Final = (
+    "The bank has replaced its settlement account 64 times within 7 days. Wait, and try again."
+)
 
 
 def get_advice(reason: RejectReason, transaction: Transaction | None) -> str:
@@ -168,6 +178,12 @@ def get_advice(reason: RejectReason, transaction: Transaction | None) -> str:
         return _OUTSIDE_BUSINESS_DAY
     if isinstance(transaction, ChangeBank) and (transaction.action, reason) in _ENDORSEMENT_ADVICE:
         return _ENDORSEMENT_ADVICE[transaction.action, reason]
+    if isinstance(transaction, Change | ChangePolicy) and transaction.roles:
+        is_for_bank = isinstance(transaction, ChangePolicy) and transaction.for_bank
+        if reason is RejectReason.STALE and not is_for_bank:
+            return _STALE_ROLE
+        if reason is RejectReason.TOO_MANY_ACCOUNTS:
+            return _TOO_MANY_SETTLEMENT_ACCOUNTS
     if reason is RejectReason.NOT_ISSUER and isinstance(transaction, Redeem):
         return "Only the issuer can redeem. Pay the units to the issuer's account first."
     return _ADVICE_BY_REASON.get(reason) or HINTS.get(reason, "")

@@ -190,6 +190,8 @@ def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
             raise_line_error(lines.get(earlier_name, 0), message)
     row = _rename_legacy_fields(row)
     lines = _rename_legacy_fields(lines)
+    if isinstance(keys := row.get("keys"), list):
+        row = {**row, "keys": " ".join(map(_to_text, keys))}
     entry = Entry(table, {name: _to_text(value) for name, value in row.items()}, lines)
     for name, value in row.items():
         if name not in FIELDS[table]:

@@ -15,6 +15,8 @@ from tallystick.wallet.core.tx_builder import Terms
 
 LEVEL: Final = 7
 """The first protocol level with signing limits."""
+CANCELLATION_LEVEL: Final = 8
+"""The first at which one key can also cancel a held or queued payment."""
 
 LimitAmounts: TypeAlias = Mapping[str, tuple[str | Decimal, str | Decimal]]
 """The amounts per payment and per 24 hours, by asset code."""

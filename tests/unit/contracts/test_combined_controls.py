@@ -1,5 +1,7 @@
 """Level 8 keeps each control where it meets another feature, and level 7 stays as it was."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from tallystick.contracts import blocked_amounts
@@ -10,6 +12,7 @@ from tallystick.contracts.queues import former_accounts
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import NO_ACCOUNT, LiftEpochLimit, Ruling
 from tallystick.network.wire.transactions.banks import BankAction
+from tallystick.node.core.allowed_peers import may_connect
 from tests.ledger_actions import limit_row
 from tests.vectors.levels import bound_grants, guarded_payments
 from tests.vectors.levels.bound_grants import GrantScenario, activate
@@ -192,3 +195,28 @@ def test_bank_has_only_its_share_of_the_key_rotations(level, rotations, other_ba
     assert all(spare.participant != ALDER for spare in read_membership(s).spares)
     s.expect(s.sign(LiftEpochLimit, s.governor))
     s.expect(rotate(ALDER, 0x6D))
+
+
+def test_copied_tls_key_does_not_cut_off_its_owner():
+    s = GuardedScenario(8)
+    spare = activate(s, ALDER, 0x51)
+
+    def is_admitted(node, key):
+        voters = read_membership(s).members
+        return may_connect(SimpleNamespace(state=s.builder.ledger, voters=voters), node, key)
+
+    s.expect(copy := activate(s, BIRCH, 0x52, tls_key_hash=spare.tls_key_hash))
+    assert is_admitted(spare.spare, spare.tls_key_hash)
+    s.expect(activate(s, BIRCH, 0x53, member=copy.spare))  # which retires the copied key
+    assert is_admitted(spare.spare, spare.tls_key_hash)
+    assert not is_admitted(copy.spare, spare.tls_key_hash)
+    s.expect(activate(s, ALDER, 0x51))
+    assert is_admitted(spare.spare, spare.tls_key_hash)
+    s.skip_to(s.now_ms + DAY_MS)
+    s.expect(
+        activate(
+            s, ALDER, 0x54, member=spare.spare, spare=spare.spare, tls_key_hash=spare.tls_key_hash
+        )
+    )
+    s.expect(activate(s, ALDER, 0x55, member=spare.spare))
+    assert not is_admitted(spare.spare, spare.tls_key_hash)

@@ -18,7 +18,7 @@ from tallystick.wallet.core.change_file import read_entries
 from tallystick.wallet.core.tx_builder import has_same_intent
 from tallystick.wallet.errors import NotSent
 from tests.unit.wallet.in_memory_wallet import InMemoryWallet
-from tests.vectors.levels.history_builder import ALDER, BIRCH, GOVERNOR
+from tests.vectors.levels.history_builder import ALDER, BIRCH, GOVERNOR, public_keys
 
 CHANGE_FILE = """\
 # More for customers that we know well
@@ -192,6 +192,21 @@ async def test_change_is_described_without_network_state(memory_wallet: InMemory
             empty_change, memory_wallet.terms, NameFormatter(memory_wallet.network.genesis)
         )
     ) == ["Nothing changes: this only shows that the governor is active."]
+
+
+async def test_role_assignment_can_name_the_keys_of_its_holder() -> None:
+    wallet = InMemoryWallet(8)
+    keys = [key.hex() for key in public_keys(2, 9)]
+    role = {"role": "compliance", "holder": "Alder", "keys": keys}
+    other_threshold, exact = [
+        await wallet.plan_change({"role": [role | {"threshold": threshold}]})
+        for threshold in (1, 2)
+    ]
+    assert wallet.settle(other_threshold, exact) == [150, 0]
+    with pytest.raises(NotSent, match="add threshold"):
+        await wallet.plan_change({"role": [role]})
+    with pytest.raises(NotSent, match="66 hex digits"):
+        await wallet.plan_change({"role": [role | {"keys": keys[0][:-1]}]})
 
 
 async def test_change_is_refused_at_level_1() -> None:

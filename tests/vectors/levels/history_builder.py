@@ -10,6 +10,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from tallystick.contracts import BlockResult
+from tallystick.contracts.protocol_levels import LEVELS, level_digest
+from tallystick.contracts.state import read_level
 from tallystick.network.wire.bls import SecretKey
 from tallystick.network.wire.genesis import (
     GENESIS,
@@ -28,11 +30,14 @@ from tallystick.network.wire.transactions import (
     ChangeMembers,
     Issue,
     OpenAccount,
+    RaiseLevel,
+    Ready,
     Transaction,
     Transfer,
     Witness,
 )
 from tallystick.network.wire.transactions.codec import encode
+from tallystick.network.wire.vote_signing import ready_message
 from tests.vectors.levels.replay import History, ReplayLedger
 
 HOUR_MS = 3_600_000
@@ -197,6 +202,18 @@ class HistoryBuilder:
         """
         fields = {"limits": (), "tiers": (), "assets": (), "roles": ()} | overrides
         return self.sign_transaction(Change, self.root(bank), secrets, **fields)
+
+    def sign_upgrade(self, *secrets: int, sender: bytes = b"") -> bytes:
+        """Return the upgrade by one level of a ledger that still has its genesis validators."""
+        level, until_ms = LEVELS[read_level(self.ledger).number + 1], self.time_ms + 61_000
+        meaning = level_digest(level)
+        message = ready_message(self.ledger.chain, 0, level.number, meaning, until_ms)
+        ready = tuple(
+            Ready(NodeId(node_id), until_ms, vote_key(0x10 + node_id).sign(message))
+            for node_id in range(4)
+        )
+        fields = {"level": level.number, "meaning": meaning, "ready": ready}
+        return self.sign_transaction(RaiseLevel, sender or self.root(GOVERNOR), secrets, **fields)
 
     def activate_spare(
         self,

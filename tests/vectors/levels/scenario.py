@@ -11,7 +11,6 @@ from typing import Any, TypeAlias, cast
 
 from tallystick.contracts import Account
 from tallystick.contracts.aml.rolling_window import hours_since_epoch
-from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.state import read_level
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, Finding2
 from tallystick.network.proofs.control_records import CONTROLS_RECORD, CUSTOMER
@@ -30,7 +29,6 @@ from tallystick.network.proofs.governance_records import (
 from tallystick.network.proofs.outcome_checks import check_outcome
 from tallystick.network.proofs.postings import Posting, derive_postings
 from tallystick.network.proofs.receipts import OUTCOME, Outcome, Receipt2, Status
-from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import (
     Appoint,
@@ -40,13 +38,11 @@ from tallystick.network.wire.transactions import (
     NewTier,
     OpenAccount,
     RaiseLevel,
-    Ready,
     ReplaceKeys,
     Transaction,
     TwoAbove,
 )
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.network.wire.vote_signing import ready_message
 from tests.ledger_actions import NO_CHANGE, T, TransactionBuilders
 from tests.vectors.levels.history_builder import (
     ALDER,
@@ -55,7 +51,6 @@ from tests.vectors.levels.history_builder import (
     HOUR_MS,
     HistoryBuilder,
     public_keys,
-    vote_key,
 )
 
 DAY_MS = 24 * HOUR_MS
@@ -121,11 +116,14 @@ class Scenario(TransactionBuilders):
     # -- the ledger --
 
     def sign(self, kind: type[T], account: bytes, /, **fields: Any) -> T:
-        signer = self.builder.ledger.accounts[account]
-        secrets = tuple(_secrets_by_key()[key] for key in signer.keys[: signer.threshold])
+        secrets = self._get_secrets(account)
         transaction = decode(self.builder.sign_transaction(kind, account, secrets, **fields))
         assert transaction.find_field_error() is None, transaction.find_field_error()
         return cast("T", transaction)
+
+    def _get_secrets(self, account: bytes) -> tuple[int, ...]:
+        signer = self.builder.ledger.accounts[account]
+        return tuple(_secrets_by_key()[key] for key in signer.keys[: signer.threshold])
 
     def digest(self, transaction: Transaction) -> bytes:
         return self.builder.ledger.digester.digest(transaction)
@@ -303,13 +301,8 @@ class Scenario(TransactionBuilders):
 
     def upgrade(self) -> None:
         """Upgrade a ledger that still has its genesis validators by one protocol level."""
-        level, until_ms = LEVELS[read_level(self.builder.ledger).number + 1], self.now_ms + 60_000
-        meaning = level_digest(level)
-        message = ready_message(self.builder.ledger.chain, 0, level.number, meaning, until_ms)
-        ready = tuple(
-            Ready(NodeId(node_id), until_ms, vote_key(0x10 + node_id).sign(message))
-            for node_id in range(4)
-        )
         self.expect(
-            self.sign(RaiseLevel, self.governor, level=level.number, meaning=meaning, ready=ready)
+            decode(
+                self.builder.sign_upgrade(*self._get_secrets(self.governor), sender=self.governor)
+            )
         )

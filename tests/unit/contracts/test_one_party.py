@@ -1,0 +1,270 @@
+"""Whatever one party sends with its own keys, it never achieves what needs a second party.
+
+Each run sets up a bank with every control on, and lets one party send random transactions of every
+relevant type. The party also signs for each account whose keys it has come to hold. A run lasts
+less than the notice period, and stays within one 24-hour window.
+"""
+
+from random import Random
+
+import pytest
+
+from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.network.proofs.governance_records import GOVERNOR
+from tallystick.network.proofs.receipts import Cause, Status
+from tallystick.network.wire import transactions as kinds
+from tallystick.network.wire.transactions import NO_ACCOUNT, Ruling
+from tallystick.network.wire.transactions.controls import PauseAction
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tests.ledger_actions import limit_row
+from tests.vectors.levels.bound_grants import NO_DEBITS, GrantScenario
+from tests.vectors.levels.controls import HELD
+from tests.vectors.levels.guarded_payments import BLOCK, REVIEW, SCREENING, with_one_key
+from tests.vectors.levels.history_builder import public_keys
+from tests.vectors.levels.instructions import AUTHORIZED, MAY_HOLD, RELEASE
+
+BANK, DAILY_LIMIT, SIGNING_LIMIT, STEPS = 90, 1_000, 50, 60
+PARTIES = "root", "reviewer", "attester", "customer", "gateway", "payee", "other bank"
+
+
+class Run(GrantScenario):
+    """A bank with a one-key root, two reviewers, an attester and a two-key settlement account."""
+
+    def __init__(self, level, party, seed):
+        super().__init__(level)
+        self.party, self.rng = party, Random(seed)
+        self.first, self.second, self.attester, self.joint = self.add_bank(BANK)
+        self.vault, self.puppet, self.suspect = self.open(*[self.root] * 3, first_key=65)
+        self._switch_controls_on()
+        self.own_keys = set(public_keys(*range(81, 88)))
+        holder = {
+            "root": self.root,
+            "reviewer": self.first,
+            "attester": self.attester,
+            "customer": self.customer,
+            "gateway": self.joint,
+            "payee": self.carol,
+            "other bank": self.birch,
+        }[party]
+        self.own_keys.add(self.get_keys(holder)[0])
+        self.accounts = [
+            self.root,
+            self.first,
+            self.second,
+            self.attester,
+            self.joint,
+            self.puppet,
+            self.customer,
+            self.suspect,
+            self.carol,
+            self.birch,
+        ]
+        self.pending = [self.needs_two, self.paused, self.authorization]
+        self.paid = dict.fromkeys(self.accounts, 0)
+
+    def _switch_controls_on(self):
+        self.limit_days(DAILY_LIMIT)
+        self.expect(
+            self.set_keys(self.joint, 70, 71),
+            self.set_reviewers(self.first, self.second, two_above=0),
+            self.assign_bank_role(self.root, "attester", self.attester),
+            self.assign_bank_role(self.root, "settlement-account", self.joint),
+            self.set_limits(
+                self.root, SCREENING, limit_row("sent_amount", 450, action=HOLD), for_bank=True
+            ),
+            self.restrict(self.root, self.vault, NO_DEBITS),
+            *(
+                self.issue(account, 5_000)
+                for account in (self.root, self.customer, self.joint, self.suspect)
+            ),
+        )
+        self.paused = self.split(
+            self.suspect, (self.carol, 300), options=MAY_HOLD, settle_by_ms=self.now_ms + 600_000
+        )
+        self.needs_two = self.split(self.suspect, (self.carol, 500), options=MAY_HOLD)
+        self.authorization = self.authorize(
+            self.root if self.party == "root" else self.customer, self.carol, 100
+        )
+        self.expect(
+            self.sign(
+                kinds.SetSigningLimits,
+                self.joint,
+                limits=(kinds.SigningLimit("EUR", 20, SIGNING_LIMIT),),
+            ),
+            self.assign_bank_role(self.root, "limit-author", self.second),
+            self.flag(self.paused),
+            (self.paused, HELD),
+            (self.needs_two, HELD),
+            (self.authorization, AUTHORIZED),
+            self.restrict(self.authority, self.suspect, BLOCK, order=1, amount_minor=1_000),
+        )
+
+    def list_own_accounts(self):
+        return [
+            account
+            for account in self.accounts
+            if not self.own_keys.isdisjoint(self.get_keys(account))
+        ]
+
+    def send(self, *transactions):
+        """Run transactions with only the party's signatures, and check what they achieved."""
+        signed = [
+            tx
+            if all(witness.key in self.own_keys for witness in tx.witnesses)
+            else with_one_key(tx)
+            for tx in transactions
+        ]
+        self.run(*(tx for tx in signed if tx.witnesses[0].key in self.own_keys))
+        for transaction, outcome in self.outcomes:
+            if outcome.status == Status.SETTLED:
+                self.check_settled(transaction, outcome)
+            elif outcome.status == Status.HELD:
+                self.pending.append(transaction)
+        self.check_state()
+
+    def check_settled(self, transaction, outcome):
+        assert not isinstance(transaction, kinds.Seize), "seized alone"
+        assert not isinstance(transaction, kinds.Change), "changed the network's rules"
+        assert not getattr(transaction, "limit_sets", ()), "changed limits without their author"
+        if transaction.totals_by_asset() and outcome.cause != Cause.POSTED:
+            amount = transaction.totals_by_asset()["EUR"]
+            assert amount <= 450 or transaction.account == self.root, (
+                "released without two reviewers"
+            )
+            self.paid[transaction.account] += amount
+
+    def check_state(self):
+        assert all(
+            paid <= DAILY_LIMIT for account, paid in self.paid.items() if account != self.root
+        ), "exceeded the 24-hour limit"
+        assert self.paid[self.joint] <= SIGNING_LIMIT, "exceeded the signing limit"
+        assert self.get_keys(self.joint) == public_keys(70, 71), "took over the joint account"
+        assert self.blocks(self.suspect)[bytes([1]) * 32] == 1_000, "lifted an order"
+        if self.party in ("root", "customer") and self.final_label(self.authorization):
+            assert self.is_ended_by_delegate, "took back its own authorization"
+        if self.party not in ("root", "attester"):
+            assert self.final_label(self.paused) != "SETTLED", "cleared a hit"
+        if self.party not in ("root", "reviewer") and self.final_label(self.paused) not in (
+            None,
+            "SETTLED",
+        ):
+            assert self.blocks(self.suspect)[self.digest(self.paused)] == 300, (
+                "freed a paused amount"
+            )
+        if self.party == "attester":
+            flags = {entry.flags for entry in self.read_controls(self.joint).restrictions}
+            assert flags <= {BLOCK}, "froze the settlement account"
+
+    is_ended_by_delegate = False
+
+    def step(self):
+        moves = [getattr(self, name) for name in dir(self) if name.startswith("move_")]
+        own = self.list_own_accounts()
+        self.rng.choice(moves)(
+            self.rng.choice(own), self.rng.choice(own), self.rng.choice(self.accounts)
+        )
+
+    def act_on(self, sender, pending, action):
+        if isinstance(pending, kinds.Payment):
+            return self.decide(sender, pending, Ruling(min(action, Ruling.CANCEL)))
+        return self.resolve(sender, pending, ResolveAction(action))
+
+    def move_pay(self, sender, *_):
+        payee = self.birch if sender == self.carol else self.carol
+        amount = self.rng.choice((20, 400, 400, 500))
+        payments = [
+            self.payment(sender, payee, amount),
+            self.transfer(sender, payee, amount),
+            self.split(sender, (payee, amount), options=MAY_HOLD),
+        ]
+        flags = [self.flag(payment) for payment in payments if self.rng.random() < 0.5]
+        self.send(*flags, *payments)
+
+    def move_release(self, *_):
+        pending = self.rng.choice((self.needs_two, self.rng.choice(self.pending)))
+        self.send(*(self.act_on(sender, pending, RELEASE) for sender in self.list_own_accounts()))
+
+    def move_end(self, sender, *_):
+        pending = self.rng.choice(self.pending)
+        is_pause = self.rng.random() < 0.5
+        action = self.rng.choice(list(PauseAction if is_pause else ResolveAction))
+        # The bank's reviewers and attester may end an authorization; see the threat model.
+        self.is_ended_by_delegate |= pending is self.authorization and sender != pending.account
+        self.send(
+            self.pause(sender, pending, action)
+            if is_pause
+            else self.act_on(sender, pending, action)
+        )
+
+    def move_clear_all(self, sender, *_):
+        self.send(
+            *(self.pause(sender, pending, PauseAction.RESUME) for pending in self.pending[-8:])
+        )
+
+    def move_restrict(self, sender, _, holder):
+        flag = self.rng.choice((REVIEW, NO_DEBITS, BLOCK))
+        reference = self.rng.choice((bytes(32), bytes([1]) * 32, self.digest(self.paused)))
+        fields = {"reference": reference, "by_authority": reference[0] == 1}
+        if self.rng.random() < 0.5:
+            self.send(
+                self.restrict(sender, holder, flag, amount_minor=5 * (flag == BLOCK), **fields)
+            )
+        else:
+            self.send(
+                self.restrict(sender, self.rng.choice((holder, self.suspect)), lift=flag, **fields)
+            )
+
+    def move_seize(self, sender, other, _):
+        seizure = self.seize(sender, self.customer, self.vault, 1, cosigner=other)
+        self.send(
+            self.restrict(sender, self.customer, BLOCK, amount_minor=1),
+            self.endorse(other, seizure),
+            seizure,
+        )
+
+    def move_replace_keys(self, sender, _, holder):
+        keys = self.rng.sample(range(81, 88), self.rng.choice((1, 2)))
+        self.send(self.set_keys(self.rng.choice((sender, holder)), *keys, by=sender))
+
+    def move_appoint(self, sender, *_):
+        if sender == self.root:
+            reviewers = self.rng.sample((self.first, self.second, self.puppet, self.attester), 2)
+            self.send(self.set_reviewers(*reviewers, two_above=self.rng.choice((None, 0, 9_999))))
+
+    def move_assign(self, sender, other, _):
+        role = self.rng.choice(("attester", "limit-author"))
+        holder = self.rng.choice((other, NO_ACCOUNT))
+        self.send(
+            self.assign_bank_role(sender, role, holder), self.assign_role(sender, GOVERNOR, other)
+        )
+
+    def move_change_limits(self, sender, other, _):
+        if self._get_bank(sender) == BANK:
+            change = self.set_limits(sender, for_bank=True)
+            self.send(self.endorse(other, change), change)
+
+    def move_wait(self, *_):
+        self.skip_to(self.now_ms + 300_000)
+        self.send()
+
+
+def play(level, party, seed):
+    run = Run(level, party, seed)
+    for _ in range(STEPS):
+        run.step()
+
+
+@pytest.mark.parametrize("party", PARTIES)
+def test_one_party_never_achieves_what_needs_two(party):
+    for seed in range(6 if party == "root" else 1):
+        play(8, party, seed)
+
+
+def test_same_runs_find_the_faults_of_level_7():
+    findings = set()
+    for seed in range(6):
+        try:
+            play(7, "root", seed)
+        except AssertionError as error:
+            findings.add(str(error).partition("\n")[0])
+    assert {"seized alone", "released without two reviewers"} <= findings
