@@ -65,7 +65,7 @@ HEAVY_E2E_TESTS = tuple(
         "leader_kills",
     )
 )
-"""End-to-end tests that saturate the machine, and therefore run one at a time."""
+"""End-to-end tests that put their network under load, and therefore run only two at a time."""
 SERVICES = "tests/services"
 """Tests that need brokers, identity providers and other servers, which the first run installs."""
 APPLICATION_TESTS = ("tests/unit/services", "tests/unit/cli", "tests/unit/wallet")
@@ -125,12 +125,12 @@ def plan_full_run(with_e2e: bool) -> Plan:
     """
     others = (*CPU_BOUND_TESTS, *E2E_TESTS, SERVICES)
     parallel = Stage("parallel", ("tests",), others, ("-n", "2", "--dist", "worksteal"))
-    by_file = ("-n", "3", "--dist", "loadfile", "--no-loadscope-reorder")
+    by_file = ("--dist", "loadfile", "--no-loadscope-reorder")
     stages = (
         Stage("services", (SERVICES,)),
         parallel,
-        Stage("end to end, side by side", E2E_TESTS, HEAVY_E2E_TESTS, by_file),
-        Stage("end to end, under load", HEAVY_E2E_TESTS),
+        Stage("end to end, side by side", E2E_TESTS, HEAVY_E2E_TESTS, ("-n", "3", *by_file)),
+        Stage("end to end, under load", HEAVY_E2E_TESTS, (), ("-n", "2", *by_file)),
     )
     in_order = ("-n", "2", "--dist", "load", "--maxschedchunk", "1", CPU_BOUND_TIMEOUT)
     computing = Stage("computing", CPU_BOUND_TESTS, (), in_order, LOW_PRIORITY)

@@ -5,6 +5,7 @@ names.
 import gc
 import io
 import logging
+import subprocess
 import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -18,6 +19,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 
+from tests.fork_server import ForkServer
+
 ROOT = Path(__file__).resolve().parent.parent
 BARE_NAMES = (
     "node",
@@ -30,6 +33,7 @@ BARE_NAMES = (
     "cli",
     "common",
 )
+FORKING_TESTS = ("tests/e2e/", "tests/lifecycle/")
 DEFAULT_PROCESSORS = tuple(structlog.get_config()["processors"])
 
 settings.register_profile(
@@ -72,6 +76,24 @@ def freeze_surviving_objects() -> Iterator[None]:
     yield
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(scope="session")
+def fork_server() -> Iterator[ForkServer]:
+    server = ForkServer()
+    yield server
+    server.close()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def fork_commands(request: pytest.FixtureRequest, fork_server: ForkServer) -> Iterator[None]:
+    """Let the end-to-end tests start nodes and commands without repeating the imports."""
+    module = request.node
+    with pytest.MonkeyPatch.context() as patch:
+        if module.nodeid.startswith(FORKING_TESTS) and not module.get_closest_marker("real_exec"):
+            patch.setattr(subprocess, "_fork_exec", fork_server.fork_exec)
+            patch.setattr(subprocess, "_USE_POSIX_SPAWN", False)
+        yield
 
 
 def pytest_runtest_setup() -> None:

@@ -28,7 +28,6 @@ from tallystick.services.books.api.dependencies import BooksDependencies
 from tallystick.services.books.app.api import ERROR_STYLE, RETRY_ADVICE, make_books_app
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import record_or_check_shard
-from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.incoming_findings import (
     read_proven_height,
@@ -43,6 +42,7 @@ from tests.books.block_ranges import iter_encoded_ranges
 from tests.books.feeds import list_feed_ranges
 from tests.books.keys import create_vault
 from tests.books.ledgers import AccountHolder, FakeLedger
+from tests.books.migrated_schema import migrate_from_template
 from tests.security.api_harness import FakeClock, FakeTokenIssuer, write_certificate_files
 from tests.security.raw_client import RawHttpsClient, Reply
 
@@ -156,7 +156,7 @@ class BooksHarness:
         self._thread.start()
         self.run(self.database.write(initialize_books, self.fake_ledger.genesis))
         self.run(self.database.write(record_or_check_shard, self.fake_ledger.genesis, self.banks))
-        self.run(self.database.write(migrate))
+        self.run(self.database.write(migrate_from_template))
         self.run(self.database.write(pair_with_key_database, self.vault))
         if self.fake_ledger.blocks:
             self.index_new_blocks()

@@ -54,7 +54,6 @@ from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import record_or_check_shard
-from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.certified_block import Block
 from tallystick.services.books.index.projection.block_writer import BlockWriter
@@ -62,6 +61,7 @@ from tallystick.services.books.index.projection.table_generations import initial
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.db.connections import Database
 from tallystick.services.personal_data.vault import Vault
+from tests.books.migrated_schema import migrate_from_template
 from tests.decision_fields import payment_fields
 from tests.sim.crypto import TransactionSigner, VoteKeys, derive_spend_public_key
 
@@ -490,7 +490,7 @@ async def load_books(
         iter_encoded_ranges,  # avoids a circular import of `FakeLedger`
     )
 
-    await database.write(migrate)
+    await database.write(migrate_from_template)
     await database.write(initialize_books, network.genesis)
     verifier = BlockRangeVerifier(network.genesis, 0, network.blocks[0].header.parent_link)
     await database.write(record_or_check_shard, network.genesis, [*map(str, banks)])

@@ -1,5 +1,4 @@
-"""Replays 20,000 transactions of a published synthetic graph on four real nodes and checks the
-balances.
+"""Replays transactions of a published synthetic graph on four real nodes and checks the balances.
 
 Expected balances are computed from the graph's files, starting from its opening balances. Amounts
 are parsed from text into integers. Both the model and the ledger reject unfunded payments, so order
@@ -25,8 +24,8 @@ from localnet.bulk_client import (
 from localnet.network import LocalNetwork
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.keys.signers import LocalSigner
+from tests.selection import rotate_after
 
-TRANSACTIONS = 20_000
 WAVE = 500
 
 
@@ -44,9 +43,11 @@ def read_archive_csv(archive: tarfile.TarFile, name: str) -> Iterator[dict[str, 
     yield from csv.DictReader(io.StringIO(file.read().decode()))
 
 
-@pytest.fixture(scope="module")
-def graph(shared_vectors: Path) -> tuple[dict[str, int], list[tuple[str, str, int]]]:
-    """Return each graph node's opening balance and the first transactions, in minor units."""
+@pytest.fixture(params=rotate_after([2_000, 20_000], 1, one_in=16))
+def graph(
+    shared_vectors: Path, request: pytest.FixtureRequest
+) -> tuple[dict[str, int], list[tuple[str, str, int]]]:
+    """Return the opening balances and the first transactions of the graph, in minor units."""
     path = shared_vectors / "amlsim" / "20K_fanin200.tgz"
     if not path.is_file():
         pytest.skip(f"no transaction graph at {path}")
@@ -58,12 +59,13 @@ def graph(shared_vectors: Path) -> tuple[dict[str, int], list[tuple[str, str, in
         payments = [
             (row["sourceNodeId"], row["targetNodeId"], parse_minor(row["value"]))
             for row, _ in zip(
-                read_archive_csv(archive, "transactions.csv"), range(TRANSACTIONS), strict=False
+                read_archive_csv(archive, "transactions.csv"), range(request.param), strict=False
             )
         ]
     assert len(nodes) == 20_000
-    assert len(payments) == TRANSACTIONS
-    return nodes, payments
+    assert len(payments) == request.param
+    parties = {name for payer, payee, _ in payments for name in (payer, payee)}
+    return {name: balance for name, balance in nodes.items() if name in parties}, payments
 
 
 def split_into_waves(payments: list[tuple[str, str, int]]) -> Iterator[list[tuple[str, str, int]]]:

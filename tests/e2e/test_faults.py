@@ -125,13 +125,13 @@ async def test_network_settles_under_added_latency(
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A 12 MB file system. Mounting it requires root."""
+    """A 4 MB file system. Mounting it requires root."""
     mount = tmp_path / "small"
     mount.mkdir()
     if os.geteuid() != 0 or shutil.which("mount") is None:
         pytest.skip("a small file system can only be mounted by root")
     result = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=12m", "tallystick-test", str(mount)], check=False
+        ["mount", "-t", "tmpfs", "-o", "size=4m", "tallystick-test", str(mount)], check=False
     )
     if result.returncode != 0:
         pytest.skip("mounting a small file system is not allowed here")

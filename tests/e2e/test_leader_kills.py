@@ -1,5 +1,4 @@
-"""Kills twenty leaders in a row under load, for each engine, and checks that no accepted payment is
-lost.
+"""Kills leaders in a row under load, and checks that no accepted payment is lost.
 
 Settlement gaps are printed (use `-s`) but only loosely asserted, so that a busy machine does not
 fail a safety test.
@@ -15,8 +14,8 @@ import pytest
 
 from localnet.network import LocalNetwork
 from localnet.payers import PaymentClients
+from tests.selection import rotate_after
 
-KILLS = 20
 DOWN_S = 1.2
 """How long a killed node stays down."""
 GAP_MS_MAX = 10_000
@@ -25,8 +24,11 @@ GAP_MS_MAX = 10_000
 
 @pytest.mark.rotating(one_in=2)
 @pytest.mark.timeout(600)
+@pytest.mark.parametrize("kills", rotate_after([4, 20], 1, one_in=32))
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
-async def test_repeated_leader_kills_lose_no_accepted_payment(engine: str, tmp_path: Path) -> None:
+async def test_repeated_leader_kills_lose_no_accepted_payment(
+    engine: str, kills: int, tmp_path: Path
+) -> None:
     network = LocalNetwork.init(tmp_path / "network", engine=engine)
     try:
         await asyncio.to_thread(network.start_all)
@@ -40,29 +42,29 @@ async def test_repeated_leader_kills_lose_no_accepted_payment(engine: str, tmp_p
                 (workload.submit_batches_until_stopped, workload.settle_payments_until_stopped),
             )
         ]
-        kill_times = await kill_leaders(network)
+        kill_times = await kill_leaders(network, kills)
         stop.set()
         await asyncio.gather(*payers)
 
         gaps = sorted(longest_gap_ms(workload, kill_time) for kill_time in kill_times)
         print(
-            f"\n{engine}: {KILLS} leaders killed, {len(workload.accepted)} payments accepted, "
-            f"no block for {gaps[KILLS // 2]:.0f} ms (median), {gaps[KILLS * 95 // 100 - 1]:.0f} ms (p95), "
+            f"\n{engine}: {kills} leaders killed, {len(workload.accepted)} payments accepted, "
+            f"no block for {gaps[kills // 2]:.0f} ms (median), {gaps[kills * 95 // 100 - 1]:.0f} ms (p95), "
             f"{gaps[-1]:.0f} ms (worst)"
         )
         assert gaps[-1] < GAP_MS_MAX
-        assert len(workload.accepted) > 10 * KILLS
+        assert len(workload.accepted) > 10 * kills
         await workload.assert_no_accepted_payment_lost()
     finally:
         await asyncio.to_thread(network.stop)
 
 
-async def kill_leaders(network: LocalNetwork) -> list[float]:
+async def kill_leaders(network: LocalNetwork, kills: int) -> list[float]:
     """Kill the leader repeatedly, restarting each before the next kill, and return the kill
     times.
     """
     rng, kill_times = random.Random(20), []
-    for _ in range(KILLS):
+    for _ in range(kills):
         await asyncio.sleep(0.3 + rng.random() / 2)
         leader = await asyncio.to_thread(network.find_leader)
         kill_times.append(time.monotonic())

@@ -15,6 +15,8 @@ import pytest
 
 from localnet.network import ChildProcess, LocalNetwork
 
+pytestmark = pytest.mark.real_exec
+
 BANK = "bank-a"
 
 

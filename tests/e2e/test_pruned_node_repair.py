@@ -80,6 +80,7 @@ async def pay_until_pruned(workload: PaymentClients, network: LocalNetwork, name
     ) == initial_first:
         assert time.monotonic() < deadline, "nothing was pruned"
         await send_payments(workload, network, 4)
+        await asyncio.sleep(1)  # blocks are pruned by age, so more payments would not help
     return int(first_height)
 
 

@@ -11,6 +11,8 @@ import pytest
 
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 
+pytestmark = pytest.mark.real_exec
+
 
 @pytest.mark.parametrize("service", ["relay", "fraud"])
 def test_service_is_healthy_until_sigterm(tmp_path: Path, service: str) -> None:

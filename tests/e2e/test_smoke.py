@@ -24,6 +24,8 @@ from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.commands import run_verify_command
 from tests.e2e.payments import open_wallet
 
+pytestmark = pytest.mark.real_exec
+
 
 async def test_payment_settles_and_receipt_verifies_offline(
     network: LocalNetwork, tmp_path: Path

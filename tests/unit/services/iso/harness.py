@@ -17,7 +17,6 @@ from prometheus_client import CollectorRegistry
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import StatusReport
-from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.delivery.responses import GatewayResponses
@@ -33,6 +32,7 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.worker import GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
+from tests.books.migrated_schema import migrate_from_template
 from tests.unit.network.iso20022.samples import UETR, sample_document
 
 SETTLED = Verdict("ACSC")
@@ -91,7 +91,7 @@ class GatewayHarness:
             people_keys="sqlite:///people-keys.sqlite", database="sqlite:///books.sqlite"
         )
         self.vault = open_vault(settings, self.folder / "books.toml")
-        await self.database.write_durably(migrate)
+        await self.database.write_durably(migrate_from_template)
         await self.database.write_durably(pair_with_key_database, self.vault)
         clock = lambda: self.now_ms  # noqa: E731
         self.metrics = GatewayMetrics(CollectorRegistry(), self.database, clock)

@@ -1,0 +1,195 @@
+"""Starts `python -m tallystick` by forking a process that has already imported the package.
+
+Imports take nearly all of the second that a node or a command needs to start. The new process is
+a child of the test process, so `subprocess.Popen` can signal it and wait for it as usual.
+
+Forked processes share a hash seed, and `/proc` shows the server's command line for them. A module
+that is marked `real_exec` starts its processes in the ordinary way.
+"""
+
+import ctypes
+import gc
+import json
+import os
+import random
+import runpy
+import socket
+import subprocess
+import sys
+import threading
+import time
+from importlib import import_module
+from typing import Any, NamedTuple
+
+PRELOADED_MODULES = (
+    "typer",
+    "tallystick.node.composition",
+    "tallystick.wallet.client",
+    "tallystick.services.books.app.processes",
+    "tallystick.services.iso.service",
+)
+"""None of these starts a thread. Commands are left out, so that their lazy loading is tested."""
+RUNTIME_VARIABLES = ("TALLYSTICK_", "PYTEST_")
+"""Prefixes of environment variables that no import reads."""
+REQUEST_BYTES_MAX = 1 << 16
+_PR_SET_CHILD_SUBREAPER = 36
+_fork_exec = subprocess._fork_exec
+
+
+class Spawn(NamedTuple):
+    """The leading arguments of `subprocess._fork_exec` in Python 3.11 to 3.13."""
+
+    args: list[Any]
+    executables: Any
+    close_fds: bool
+    kept_fds: tuple[int, ...]
+    cwd: Any
+    environment: list[bytes] | None
+    stdin: int
+    parent_stdin: int
+    parent_stdout: int
+    stdout: int
+    parent_stderr: int
+    stderr: int
+    parent_error_pipe: int
+    error_pipe: int
+    restore_signals: bool
+    new_session: bool
+    process_group: int
+    group: int | None
+    extra_groups: Any
+    user: int | None
+    umask: int
+    preexec_fn: Any
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether it inherits everything except its streams, folder, session and environment."""
+        return (
+            self.kept_fds == (self.error_pipe,)
+            and (self.process_group, self.umask) == (-1, -1)
+            and (self.group, self.extra_groups, self.user, self.preexec_fn) == (None,) * 4
+        )
+
+
+class ForkServer:
+    """The test's side. The server starts on first use, and ends when it is closed."""
+
+    def __init__(self) -> None:
+        self._environment = dict(os.environ)
+        self._lock = threading.Lock()
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def fork_exec(self, *arguments: Any) -> int:
+        """Replace `subprocess._fork_exec`, and call it for whatever a fork cannot reproduce."""
+        spawn = Spawn(*arguments[: len(Spawn._fields)])
+        command = list(map(os.fsdecode, spawn.args))
+        streams = [
+            fd if fd != -1 else default
+            for default, fd in enumerate((spawn.stdin, spawn.stdout, spawn.stderr))
+        ]
+        cwd = os.path.abspath(os.fsdecode(spawn.cwd or "."))  # noqa: PTH100
+        environment = dict(os.environ)
+        if spawn.environment is not None:
+            environment = dict(os.fsdecode(entry).split("=", 1) for entry in spawn.environment)
+        changed = {name for name, _ in environment.items() ^ self._environment.items()}
+        request = json.dumps([command[2:], cwd, environment, spawn.new_session]).encode()
+        if (
+            command[:3]
+            not in ([sys.executable, "-m", name] for name in ("tallystick", "tallystick.node"))
+            or not spawn.is_plain
+            or not all(name.startswith(RUNTIME_VARIABLES) for name in changed)
+            or any(map(os.isatty, streams))
+            or not os.access(cwd, os.X_OK)
+            or len(request) > REQUEST_BYTES_MAX
+        ):
+            return _fork_exec(*arguments)
+        with self._lock:
+            return self._fork(request, streams)
+
+    def _fork(self, request: bytes, streams: list[int]) -> int:
+        if self._process is None:
+            self._start()
+        ours, theirs = socket.socketpair()
+        # The server forks twice, and this process adopts the orphan.
+        _set_subreaper(True)
+        try:
+            with ours:
+                with theirs:
+                    socket.send_fds(self._socket, [request], [*streams, theirs.fileno()])
+                return int(ours.recv(32))
+        finally:
+            _set_subreaper(False)
+
+    def _start(self) -> None:
+        self._socket, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with theirs:
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", __file__, str(theirs.fileno())],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                pass_fds=[theirs.fileno()],
+                env=self._environment,
+            )
+        assert self._socket.recv(32) == b"ready", "the fork server could not import its modules"
+
+    def close(self) -> None:
+        if self._process is not None:
+            self._socket.close()
+            self._process.wait()
+
+
+def _set_subreaper(is_enabled: bool) -> None:
+    assert ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, int(is_enabled), 0, 0, 0) == 0
+
+
+def serve(requests: socket.socket) -> tuple[bytes, list[int]]:
+    """Fork for each request. Return the request and its descriptors in the new process only."""
+    for name in PRELOADED_MODULES:
+        import_module(name)
+    generators = [item for item in gc.get_objects() if type(item) is random.Random]
+    gc.freeze()
+    test_pid = os.getppid()
+    requests.send(b"ready")
+    while True:
+        request, fds, _, _ = socket.recv_fds(requests, REQUEST_BYTES_MAX, 4)
+        if not request:
+            os._exit(0)
+        if os.fork() == 0:
+            break
+        os.wait()
+        for fd in fds:
+            os.close(fd)
+    first_fork_pid = os.getpid()
+    if os.fork() != 0:
+        os._exit(0)
+    while os.getppid() == first_fork_pid:
+        time.sleep(0.001)
+    if os.getppid() != test_pid:  # the test was interrupted
+        os._exit(1)
+    requests.close()
+    for generator in generators:
+        generator.seed()
+    return request, fds
+
+
+def run_request(request: bytes, fds: list[int]) -> None:
+    """Become the requested process, report its id, and run its module."""
+    (module, *arguments), cwd, environment, new_session = json.loads(request)
+    *streams, reply = fds
+    for target, fd in enumerate(streams):
+        os.dup2(fd, target)
+    os.chdir(cwd)
+    os.environ.clear()
+    os.environ.update(environment)
+    if new_session:
+        os.setsid()
+    os.write(reply, b"%d" % os.getpid())
+    for fd in fds:
+        os.close(fd)
+    sys.argv[1:] = arguments
+    runpy.run_module(module, run_name="__main__", alter_sys=True)
+
+
+if __name__ == "__main__":
+    run_request(*serve(socket.socket(fileno=int(sys.argv[1]))))
