@@ -22,14 +22,33 @@ from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
+from tallystick.node.api.route_terms import ANYBODY_KNOWN
 from tallystick.node.api.signed_reads import is_restricted
 from tallystick.server.http.parameters import parse_path_bytes
+from tallystick.server.http.route import RouteTable
 
 _POSITION_PATTERN: Final = re.compile(r"([0-9]{1,13})-([0-9]{1,7})")
 
+ROUTES: Final = RouteTable()
 
-async def check_account_address(request: web.Request) -> web.Response:
-    """Respond with whether the Ethereum address in the path belongs to the account."""
+
+@ROUTES.add(
+    "address",
+    "GET /v1/accounts/{account}/addresses/{address}",
+    ANYBODY_KNOWN,
+    query={
+        "opened": (
+            "The ledger position of the transaction that opened the account, such as "
+            "48210-17. Used if the account's key has since been replaced."
+        )
+    },
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.BELOW_SNAPSHOT),
+)
+async def check_account_address(request: web.Request) -> schemas.AddressResponse:
+    """Check whether an Ethereum address belongs to an account. The address belongs to the account
+    if the address's key alone can spend from the account, or if the account was opened with only
+    that key.
+    """
     account = AccountId(parse_path_bytes(request, "account", 20))
     eth_address = parse_path_bytes(request, "address", 20)
     record = request.app[DEPENDENCIES].node.reader.account(account)
@@ -38,8 +57,7 @@ async def check_account_address(request: web.Request) -> web.Response:
         or (record.threshold == 1 and eth_address in map(derive_address, record.keys))
         or await _was_opened_with_address(request, account, eth_address)
     )
-    model = schemas.AddressResponse(account=account.hex(), address=eth_address.hex(), fits=belongs)
-    return web.Response(text=model.model_dump_json(), content_type="application/json")
+    return schemas.AddressResponse(account=account.hex(), address=eth_address.hex(), fits=belongs)
 
 
 async def _was_opened_with_address(

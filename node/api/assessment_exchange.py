@@ -23,19 +23,21 @@ from tallystick.node.api.submission import MSGPACK, read_body
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.middleware import PRINCIPAL
-from tallystick.server.http.route import Route
+from tallystick.server.http.route import RouteTable
 
 BATCH_MAX: Final = 500
 """Maximum payments per exchange, which is one chunk of a wallet's bulk submission."""
 
-ASSESSMENTS_ROUTE: Final = Route(
+
+_decode_exchange = msgspec.msgpack.Decoder(Exchange).decode
+
+ROUTES: Final = RouteTable()
+
+
+@ROUTES.add(
     "assessments",
-    "POST",
-    EXCHANGE_PATH,
+    f"POST {EXCHANGE_PATH}",
     READERS,
-    "For a fraud service: deliver the attestations of one batch of payments, and wait for the next "
-    "batch. The response has status 204 if no payment arrives.",
-    None,
     media_types=(MSGPACK,),
     refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY),
     served_by_observer=False,
@@ -43,14 +45,14 @@ ASSESSMENTS_ROUTE: Final = Route(
     msgpack_request=(
         "msgpack {key_proof, reply: {batch, attestations, processed, deferred}, poll_ms}"
     ),
-    msgpack_response="msgpack {batch, now_ms, payments, assess, required, wait_ms, payee_credentials}",
+    msgpack_response=(
+        "msgpack {batch, now_ms, payments, assess, required, wait_ms, payee_credentials}"
+    ),
 )
-
-_decode_exchange = msgspec.msgpack.Decoder(Exchange).decode
-
-
 async def exchange_assessments(request: web.Request) -> web.Response:
-    """Accept a service's reply, and respond with the next batch of its payments."""
+    """For a fraud service: deliver the attestations of one batch of payments, and wait for the next
+    batch. The response has status 204 if no payment arrives.
+    """
     dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]
     with dependencies.quotas.in_flight.reserve(principal.name, 1):

@@ -8,6 +8,7 @@ cannot be mistaken for a complete backup.
 import asyncio
 from collections.abc import Generator
 from contextlib import suppress
+from typing import Final
 
 import structlog
 from aiohttp import hdrs, web
@@ -16,18 +17,32 @@ from tallystick.network.wire.errors import OperationalError, Refused, require_pr
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import DEPENDENCIES
+from tallystick.node.api.route_terms import BYTES_OR_JSON, OPERATORS
 from tallystick.node.maintenance.backup_segments import encode_backup_stream
 from tallystick.server import bounds
 from tallystick.server.http.content_negotiation import accepts_only_json
 from tallystick.server.http.middleware import PRINCIPAL
+from tallystick.server.http.route import RouteTable, model_response
 
 BACKUP_LOCK: web.AppKey[asyncio.Lock] = web.AppKey("backing_up", asyncio.Lock)
 
 log = structlog.get_logger("tallystick.operations")
 
+ROUTES: Final = RouteTable()
 
+
+@ROUTES.add(
+    "backup",
+    "GET /v1/operations/backup",
+    OPERATORS,
+    response=schemas.BackupResponse,
+    media_types=BYTES_OR_JSON,
+    refusals=(RejectReason.OVERLOADED, RejectReason.NOT_READY),
+    served_by_observer=False,
+)
 async def download_backup(request: web.Request) -> web.StreamResponse:
-    """Stream a ledger backup, and log the requester and the outcome.
+    """Stream a point-in-time backup of the certified ledger, in the framed format that `tallystick
+    ledger backup` reads.
 
     A client that accepts only JSON gets a summary of the current ledger state instead. HEAD does
     not start a backup.
@@ -37,7 +52,7 @@ async def download_backup(request: web.Request) -> web.StreamResponse:
         model = schemas.BackupResponse(
             height=reader.height, link=reader.link.hex(), state_root=reader.state_root.hex()
         )
-        return web.Response(text=model.model_dump_json(), content_type="application/json")
+        return model_response(model)
     if request.method == hdrs.METH_HEAD:
         return web.Response(content_type="application/octet-stream")
     operation_log = log.bind(operation="backup", principal=request[PRINCIPAL].name)

@@ -2,6 +2,8 @@
 signature that none is missing (`network.proofs.feed_pages`).
 """
 
+from typing import Final
+
 import msgspec
 from aiohttp import web
 from msgspec.structs import replace
@@ -16,35 +18,30 @@ from tallystick.node.api.route_terms import NEEDED, READERS
 from tallystick.node.api.visibility import check_bank_access
 from tallystick.server import bounds
 from tallystick.server.http.middleware import PRINCIPAL
-from tallystick.server.http.route import Route
+from tallystick.server.http.route import RouteTable
 
-FEED_ROUTE = Route(
+_encode = msgspec.msgpack.Encoder().encode
+
+ROUTES: Final = RouteTable()
+
+
+@ROUTES.add(
     "feed",
-    "GET",
-    "/v1/feed",
+    "GET /v1/feed",
     READERS,
-    "On a confidential network, get a range of certified blocks with only one bank's outcomes, and "
-    "this validator's signature that none is missing. A bank's books service follows this route.",
-    None,
-    query=(
-        ("from", f"The height of the first block. {NEEDED}"),
-        (
-            "to",
-            (
-                "Return only the signed summary of the blocks up to this height, to co-sign another "
-                f"validator's page. The range has at most {PAGE_BLOCKS_MAX} blocks."
-            ),
+    query={
+        "from": f"The height of the first block. {NEEDED}",
+        "to": (
+            "Return only the signed summary of the blocks up to this height, to co-sign another "
+            f"validator's page. The range has at most {PAGE_BLOCKS_MAX} blocks."
         ),
-        ("bank", "The bank's number. The default is the token's bank."),
-        ("version", f"The version of the feed. The default is {FEED_VERSION}."),
-        (
-            "wait_ms",
-            (
-                "How long to wait if the block `from`, or `to`, does not exist yet, up to "
-                f"{bounds.BLOCK_WAIT_MS_MAX} ms. The default is 0."
-            ),
+        "bank": "The bank's number. The default is the token's bank.",
+        "version": f"The version of the feed. The default is {FEED_VERSION}.",
+        "wait_ms": (
+            "How long to wait if the block `from`, or `to`, does not exist yet, up to "
+            f"{bounds.BLOCK_WAIT_MS_MAX} ms. The default is 0."
         ),
-    ),
+    },
     media_types=("application/octet-stream",),
     refusals=(
         RejectReason.BAD_REQUEST,
@@ -54,12 +51,11 @@ FEED_ROUTE = Route(
     ),
     served_by_observer=False,
 )
-
-_encode = msgspec.msgpack.Encoder().encode
-
-
 async def get_feed(request: web.Request) -> web.Response:
-    """Respond with a `BlockRangeResponse` that holds a `FeedPage`, or with `to` a
+    """On a confidential network, get a range of certified blocks with only one bank's outcomes, and
+    this validator's signature that none is missing. A bank's books service follows this route.
+
+    The response is a `BlockRangeResponse` that holds a `FeedPage`, or with `to` a
     `SignedFeedSummary`.
     """
     dependencies = request.app[DEPENDENCIES]

@@ -14,17 +14,34 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.checkpoints import parse_height
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
+from tallystick.node.api.route_terms import ALL_READERS, NEEDED
 from tallystick.server import bounds
+from tallystick.server.http.route import RouteTable
 
 LONG_POLLS: web.AppKey[set[asyncio.Timeout]] = web.AppKey("waiting", set)
 """Timeouts of the current long polls, so that shutdown can end them."""
 
 _CONTENT_TYPE: Final = "application/octet-stream"
 
+ROUTES: Final = RouteTable(media_types=(_CONTENT_TYPE,))
 
+
+@ROUTES.add(
+    "blocks",
+    "GET /v1/blocks",
+    ALL_READERS,
+    query={
+        "from": f"The height of the first block. {NEEDED}",
+        "wait_ms": (
+            "How long to wait if that block does not exist yet, up to "
+            f"{bounds.BLOCK_WAIT_MS_MAX} ms. The default is 0."
+        ),
+    },
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.BELOW_SNAPSHOT),
+)
 async def get_blocks(request: web.Request) -> web.Response:
-    """Respond with a range of blocks starting at `from`, waiting up to `wait_ms` for the first
-    one.
+    """Get a range of certified blocks with their transactions and outcomes, in storage format. The
+    books service uses this route to follow the ledger.
     """
     first_height = parse_height("from", request.query.get("from", ""))
     wait_ms = parse_height("wait_ms", request.query.get("wait_ms", "0"))
@@ -39,8 +56,20 @@ async def get_blocks(request: web.Request) -> web.Response:
     return web.Response(body=body, content_type=_CONTENT_TYPE)
 
 
+@ROUTES.add(
+    "incoming_findings",
+    "GET /v1/incoming-findings",
+    ALL_READERS,
+    query={
+        "height": f"The height of a block that has findings. {NEEDED}",
+        "after": "Return only blocks above this height. The default is 0.",
+    },
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND),
+)
 async def get_incoming_findings(request: web.Request) -> web.Response:
-    """Respond with the findings on incoming payments of block `height` and of earlier blocks."""
+    """Get the findings on incoming payments of one block and of earlier blocks, newest first, in
+    storage format. The record `incoming-findings` names the latest such block.
+    """
     height = parse_height("height", request.query.get("height", ""))
     after = parse_height("after", request.query.get("after", "0"))
     async with request.app[CPU_THROTTLE].acquire():

@@ -15,12 +15,24 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
+from tallystick.node.api.route_terms import ANYBODY_KNOWN, BYTES_OR_JSON, NEEDED
 from tallystick.server import bounds
+from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.content_negotiation import accepts_only_json
+from tallystick.server.http.route import RouteTable, model_response
 
 NOTE_TYPE: Final = "text/plain"
 LINK_BYTES: Final = 32
 _HEIGHT_MAX: Final = 2**63 - 1
+
+_FORM_PARAM: Final = {
+    "form": (
+        '"document" (default): JSON for `tallystick checkpoint verify`. "note": the text that '
+        "transparency log witnesses cosign."
+    )
+}
+_FILE_OR_NOTE: Final = ("application/json", NOTE_TYPE)
+ROUTES: Final = RouteTable()
 
 
 def parse_height(name: str, text: str) -> int:
@@ -32,13 +44,33 @@ def parse_height(name: str, text: str) -> int:
     return int(text)
 
 
+@ROUTES.add(
+    "checkpoint_latest",
+    "GET /v1/checkpoints/latest",
+    ANYBODY_KNOWN,
+    query=_FORM_PARAM,
+    media_types=_FILE_OR_NOTE,
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND),
+    served_by_observer=False,
+)
 async def get_latest_checkpoint(request: web.Request) -> web.Response:
-    """Respond with the latest checkpoint."""
+    """Get the latest checkpoint, which has a quorum's aggregate BLS signature and can be verified
+    offline.
+    """
     return _build_checkpoint_response(request, None)
 
 
+@ROUTES.add(
+    "checkpoint",
+    "GET /v1/checkpoints/{height}",
+    ANYBODY_KNOWN,
+    query=_FORM_PARAM,
+    media_types=_FILE_OR_NOTE,
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND),
+    served_by_observer=False,
+)
 async def get_checkpoint(request: web.Request) -> web.Response:
-    """Respond with the checkpoint at the requested height."""
+    """Get the checkpoint at a given height, if one exists."""
     return _build_checkpoint_response(request, parse_height("height", request.match_info["height"]))
 
 
@@ -57,8 +89,20 @@ def _build_checkpoint_response(request: web.Request, height: int | None) -> web.
             )
 
 
-async def get_consistency_proof(request: web.Request) -> web.Response:
-    """Respond with the RFC 6962 consistency proof between two certified heights."""
+@ROUTES.add(
+    "consistency",
+    "GET /v1/history/consistency",
+    ANYBODY_KNOWN,
+    query={
+        "from": f"A certified height. {NEEDED}",
+        "to": f"A certified height that is at least `from`. {NEEDED}",
+    },
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.BELOW_SNAPSHOT),
+)
+async def get_consistency_proof(request: web.Request) -> schemas.ConsistencyResponse:
+    """Get a consistency proof (RFC 6962) that the history up to one certified height is a prefix of
+    the history up to another.
+    """
     from_param = request.query.get("from")
     to_param = request.query.get("to")
     if from_param is None or to_param is None:
@@ -71,17 +115,27 @@ async def get_consistency_proof(request: web.Request) -> web.Response:
         )
     reader = request.app[DEPENDENCIES].node.reader
     from_root, to_root, proof = reader.prove_consistency(from_height, to_height)
-    model = schemas.ConsistencyResponse(
+    return schemas.ConsistencyResponse(
         sizes=[from_height + 1, to_height + 1],
         roots=[from_root.hex(), to_root.hex()],
         proof=[node_hash.hex() for node_hash in proof],
     )
-    return web.Response(text=model.model_dump_json(), content_type="application/json")
 
 
+@ROUTES.add(
+    "links",
+    "GET /v1/history/links",
+    ANYBODY_KNOWN,
+    response=schemas.LinksResponse,
+    query={"from": f"A certified height. {NEEDED}"},
+    media_types=BYTES_OR_JSON,
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.BELOW_SNAPSHOT),
+)
 async def get_block_hashes(request: web.Request) -> web.Response:
-    """Respond with consecutive block hashes, from which a client can rebuild the Merkle log. The
-    response is binary unless the client accepts only JSON.
+    """Get consecutive 32-byte block hashes (`links`), up to the response limit. The block hashes
+    are the leaves of the Merkle tree over the ledger's history.
+
+    The response is binary unless the client accepts only JSON.
     """
     from_param = request.query.get("from")
     if from_param is None:
@@ -95,13 +149,22 @@ async def get_block_hashes(request: web.Request) -> web.Response:
             packed_hashes[offset : offset + LINK_BYTES].hex()
             for offset in range(0, len(packed_hashes), LINK_BYTES)
         ]
-        text = schemas.LinksResponse(first=first_height, links=hex_hashes).model_dump_json()
-        return web.Response(text=text, content_type="application/json")
+        return model_response(schemas.LinksResponse(first=first_height, links=hex_hashes))
     return web.Response(body=packed_hashes, content_type="application/octet-stream")
 
 
+@ROUTES.add(
+    "epochs",
+    "GET /v1/epochs",
+    ANYBODY_KNOWN | {Scope.READ_ACCOUNTS},  # every client that verifies proofs needs them
+    response=schemas.EpochsResponse,
+    query={"from": "The epoch that the first change opens. The default is 1."},
+    refusals=(RejectReason.BAD_REQUEST,),
+)
 async def get_epoch_steps(request: web.Request) -> web.Response:
-    """Respond with one page of validator set changes."""
+    """Get up to 64 consecutive validator set changes, each certified by the validators that it
+    replaces. A node keeps all of them, even if it prunes blocks.
+    """
     first_epoch = parse_height("from", request.query.get("from", "1"))
     if first_epoch == 0:
         raise Refused(

@@ -4,6 +4,8 @@ A customer's response must not depend on whether hidden rows or restrictions exi
 rules are in `tallystick.node.api.visibility`.
 """
 
+from typing import Final
+
 from aiohttp import web
 
 from tallystick.contracts.aml.limit_status import (
@@ -41,6 +43,7 @@ from tallystick.node.api.ledger_reads import (
     with_quorum_read,
 )
 from tallystick.node.api.ports import AccountView, Ledger
+from tallystick.node.api.route_terms import ACCOUNT_READERS, NEEDED, OWN_LOOKUP, READ, READERS
 from tallystick.node.api.signed_reads import SignedRead, begin_signed_read
 from tallystick.node.api.visibility import (
     check_account_access,
@@ -50,11 +53,17 @@ from tallystick.node.api.visibility import (
 )
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.parameters import parse_path_bytes, parse_query_bytes
+from tallystick.server.http.route import RouteTable
+
+ROUTES: Final = RouteTable(query=READ, refusals=OWN_LOOKUP)
 
 
+@ROUTES.add("limits", "GET /v1/accounts/{account}/limits", ACCOUNT_READERS)
 @with_quorum_read
-async def get_limits(request: web.Request) -> web.Response:
-    """Respond with the limit rows that apply to an account, their usage and its reserved funds."""
+async def get_limits(request: web.Request) -> schemas.LimitsResponse:
+    """Get the limit rows that apply to an account, their usage, and its reserved funds and
+    restrictions. A token bound to accounts gets only visible rows and reserved funds.
+    """
     reader, account_id, account = _load_requested_account(request)
     principal = request[PRINCIPAL]
     check_account_access(principal, account_id, account)
@@ -69,7 +78,7 @@ async def get_limits(request: web.Request) -> web.Response:
     confidential_controls = None
     if status.confidential is not None:
         confidential_controls = _build_confidential_controls(status.confidential)
-    response = schemas.LimitsResponse(
+    return schemas.LimitsResponse(
         account=account_id.hex(),
         height=reader.height,
         time_ms=reader.time_ms,
@@ -87,12 +96,14 @@ async def get_limits(request: web.Request) -> web.Response:
         ],
         confidential=confidential_controls,
     )
-    return _json_response(response.model_dump_json().encode())
 
 
+@ROUTES.add("controls", "GET /v1/accounts/{account}/controls", READERS, is_signed_read=True)
 @with_quorum_read
 async def get_controls(request: web.Request) -> web.Response:
-    """Respond with the controls records of an account and of its customer, with their proofs."""
+    """Get the controls records of an account and its customer, with proofs. Only the account's bank
+    and supervisors may read them.
+    """
     signed_read = await begin_signed_read(request)
     reader, account_id, account = _load_requested_account(request)
     check_bank_access(request[PRINCIPAL], account.participant)
@@ -134,9 +145,14 @@ def _respond_with_signed_controls(
     return _json_response(controls_to_bytes(proof))
 
 
+@ROUTES.add(
+    "pending", "GET /v1/accounts/{account}/pending/{id}", ACCOUNT_READERS, is_signed_read=True
+)
 @with_quorum_read
 async def get_pending_instruction(request: web.Request) -> web.Response:
-    """Respond with the record of a pending instruction, or with proof that there is none."""
+    """Get the state record of a pending instruction, with a proof. Parties other than the payer may
+    read only an open authorization or deal.
+    """
     signed_read = await begin_signed_read(request)
     reader, account_id, account = _load_requested_account(request)
     key = pending_key(account.participant, account_id, parse_path_bytes(request, "id", 32))
@@ -153,9 +169,20 @@ async def get_pending_instruction(request: web.Request) -> web.Response:
     return respond_with_record(reader, signed_read, key)
 
 
+@ROUTES.add(
+    "deal",
+    "GET /v1/accounts/{account}/deal",
+    ACCOUNT_READERS,
+    query={
+        "request": f"The hash of the deal's name (32 bytes, hex). {NEEDED}",
+        "counterparty": f"The other debtor's account (20 bytes, hex). {NEEDED}",
+        **READ,
+    },
+    is_signed_read=True,
+)
 @with_quorum_read
 async def get_deal(request: web.Request) -> web.Response:
-    """Respond with the record of one of an account's deals, or with proof that there is none."""
+    """Get the state record of a deal in which the account is a debtor, with a proof."""
     signed_read = await begin_signed_read(request)
     reader, account_id, account = _load_requested_account(request)
     check_account_access(request[PRINCIPAL], account_id, account)

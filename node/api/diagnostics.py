@@ -10,12 +10,15 @@ from aiohttp import web
 
 from tallystick.consensus.stall_status import Phase
 from tallystick.network.proofs.equivocation_file import evidence_to_bytes, evidence_to_document
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.checkpoints import parse_height
 from tallystick.node.api.dependencies import DEPENDENCIES, ApiDependencies
 from tallystick.node.api.ports import StatusView
+from tallystick.node.api.route_terms import ALL_READERS
 from tallystick.node.api.stall_messages import describe_wait
 from tallystick.server import bounds
+from tallystick.server.http.route import RouteTable
 
 STALLED_AFTER_MS: Final = 1_000
 """Time without a final block after which the node reports a stall. Replacing a failed leader takes
@@ -27,15 +30,32 @@ READY_BEHIND_BLOCKS_MAX: Final = 8
 one view, and they can be fetched in milliseconds.
 """
 
-
-async def get_stall_report(request: web.Request) -> web.Response:
-    """Respond with whether consensus is stalled and what it is waiting for."""
-    report = build_stall_report(request.app[DEPENDENCIES])
-    return web.Response(text=report.model_dump_json(), content_type="application/json")
+ROUTES: Final = RouteTable()
 
 
-async def list_evidence(request: web.Request) -> web.Response:
-    """Respond with one page of the evidence that validators signed conflicting messages.
+@ROUTES.add("why_stalled", "GET /v1/why-stalled", ALL_READERS)
+async def get_stall_report(request: web.Request) -> schemas.WhyStalledResponse:
+    """Diagnose a consensus stall: which validators the node is waiting for, since when, and what
+    would resolve it.
+    """
+    return build_stall_report(request.app[DEPENDENCIES])
+
+
+@ROUTES.add(
+    "evidence",
+    "GET /v1/evidence",
+    ALL_READERS,
+    query={
+        "from": (
+            "The number of documents to skip, in order of epoch, validator and position. The "
+            "default is 0."
+        )
+    },
+    refusals=(RejectReason.BAD_REQUEST,),
+)
+async def list_evidence(request: web.Request) -> schemas.EvidenceResponse:
+    """Get evidence against validators that signed conflicting consensus messages. The evidence can
+    be verified offline.
 
     The query parameter `from` is the index of the first item. An item that exceeds the page size
     limit is sent on its own.
@@ -49,8 +69,7 @@ async def list_evidence(request: web.Request) -> web.Response:
         if documents and bytes_left < 0:
             break
         documents.append(evidence_to_document(file))
-    response = schemas.EvidenceResponse(evidence=documents, total=len(files))
-    return web.Response(text=response.model_dump_json(), content_type="application/json")
+    return schemas.EvidenceResponse(evidence=documents, total=len(files))
 
 
 def build_stall_report(dependencies: ApiDependencies) -> schemas.WhyStalledResponse:

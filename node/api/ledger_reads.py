@@ -9,11 +9,10 @@ import re
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial, wraps
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeVar
 
 import msgspec
 from aiohttp import web
-from pydantic import BaseModel
 
 from tallystick.contracts.aml.limit_status import StateView
 from tallystick.network.proofs.governance_records import RULES_KEY
@@ -33,9 +32,20 @@ from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Attest
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, body_id, starts_with_fields
 from tallystick.node.api import schemas
+from tallystick.node.api.checkpoints import parse_height
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, ApiDependencies
 from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.ports import AccountView, Ledger, LocationView
+from tallystick.node.api.route_terms import (
+    ACCOUNT_READERS,
+    ALL_READERS,
+    LOOKUP,
+    NEEDED,
+    OPERATORS,
+    OWN_LOOKUP,
+    READ,
+    READERS,
+)
 from tallystick.node.api.schemas import to_json_value
 from tallystick.node.api.signed_reads import (
     SignedRead,
@@ -57,9 +67,9 @@ from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.parameters import parse_path_bytes, parse_query_bytes
+from tallystick.server.http.route import RouteTable, model_response
 
 _UNTIL_MS = re.compile(r"[0-9]{1,16}")
-_HEIGHT_MAX: Final = 2**63 - 1
 
 _ATTEST: Final = NUMBER_BY_KIND[Attest]
 
@@ -67,16 +77,26 @@ IDS_PER_ITERATION: Final = 128
 """Number of ids looked up per event loop iteration, about a millisecond of work."""
 
 
-Handler: TypeAlias = Callable[[web.Request], Awaitable[web.Response]]
+T = TypeVar("T")
+
+_DEADLINE_PARAM: Final = {
+    "valid_until_ms": (
+        "The transaction's deadline, if known. A node that has pruned old blocks needs it to rule "
+        "out that the transaction was in one of them."
+    )
+}
+ROUTES: Final = RouteTable()
 
 
-def with_quorum_read(handler: Handler) -> Handler:
+def with_quorum_read(
+    handler: Callable[[web.Request], Awaitable[T]],
+) -> Callable[[web.Request], Awaitable[T]]:
     """Add `?read=quorum` support to a handler. With that option, the handler runs only after a
     quorum confirms that this node has every final block.
     """
 
     @wraps(handler)
-    async def wrapper(request: web.Request) -> web.Response:
+    async def wrapper(request: web.Request) -> T:
         match request.query.get("read", "local"):
             case "local":
                 pass
@@ -97,11 +117,25 @@ def with_quorum_read(handler: Handler) -> Handler:
     return wrapper
 
 
+@ROUTES.add(
+    "receipt",
+    "GET /v1/receipts/{account}/{id}",
+    READERS,
+    query={
+        "digest": "Return the receipt only if it is for this transaction digest (32 bytes, hex).",
+        "body_id": (
+            "Return the receipt for exactly these signed bytes (32 bytes, hex). Rejected "
+            "duplicates also have receipts."
+        ),
+        **_DEADLINE_PARAM,
+        **READ,
+    },
+    for_payer=True,
+    refusals=(*OWN_LOOKUP, RejectReason.BELOW_SNAPSHOT),
+)
 @with_quorum_read
 async def get_receipt(request: web.Request) -> web.Response:
-    """Respond with a transaction's receipt, in the format that `tallystick receipt verify`
-    accepts.
-    """
+    """Get a transaction's receipt, which can be verified offline."""
     principal = request[PRINCIPAL]
     account = AccountId(parse_path_bytes(request, "account", 20))
     payment_id = parse_path_bytes(request, "id", 32)
@@ -158,9 +192,18 @@ async def _locate_rejected_transaction(
     return location if (receipt.outcome.account, receipt.outcome.id) == (account, id_) else None
 
 
-async def find_used_ids(request: web.Request) -> web.Response:
-    """Look up a list of payment ids (idempotency keys), and respond with those that the account has
-    already used.
+@ROUTES.add(
+    "used_ids",
+    "POST /v1/accounts/{account}/ids",
+    READERS,
+    request=schemas.IdsRequest,
+    query={"receipts": '"yes": include the transactions and their receipts.'},
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY, RejectReason.FOREIGN_ACCOUNT),
+    served_by_observer=False,
+)
+async def find_used_ids(request: web.Request) -> schemas.IdsResponse:
+    """Check which ids an account has already used, for example before signing a list of payments
+    again.
     """
     principal = request[PRINCIPAL]
     account = AccountId(parse_path_bytes(request, "account", 20))
@@ -181,7 +224,7 @@ async def find_used_ids(request: web.Request) -> web.Response:
     response = schemas.IdsResponse(used=used_ids, complete=_has_full_history(reader))
     if request.query.get("receipts") == "yes":
         response = await _attach_receipts(request, response, indexes_by_height)
-    return _json_response(response)
+    return response
 
 
 def _has_full_history(reader: Ledger) -> bool:
@@ -231,9 +274,28 @@ async def _attach_receipts(
     return response.model_copy(update={"transactions": transactions, "bundles": bundles})
 
 
+@ROUTES.add(
+    "absence",
+    "GET /v1/absences/{account}/{id}",
+    READERS,
+    query={
+        "digest": f"The transaction digest (32 bytes, hex). {NEEDED}",
+        "valid_until_ms": f"The transaction's deadline, which is covered by the digest. {NEEDED}",
+        **READ,
+    },
+    for_payer=True,
+    refusals=(
+        *LOOKUP,
+        RejectReason.ALREADY_ORDERED,
+        RejectReason.FOREIGN_ACCOUNT,
+        RejectReason.BELOW_SNAPSHOT,
+    ),
+    is_signed_read=True,
+)
 @with_quorum_read
 async def get_absence_proof(request: web.Request) -> web.Response:
-    """Respond with a proof that a transaction was never included in the ledger.
+    """Get a proof that a transaction was never ordered and never can be. The proof is available
+    once the time period (expiry window) that contains the transaction's deadline has closed.
 
     The client adds the transaction itself to complete the proof.
     """
@@ -269,10 +331,19 @@ async def get_absence_proof(request: web.Request) -> web.Response:
     return web.json_response(body=msgspec.json.encode(to_document(proof)))
 
 
+@ROUTES.add(
+    "transaction",
+    "GET /v1/transactions/{account}/{id}",
+    READERS,
+    query=_DEADLINE_PARAM | READ,
+    for_payer=True,
+    refusals=(*OWN_LOOKUP, RejectReason.BELOW_SNAPSHOT),
+)
 @with_quorum_read
-async def transaction(request: web.Request) -> web.Response:
-    """Respond with a transaction's result and position if it has been ordered, or report that it is
-    pending at this node.
+async def transaction(request: web.Request) -> schemas.TransactionResponse:
+    """Get the state of a transaction.
+
+    A transaction that is not ordered yet is reported as pending at this node.
     """
     dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]
@@ -285,10 +356,10 @@ async def transaction(request: web.Request) -> web.Response:
             reader, location.height, location.index
         )
         check_receipt_access(reader, principal, receipt)
-        return _json_response(_build_ordered_response(receipt))
+        return _build_ordered_response(receipt)
     pending_record = _get_authorized_pending_record(reader, principal, account, payment_id)
     if pending_record is not None:
-        return _json_response(_build_pending_response(account, payment_id, pending_record))
+        return _build_pending_response(account, payment_id, pending_record)
     if not dependencies.waits(account, payment_id):
         reader.require_history(_parse_deadline(request))
         raise Refused(
@@ -296,10 +367,7 @@ async def transaction(request: web.Request) -> web.Response:
             "The transaction is neither on the certified ledger nor pending at this node.",
         )
     check_account_access(principal, account, reader.account(account))
-    response = schemas.TransactionResponse(
-        account=account.hex(), id=payment_id.hex(), state="received"
-    )
-    return _json_response(response)
+    return schemas.TransactionResponse(account=account.hex(), id=payment_id.hex(), state="received")
 
 
 def _get_authorized_pending_record(
@@ -324,7 +392,9 @@ def _pruned_payment_error() -> Refused:
     )
 
 
-def _build_pending_response(account: bytes, id_: bytes, record: PendingRecord) -> BaseModel:
+def _build_pending_response(
+    account: bytes, id_: bytes, record: PendingRecord
+) -> schemas.TransactionResponse:
     """Describe a pending payment whose block was pruned. Its index in that block is unknown."""
     if record.state == PendingState.ENDED:
         raise _pruned_payment_error()
@@ -374,11 +444,18 @@ def _build_ordered_response(receipt: Receipt) -> schemas.TransactionResponse:
     )
 
 
+@ROUTES.add(
+    "account",
+    "GET /v1/accounts/{account}",
+    ACCOUNT_READERS,
+    response=schemas.AccountResponse,
+    query=READ,
+    refusals=OWN_LOOKUP,
+    is_signed_read=True,
+)
 @with_quorum_read
 async def account(request: web.Request) -> web.Response:
-    """Respond with an account's balances and remaining AML limits, and a proof against a certified
-    state root.
-    """
+    """Get an account's certified balances and remaining AML limits, with a proof."""
     dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]
     account_id = AccountId(parse_path_bytes(request, "account", 20))
@@ -399,12 +476,12 @@ async def account(request: web.Request) -> web.Response:
             block=to_document(proven_record.block),
         )
         fields = _describe_account(dependencies, account_id, record, proven_record.block)
-        return _json_response(schemas.AccountResponse(**fields, proof=proof))
+        return model_response(schemas.AccountResponse(**fields, proof=proof))
     if signed_read.cosigned_height is not None:
         return signed_read.respond_with_record(key)
     (signed_record,) = signed_read.sign_records(signed_read.open_state(), [key])
     fields = _describe_account(dependencies, account_id, record, signed_record.block)
-    return _json_response(
+    return model_response(
         schemas.ConfidentialAccountResponse(**fields, record=to_json_compatible(signed_record))
     )
 
@@ -444,10 +521,25 @@ def _describe_account(
     }
 
 
+@ROUTES.add(
+    "record",
+    "GET /v1/records",
+    ACCOUNT_READERS | OPERATORS,
+    query={
+        "name": (
+            "The record name: `account/` followed by 40 hex digits, `asset/USD`, `rules`, "
+            "`members`, `limits/USD`, `bank-limits/BANK/USD`, `bank-role/BANK/ROLE`, "
+            f"`customer/BANK/PSEUDONYM`, `queue/BANK/USD` or `calendar/USD`. {NEEDED}"
+        ),
+        **READ,
+    },
+    refusals=OWN_LOOKUP,
+    is_signed_read=True,
+)
 @with_quorum_read
 async def get_record(request: web.Request) -> web.Response:
-    """Respond with a state record and its proof, or with proof that it does not exist. The response
-    body can be saved and verified offline.
+    """Get a certified state record, or a proof that it does not exist, in the format that
+    `tallystick record verify` accepts. The scope `operate` covers only `members`.
     """
     parts, principal = request.app[DEPENDENCIES], request[PRINCIPAL]
     key = parse_record_name(request.query.get("name", ""))
@@ -486,28 +578,27 @@ def _build_balances(dependencies: ApiDependencies, record: AccountView) -> list[
     ]
 
 
+@ROUTES.add(
+    "block",
+    "GET /v1/blocks/{height}",
+    ALL_READERS,
+    query=READ,
+    refusals=(*LOOKUP, RejectReason.BELOW_SNAPSHOT),
+)
 @with_quorum_read
-async def get_block(request: web.Request) -> web.Response:
-    """Respond with the certified block at the requested height."""
+async def get_block(request: web.Request) -> schemas.BlockResponse:
+    """Get a certified block's header, result, quorum certificate and transaction hashes (body
+    ids).
+    """
     dependencies = request.app[DEPENDENCIES]
-    height_text = request.match_info["height"]
-    is_number = height_text.isascii() and height_text.isdecimal() and len(height_text) <= 19
-    if not is_number or int(height_text) > _HEIGHT_MAX:
-        raise Refused(RejectReason.BAD_REQUEST, "height must be a decimal number below 2**63.")
-    block = dependencies.node.reader.block(int(height_text))
+    block = dependencies.node.reader.block(parse_height("height", request.match_info["height"]))
     if block is None:
         raise Refused(RejectReason.NOT_FOUND, "This node has no certified block at this height.")
-    return _json_response(
-        schemas.BlockResponse(
-            height=block.header.height,
-            link=compute_link(block.header, block.result).hex(),
-            header=to_document(block.header),
-            result=to_document(block.result),
-            certificate=None if block.certificate is None else to_document(block.certificate),
-            body_ids=[transaction_hash.hex() for transaction_hash in block.body_ids],
-        )
+    return schemas.BlockResponse(
+        height=block.header.height,
+        link=compute_link(block.header, block.result).hex(),
+        header=to_document(block.header),
+        result=to_document(block.result),
+        certificate=None if block.certificate is None else to_document(block.certificate),
+        body_ids=[transaction_hash.hex() for transaction_hash in block.body_ids],
     )
-
-
-def _json_response(model: BaseModel) -> web.Response:
-    return web.Response(text=model.model_dump_json(), content_type="application/json")

@@ -21,14 +21,24 @@ from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.node.api.diagnostics import find_lag_reasons
 from tallystick.node.api.ports import Ledger
+from tallystick.node.api.route_terms import ANYBODY_KNOWN
 from tallystick.server.http.parameters import parse_path_bytes
+from tallystick.server.http.route import RouteTable
 
 _BANK_PATTERN: Final = re.compile("0|[1-9][0-9]{0,9}")
 
+ROUTES: Final = RouteTable(
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY), served_by_observer=False
+)
 
-async def get_root_keys(request: web.Request) -> web.Response:
-    """Respond with the keys of a bank's root account. Never responds with 404, because wallets take
-    that to mean an older node without this route.
+
+@ROUTES.add("root_keys", "GET /v1/banks/{bank}/keys", ANYBODY_KNOWN)
+async def get_root_keys(request: web.Request) -> schemas.RootKeysResponse:
+    """Get the current keys and signing threshold of a bank's root account and of its credential
+    signer. The response has no proof.
+
+    This never responds with 404, because wallets take that to mean an older node without this
+    route.
     """
     dependencies = request.app[DEPENDENCIES]
     reader = dependencies.node.reader
@@ -53,14 +63,13 @@ async def get_root_keys(request: web.Request) -> web.Response:
             "be out of date. Try another node.",
         )
     banks = Banks.of(dependencies.network.genesis, decode_banks(reader.record(BANKS_KEY)))
-    response = schemas.RootKeysResponse(
+    return schemas.RootKeysResponse(
         bank=bank,
         name=banks.name_of(bank),
         keys=[key.hex() for key in root_account.keys],
         threshold=root_account.threshold,
         credential_signer=_find_credential_signer(reader, bank),
     )
-    return web.Response(text=response.model_dump_json(), content_type="application/json")
 
 
 def _find_credential_signer(reader: Ledger, bank: int) -> schemas.SigningKeys | None:
@@ -71,9 +80,11 @@ def _find_credential_signer(reader: Ledger, bank: int) -> schemas.SigningKeys | 
     return schemas.SigningKeys(keys=[key.hex() for key in holder.keys], threshold=holder.threshold)
 
 
-async def check_account_key(request: web.Request) -> web.Response:
-    """Respond with whether a key is one of an account's current keys. An account that does not
-    exist has none.
+@ROUTES.add("account_key", "GET /v1/accounts/{account}/keys/{key}", ANYBODY_KNOWN)
+async def check_account_key(request: web.Request) -> schemas.AccountKeyResponse:
+    """Check whether a public key is one of an account's current keys. The response has no proof.
+
+    An account that does not exist has no keys.
     """
     dependencies = request.app[DEPENDENCIES]
     account = parse_path_bytes(request, "account", 20)
@@ -86,5 +97,4 @@ async def check_account_key(request: web.Request) -> web.Response:
             "be out of date. Try another node.",
         )
     record = dependencies.node.reader.account(account)
-    response = schemas.AccountKeyResponse(is_current=record is not None and key in record.keys)
-    return web.Response(text=response.model_dump_json(), content_type="application/json")
+    return schemas.AccountKeyResponse(is_current=record is not None and key in record.keys)

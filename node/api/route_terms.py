@@ -1,5 +1,7 @@
 """The scopes, reason codes and query parameters that several of the node's routes share."""
 
+from typing import Final
+
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 
@@ -19,10 +21,12 @@ LOOKUP = (
 )
 OWN_LOOKUP = (*LOOKUP, RejectReason.FOREIGN_ACCOUNT)
 NEEDED = "Required."
-READ = (
-    "read",
-    (
+READ: Final = {
+    "read": (
         '"quorum": respond only after a quorum confirms that this node has every final block. '
         '"local" (default): respond immediately.'
-    ),
-)
+    )
+}
+
+BYTES_OR_JSON = ("application/octet-stream", "application/json")
+"""Binary by default, and JSON for clients that accept nothing else."""

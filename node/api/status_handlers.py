@@ -1,5 +1,5 @@
 """Handlers for status, health checks, metrics, leadership transfer, upgrade readiness, and the
-genesis and OpenAPI documents.
+genesis document.
 
 A node is ready if it can settle transactions: it has caught up, is connected to a quorum of
 validators and has not halted.
@@ -21,17 +21,21 @@ from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import DEPENDENCIES, ApiDependencies
 from tallystick.node.api.diagnostics import find_lag_reasons
 from tallystick.node.api.ports import StatusView
+from tallystick.node.api.route_terms import ANYBODY_KNOWN, NEEDED, OPERATORS, SUBMITTERS
 from tallystick.node.api.signed_reads import is_restricted
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.client_levels import CLIENT_LEVELS
-from tallystick.server.http.metrics import metrics_response
+from tallystick.server.http.metrics import METRICS_MEDIA_TYPES, METRICS_READERS, metrics_response
 from tallystick.server.http.middleware import PRINCIPAL
-from tallystick.server.http.openapi import OPENAPI
+from tallystick.server.http.route import RouteTable, model_response
+from tallystick.server.http.schemas import HealthResponse
 
 log = structlog.get_logger("tallystick.operations")
 
 _HIDDEN_HALT: Final = "its operator can find the reason in the node's log"
 """Replaces the reason for a halt on a confidential network, because it can describe a payment."""
+
+ROUTES: Final = RouteTable()
 
 
 def list_not_ready_reasons(dependencies: ApiDependencies) -> tuple[str, ...]:
@@ -69,8 +73,12 @@ def count_missing_validators(dependencies: ApiDependencies, status: StatusView) 
     return max(0, required_count - sum(1 for member in members.ids if member in connected))
 
 
-async def status(request: web.Request) -> web.Response:
-    """Respond with the node's height, view, peers and readiness."""
+@ROUTES.add("status", "GET /v1/status", ANYBODY_KNOWN | {Scope.READ_ACCOUNTS})
+async def status(request: web.Request) -> schemas.StatusResponse:
+    """Get the node's status, including its height, view, peers and lag.
+
+    A customer's token is accepted because a wallet reads the status when it connects.
+    """
     dependencies = request.app[DEPENDENCIES]
     node_status = dependencies.node.status()
     network = dependencies.network
@@ -83,7 +91,7 @@ async def status(request: web.Request) -> web.Response:
         audit_summary = schemas.Audit(
             lag_ms=audit.lag_ms, blocks_executed=audit.blocks_executed, divergence=audit.divergence
         )
-    response = schemas.StatusResponse(
+    return schemas.StatusResponse(
         network=network.genesis.name,
         chain=network.chain,
         genesis_hash=network.hash.hex(),
@@ -118,7 +126,6 @@ async def status(request: web.Request) -> web.Response:
         level_newest=NEWEST,
         audit=audit_summary,
     )
-    return web.Response(text=response.model_dump_json(), content_type="application/json")
 
 
 async def list_clients(request: web.Request) -> web.Response:
@@ -131,11 +138,22 @@ async def list_clients(request: web.Request) -> web.Response:
             require_present(holder, "the governor has no account").participant
         )
     clients = request.app[CLIENT_LEVELS].list_visible_clients(request[PRINCIPAL], governor_bank)
-    return web.Response(text=clients.model_dump_json(), content_type="application/json")
+    return model_response(clients)
 
 
-async def transfer_leadership(request: web.Request) -> web.Response:
-    """Transfer leadership to another validator, and log the requester and the result."""
+@ROUTES.add(
+    "hand_over",
+    "POST /v1/operations/hand-over",
+    OPERATORS,
+    query={"to": "The id of the validator that should lead. By default, the node chooses one."},
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_LEADER, RejectReason.NOT_READY),
+    served_by_observer=False,
+)
+async def transfer_leadership(request: web.Request) -> schemas.HandOverResponse:
+    """Transfer leadership to another validator. This node must be the current leader.
+
+    The requester and the result are logged.
+    """
     dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]
     target_text = request.query.get("to")
@@ -162,14 +180,22 @@ async def transfer_leadership(request: web.Request) -> web.Response:
         outcome="done" if transferred else "nobody took over",
         leader=node_status.leader,
     )
-    response = schemas.HandOverResponse(
+    return schemas.HandOverResponse(
         handed_over=transferred, leader=node_status.leader, view=node_status.view
     )
-    return web.Response(text=response.model_dump_json(), content_type="application/json")
 
 
-async def sign_level_readiness(request: web.Request) -> web.Response:
-    """Respond with this validator's signed statement that it is ready for a protocol level.
+@ROUTES.add(
+    "ready",
+    "POST /v1/operations/ready",
+    OPERATORS | SUBMITTERS,
+    query={"level": f"A protocol level above the network's current one. {NEEDED}"},
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.WRONG_LEVEL, RejectReason.NOT_READY),
+    served_by_observer=False,
+)
+async def sign_level_readiness(request: web.Request) -> schemas.ReadyForLevelResponse:
+    """Get this validator's signed statement that it is ready for a protocol level, which the
+    governor needs for an upgrade. With the `submit` scope, only the governor's token is accepted.
 
     Without the `operate` scope, only the governor may request it, because nobody else can use it.
     """
@@ -201,24 +227,27 @@ async def sign_level_readiness(request: web.Request) -> web.Response:
     log.warning(
         "operation", operation="ready", principal=principal.name, to=level, outcome="signed"
     )
-    response = schemas.ReadyForLevelResponse(
+    return schemas.ReadyForLevelResponse(
         member=statement.member,
         level=level,
         meaning=level_digest(LEVELS[level]).hex(),
         until_ms=statement.until_ms,
         signature=statement.signature.hex(),
     )
-    return web.Response(text=response.model_dump_json(), content_type="application/json")
 
 
+@ROUTES.add("genesis", "GET /v1/genesis", ANYBODY_KNOWN)
 async def get_genesis(request: web.Request) -> web.Response:
-    """Respond with the genesis file as `tallystick network init` wrote it."""
+    """Get the genesis document."""
     body = genesis_to_json(request.app[DEPENDENCIES].network.genesis)
     return web.Response(body=body, content_type="application/json")
 
 
+@ROUTES.add(
+    "healthz", "GET /healthz", None, response=HealthResponse, refusals=(RejectReason.NOT_READY,)
+)
 async def get_liveness(request: web.Request) -> web.Response:
-    """Respond with 200 unless the node has halted."""
+    """Liveness check. Returns 200 unless the node has halted."""
     parts = request.app[DEPENDENCIES]
     if (halted := parts.node.status().halted) is not None:
         reason = _HIDDEN_HALT if parts.confidential else halted
@@ -226,15 +255,21 @@ async def get_liveness(request: web.Request) -> web.Response:
     return web.json_response({"status": "ok"})
 
 
+@ROUTES.add("readyz", "GET /readyz", None, response=schemas.ReadyResponse)
 async def get_readiness(request: web.Request) -> web.Response:
-    """Respond with 200 if the node is ready, or 503 with the reasons if it is not."""
+    """Readiness check. Returns 200 if the node is caught up, is connected to a quorum and has not
+    halted, and 503 otherwise.
+    """
     missing = list_not_ready_reasons(request.app[DEPENDENCIES])
     body = {"ready": not missing, "missing": list(missing)}
     return web.json_response(body, status=503 if missing else 200)
 
 
+@ROUTES.add("metrics", "GET /metrics", METRICS_READERS, media_types=METRICS_MEDIA_TYPES)
 async def get_metrics(request: web.Request) -> web.Response:
-    """Respond with the node's Prometheus metrics, which count every bank's payments and queues."""
+    """Get Prometheus metrics. The node can be configured to serve the metrics without a token on
+    loopback.
+    """
     principal = request.get(PRINCIPAL)
     if principal is not None and principal.participant is not None and is_restricted(request):
         raise Refused(
@@ -243,8 +278,3 @@ async def get_metrics(request: web.Request) -> web.Response:
             "token that belongs to no bank.",
         )
     return metrics_response(request, request.app[DEPENDENCIES].registry)
-
-
-async def get_openapi(request: web.Request) -> web.Response:
-    """Respond with the API's OpenAPI document."""
-    return web.Response(body=request.app[OPENAPI], content_type="application/json")

@@ -25,6 +25,7 @@ from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, ApiDependencies, Network
 from tallystick.node.api.duplicate_lookup import TEMPORARY_REASONS, resolve_duplicates
 from tallystick.node.api.outcome_summary import summarize_outcome
+from tallystick.node.api.route_terms import SUBMITTERS
 from tallystick.node.api.schemas import TransactionsRequest
 from tallystick.node.api.scored_submitter import NO_CREDENTIALS
 from tallystick.node.api.submission_log import (
@@ -46,6 +47,7 @@ from tallystick.server.http.error_responses import (
 )
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.plain_response import PlainResponse
+from tallystick.server.http.route import RouteTable
 
 M = TypeVar("M", bound=BaseModel)
 
@@ -62,6 +64,15 @@ RESULTS_PER_ITERATION: Final = 64
 _WAIT_BY_NAME: Final = {"received": Wait.RECEIVED, "accepted": Wait.ACCEPTED, "final": Wait.FINAL}
 _WAIT_BY_NUMBER: Final = {wait.value: wait for wait in Wait}
 
+_TRANSACTION_REFUSALS = tuple(
+    reason
+    for reason in RejectReason
+    if reason.number <= RejectReason.BAD_FIELD.number
+    or reason in (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS)
+)
+"""Reason codes with which a node can refuse a transaction before ordering."""
+ROUTES: Final = RouteTable()
+
 
 class BulkRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """A msgpack submission request: [wait, timeout_ms, [transaction, ...]]."""
@@ -77,8 +88,36 @@ _decode_bulk = msgspec.msgpack.Decoder(BulkRequest).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 
+@ROUTES.add(
+    "submit",
+    "POST /v1/transactions",
+    SUBMITTERS,
+    response=schemas.TransactionsResponse,
+    request=schemas.TransactionsRequest,
+    query={
+        "batches": (
+            '"each" (default): include `holders` and `siblings` in every accepted result. "once": '
+            "list each batch once, under `batches`."
+        )
+    },
+    media_types=("application/json", "application/msgpack"),
+    refusals=(
+        *_TRANSACTION_REFUSALS,
+        RejectReason.BAD_REQUEST,
+        RejectReason.FOREIGN_ACCOUNT,
+        RejectReason.BELOW_SNAPSHOT,
+        RejectReason.OVERLOADED,
+        RejectReason.NOT_READY,
+    ),
+    served_by_observer=False,
+    short_response=schemas.ShortTransactionsResponse,
+    msgpack_request=("msgpack [wait 1..3, timeout_ms, [transaction bytes, ...]]"),
+    msgpack_response=(
+        "msgpack [[state 0..4, body id, reason number, height, index], ...], [bundle, ...]"
+    ),
+)
 async def submit_transactions(request: web.Request) -> web.Response:
-    """Submit transactions, wait for the requested state, and respond with one result for each."""
+    """Submit one or more signed transactions and wait until they reach the requested state."""
     dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]
     content_type = request.content_type

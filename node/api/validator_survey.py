@@ -3,6 +3,8 @@
 The models document `network.wire.validator_survey` in the OpenAPI document.
 """
 
+from typing import Final
+
 import msgspec
 from aiohttp import web
 from pydantic import BaseModel, ConfigDict
@@ -12,7 +14,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.validator_survey import Contact
 from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.node.api.route_terms import ANYBODY_KNOWN
-from tallystick.server.http.route import Route
+from tallystick.server.http.route import RouteTable
 from tallystick.server.http.schemas import Hex
 
 
@@ -68,23 +70,23 @@ class ValidatorsResponse(_Model):
     nodes: list[SurveyedNode]
 
 
-VALIDATORS_ROUTE = Route(
+ROUTES: Final = RouteTable()
+
+
+@ROUTES.add(
     "validators",
-    "GET",
-    "/v1/validators",
+    "GET /v1/validators",
     ANYBODY_KNOWN,
-    "Ask the connected validators and joining nodes for their heights, keys and connections. "
-    "Commands use this route to check a validator set change before they send it.",
-    ValidatorsResponse,
     refusals=(RejectReason.NOT_READY,),
     served_by_observer=False,
 )
+async def survey_validators(request: web.Request) -> ValidatorsResponse:
+    """Ask the connected validators and joining nodes for their heights, keys and connections.
+    Commands use this route to check a validator set change before they send it.
 
-
-async def survey_validators(request: web.Request) -> web.Response:
-    """Respond with a new survey, which takes a few seconds if a peer does not respond."""
+    A survey takes a few seconds if a peer does not respond.
+    """
     survey = request.app[DEPENDENCIES].survey_validators
     if survey is None:
         raise Refused(RejectReason.NOT_READY, "This node has no peer connections to survey.")
-    response = ValidatorsResponse.model_validate(msgspec.to_builtins(await survey()))
-    return web.Response(text=response.model_dump_json(), content_type="application/json")
+    return ValidatorsResponse.model_validate(msgspec.to_builtins(await survey()))

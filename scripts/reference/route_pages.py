@@ -61,8 +61,9 @@ def generate_books_page() -> str:
 
 
 def generate_gateway_page() -> str:
-    document = build_openapi_document(gateway_api.ROUTES, "", gateway_api.API_DESCRIPTION)
-    return _render_routes_page("ISO 20022 gateway routes", _GATEWAY, gateway_api.ROUTES, document)
+    routes = gateway_api.list_routes()
+    document = build_openapi_document(routes, "", gateway_api.API_DESCRIPTION)
+    return _render_routes_page("ISO 20022 gateway routes", _GATEWAY, routes, document)
 
 
 def _render_routes_page(

@@ -20,7 +20,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal, Scope
-from tallystick.server.http.route import Route
+from tallystick.server.http.route import Handler, Route
 
 _NUMBER: Final = re.compile(r"[1-9][0-9]{0,4}")
 _ACCEPT_PARAMETER: Final = re.compile(rf";\s*{LEVEL_HEADER}=(\w+)", re.IGNORECASE)
@@ -53,16 +53,19 @@ class OutdatedClientsResponse(BaseModel):
     clients: list[OutdatedClient]
 
 
-CLIENTS_ROUTE: Final = Route(
-    "clients",
-    "GET",
-    "/v1/clients",
-    frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.OPERATE}),
-    f"List the recent clients whose `{LEVEL_HEADER}` header was missing or named an older "
-    "protocol level. A bank's token lists only that bank's clients, unless it is the governor's.",
-    OutdatedClientsResponse,
-    refusals=(RejectReason.NOT_READY,),
-)
+def build_clients_route(handler: Handler) -> Route:
+    """Return the route `/v1/clients`, which nodes and the books service share."""
+    return Route(
+        "GET",
+        "/v1/clients",
+        handler,
+        "clients",
+        frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.OPERATE}),
+        f"List the recent clients whose `{LEVEL_HEADER}` header was missing or named an older "
+        "protocol level. A bank's token lists only that bank's clients, unless it is the governor's.",
+        OutdatedClientsResponse,
+        refusals=(RejectReason.NOT_READY,),
+    )
 
 
 def read_client_protocol_level(headers: Mapping[str, str]) -> int | None:

@@ -3,18 +3,27 @@ authenticated API.
 """
 
 from abc import ABC, abstractmethod
+from collections.abc import Iterable
+from typing import Final
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.registry import Collector
 
 from tallystick.common.address import HostPort
-from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.errors import OperationalError, invariant
+from tallystick.server.http import common_routes
+from tallystick.server.http.route import Route, RouteTable, add_endpoints
 from tallystick.server.process.metrics import ProcessMetrics
+
+ROUTES: Final = RouteTable()
 
 
 class HealthServer(ABC):
     """Serves a service's health checks and metrics without TLS or authentication."""
+
+    routes: Iterable[Route] = ROUTES
+    """A subclass may add its own. All must be public, because nothing checks scopes here."""
 
     def __init__(self, listen: str, collector: Collector, request_bytes_max: int = 2**20) -> None:
         """Create the server. `listen` is `HOST:PORT`, or empty to disable it. `collector` provides
@@ -22,9 +31,9 @@ class HealthServer(ABC):
         """
         self._listen = listen
         self._request_bytes_max = request_bytes_max
-        self._registry = CollectorRegistry()
-        self._registry.register(collector)
-        ProcessMetrics(self._registry)
+        self.registry = CollectorRegistry()
+        self.registry.register(collector)
+        ProcessMetrics(self.registry)
         self._runner: web.AppRunner | None = None
 
     @abstractmethod
@@ -40,11 +49,11 @@ class HealthServer(ABC):
         return f"http://{HostPort.parse(self._listen)}" if self._listen else ""
 
     def app(self) -> web.Application:
-        """Return the aiohttp application. Subclasses may add routes to it."""
+        """Return the aiohttp application."""
         app = web.Application(client_max_size=self._request_bytes_max)
-        app.router.add_get("/healthz", self._get_healthz)
-        app.router.add_get("/readyz", self._get_readyz)
-        app.router.add_get("/metrics", self._get_metrics)
+        app[SERVER] = self
+        invariant(all(route.scopes is None for route in self.routes), "a route requires a scope")
+        add_endpoints(app, (*common_routes.LIVENESS, *self.routes))
         return app
 
     async def start(self) -> None:
@@ -68,15 +77,22 @@ class HealthServer(ABC):
         if runner is not None:
             await runner.cleanup()
 
-    async def _get_healthz(self, _: web.Request) -> web.Response:
-        return web.json_response({"status": "ok"})
 
-    async def _get_readyz(self, _: web.Request) -> web.Response:
-        await self.refresh()
-        missing, details = self.check_readiness()
-        document = {"ready": not missing, "missing": missing, **details}
-        return web.json_response(document, status=503 if missing else 200)
+SERVER: Final = web.AppKey("server", HealthServer)
 
-    async def _get_metrics(self, _: web.Request) -> web.Response:
-        await self.refresh()
-        return web.Response(body=generate_latest(self._registry), content_type="text/plain")
+
+@ROUTES.add("readyz", "GET /readyz", None)
+async def get_readiness(request: web.Request) -> web.Response:
+    """Readiness check. Returns 200 if the service is ready, otherwise 503 with the reasons."""
+    await request.app[SERVER].refresh()
+    missing, details = request.app[SERVER].check_readiness()
+    document = {"ready": not missing, "missing": missing, **details}
+    return web.json_response(document, status=503 if missing else 200)
+
+
+@ROUTES.add("metrics", "GET /metrics", None)
+async def get_metrics(request: web.Request) -> web.Response:
+    """Get Prometheus metrics."""
+    server = request.app[SERVER]
+    await server.refresh()
+    return web.Response(body=generate_latest(server.registry), content_type="text/plain")

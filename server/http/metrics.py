@@ -47,3 +47,4 @@ class RequestMetrics:
 
 
 METRICS_READERS = frozenset({Scope.READ_ALL, Scope.READ_METRICS})
+METRICS_MEDIA_TYPES = ("text/plain", "application/openmetrics-text")

@@ -2,15 +2,14 @@
 
 Each request goes through routing, authentication, the scope check and rate limiting before it
 reaches its handler. Errors are returned as problem+json. A handler that is not in the route table
-(`server.http.route`), or a route without a handler, prevents startup. Sockets are managed by
-`server.http.https_server`.
+(`server.http.route`) prevents startup. Sockets are managed by `server.http.https_server`.
 """
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 import structlog
 from aiohttp import hdrs, web
@@ -43,10 +42,9 @@ from tallystick.server.http.error_responses import (
     service_unavailable_response,
 )
 from tallystick.server.http.metrics import RequestMetrics
-from tallystick.server.http.route import Route
+from tallystick.server.http.route import Handler, Route, add_endpoints
 from tallystick.server.ratelimit.quotas import Quotas
 
-Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 log = structlog.get_logger("tallystick.api")
 
 _CHUNK_BYTES: Final = 256 * 1024
@@ -80,12 +78,8 @@ and see errors as HTML.
 PRINCIPAL: web.RequestKey[Principal] = web.RequestKey("principal", Principal)
 
 
-def make_application(
-    parts: MiddlewareDependencies, routes: Sequence[Route], handlers: Mapping[str, Handler]
-) -> web.Application:
-    """Create an application that serves exactly `routes`, with HEAD for every GET route. Raises
-    `InvariantError` if a route has no handler.
-    """
+def make_application(parts: MiddlewareDependencies, routes: Sequence[Route]) -> web.Application:
+    """Create an application that serves exactly `routes`, with HEAD for every GET route."""
     app = web.Application(middlewares=[_handle_request], client_max_size=bounds.BODY_BYTES_MAX)
     app[MIDDLEWARE] = parts
     app[PAGES] = set()
@@ -99,11 +93,7 @@ def make_application(
         # error.
         parts.metrics.requests.labels(name, "500")
     for route in routes:
-        invariant(route.name in handlers, "a route in the table has no handler", route=route.name)
-        app.router.add_route(route.method, route.path, handlers[route.name])
-        if route.method == hdrs.METH_GET:
-            app[ROUTE_TABLE][hdrs.METH_HEAD, route.path] = route
-            app.router.add_route(hdrs.METH_HEAD, route.path, handlers[route.name])
+        app[ROUTE_TABLE] |= dict.fromkeys(add_endpoints(app, [route]), route)
     app.on_response_prepare.append(_set_headers)
     app.on_startup.append(_refuse_undeclared_routes)
     app.cleanup_ctx.append(_watch_credentials)

@@ -119,7 +119,7 @@ def _build_parameters(route: Route, description: ApiDescription) -> list[dict[st
             "description": explanation,
             "schema": _string_schema(description.query[name]),
         }
-        for name, explanation in route.query
+        for name, explanation in route.query.items()
     ]
     return [*path_parameters, *query_parameters, *map(dict, description.headers)]
 

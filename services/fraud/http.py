@@ -1,18 +1,20 @@
 """HTTP server of the fraud service: scoring, health checks and metrics."""
 
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 from aiohttp import web
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.score_request import PATH, Question
-from tallystick.server.http.health_server import HealthServer
+from tallystick.server.http.health_server import SERVER, HealthServer
+from tallystick.server.http.route import RouteTable
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.score_requests import WAIT_SHARE, ScoreRequestHandler
 
 REQUEST_BYTES_MAX: Final = 2**20
 _REQUEST_DECODER: Final = msgspec.msgpack.Decoder(Question)
+ROUTES: Final = RouteTable()
 
 
 class FraudHttpServer(HealthServer):
@@ -26,49 +28,47 @@ class FraudHttpServer(HealthServer):
         `score_handler` handles scoring requests. It is None if the service has no signing key.
         """
         super().__init__(listen, status, REQUEST_BYTES_MAX)
-        self._status, self._score_handler = status, score_handler
+        self.routes = (*self.routes, *ROUTES)
+        self.status, self.score_handler = status, score_handler
 
     def check_readiness(self) -> tuple[list[str], dict[str, object]]:
         """Return the reasons why the service is not ready, if any, the block height that it has
         processed, and its connections.
         """
-        status = self._status
+        status = self.status
         validators = {
             "connected": status.connected_validator_count,
             "total": len(status.validators),
         }
         return status.not_ready_reasons, {"height": status.height, "validators": validators}
 
-    def app(self) -> web.Application:
-        """Return the aiohttp application, with the scoring route added."""
-        app = super().app()
-        app.router.add_post(PATH, self._handle_score_request)
-        return app
 
-    async def _handle_score_request(self, request: web.Request) -> web.Response:
-        """Handle a node's msgpack-encoded request to score payments, and respond with signed
-        scores. Some payments may be left unscored.
-        """
-        if self._score_handler is None or not self._status.is_caught_up:
-            reason = (
-                "still catching up with the ledger"
-                if self._score_handler
-                else "no signing account and key are configured in fraud.toml"
-            )
-            return web.json_response({"error": reason}, status=503)
-        try:
-            score_request = _REQUEST_DECODER.decode(await request.read())
-            scores = await self._score_handler.score_payments(
-                score_request.payments,
-                score_request.now_ms,
-                score_request.assess,
-                score_request.required,
-                WAIT_SHARE * score_request.wait_ms / 1_000,
-                score_request.payee_credentials,
-            )
-        except (msgspec.DecodeError, Refused) as error:
-            return web.json_response({"error": str(error)}, status=400)
-        except OperationalError as error:
-            return web.json_response({"error": str(error)}, status=503)
-        self._status.answered += len(scores)
-        return web.Response(body=msgspec.msgpack.encode(scores), content_type="application/msgpack")
+@ROUTES.add("scores", f"POST {PATH}", None)
+async def score_payments(request: web.Request) -> web.Response:
+    """Handle a node's msgpack-encoded request to score payments, and respond with signed
+    scores. Some payments may be left unscored.
+    """
+    server = cast("FraudHttpServer", request.app[SERVER])
+    if server.score_handler is None or not server.status.is_caught_up:
+        reason = (
+            "still catching up with the ledger"
+            if server.score_handler
+            else "no signing account and key are configured in fraud.toml"
+        )
+        return web.json_response({"error": reason}, status=503)
+    try:
+        score_request = _REQUEST_DECODER.decode(await request.read())
+        scores = await server.score_handler.score_payments(
+            score_request.payments,
+            score_request.now_ms,
+            score_request.assess,
+            score_request.required,
+            WAIT_SHARE * score_request.wait_ms / 1_000,
+            score_request.payee_credentials,
+        )
+    except (msgspec.DecodeError, Refused) as error:
+        return web.json_response({"error": str(error)}, status=400)
+    except OperationalError as error:
+        return web.json_response({"error": str(error)}, status=503)
+    server.status.answered += len(scores)
+    return web.Response(body=msgspec.msgpack.encode(scores), content_type="application/msgpack")

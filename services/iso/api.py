@@ -8,7 +8,7 @@ signed envelopes (`delivery.receiver`).
 """
 
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -28,23 +28,18 @@ from tallystick.network.proofs.uetr_ids import (
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Principal, Scope
+from tallystick.server.http import common_routes
 from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.error_responses import ErrorStyle
-from tallystick.server.http.metrics import metrics_response
-from tallystick.server.http.middleware import (
-    PRINCIPAL,
-    Handler,
-    MiddlewareDependencies,
-    make_application,
-)
+from tallystick.server.http.metrics import METRICS_MEDIA_TYPES, metrics_response
+from tallystick.server.http.middleware import PRINCIPAL, MiddlewareDependencies, make_application
 from tallystick.server.http.openapi import (
     OPENAPI,
     ApiDescription,
     build_openapi_document,
     encode_document,
 )
-from tallystick.server.http.route import Route
-from tallystick.server.http.schemas import HealthResponse
+from tallystick.server.http.route import Handler, Route, RouteTable
 from tallystick.server.http.version import installed_version
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.peer_client import PATH
@@ -72,65 +67,7 @@ ERROR_STYLE: Final = ErrorStyle(
     unknown_outcome_note="The message may have been accepted. It is safe to resend it: it is paid at most once.",
 )
 
-ROUTES: Final = (
-    Route(
-        "iso_take",
-        "POST",
-        "/v1/iso20022",
-        frozenset({Scope.GATEWAY}),
-        "Submit ISO 20022 messages. The gateway waits a few seconds and then responds with the "
-        "status that it knows. Resending the same request body returns the same status, or the "
-        "final status if it is known by then.",
-        None,
-        media_types=(XML,),
-        refusals=(RejectReason.BAD_REQUEST, RejectReason.OVERSIZED, RejectReason.NOT_READY),
-    ),
-    Route(
-        "iso_answers",
-        "GET",
-        "/v1/iso20022/{uetr}",
-        frozenset({Scope.GATEWAY, Scope.READ_OWN}),
-        "Get the latest status reports for the payments with this UETR.",
-        None,
-        media_types=(XML,),
-        refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.NOT_READY),
-    ),
-    Route(
-        "iso_passed",
-        "POST",
-        PATH,
-        None,
-        "Receive encrypted payment messages from another bank's gateway.",
-        None,
-        media_types=("application/octet-stream",),
-    ),
-    Route(
-        "healthz",
-        "GET",
-        "/healthz",
-        None,
-        "Liveness check. Returns 200 while the process is running.",
-        HealthResponse,
-    ),
-    Route(
-        "readyz",
-        "GET",
-        "/readyz",
-        None,
-        "Readiness check. Returns 200 while messages are being processed, otherwise 503.",
-        None,
-    ),
-    Route(
-        "metrics",
-        "GET",
-        "/metrics",
-        frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_METRICS}),
-        "Prometheus metrics.",
-        None,
-        media_types=("text/plain", "application/openmetrics-text"),
-    ),
-    Route("openapi", "GET", "/openapi.json", None, "This OpenAPI document.", None),
-)
+ROUTES: Final = RouteTable()
 API_DESCRIPTION: Final = ApiDescription(
     "Tallystick ISO 20022 gateway",
     "Receives a bank's ISO 20022 messages, pays them on the ledger and answers them.",
@@ -159,6 +96,12 @@ class GatewayApiDependencies:
 
 
 GATEWAY_PARTS: web.AppKey[GatewayApiDependencies] = web.AppKey("hub", GatewayApiDependencies)
+FORWARDED_HANDLER: web.AppKey[Handler] = web.AppKey("forwarded_handler")
+
+
+def list_routes() -> tuple[Route, ...]:
+    """Return all of the gateway's routes."""
+    return (*ROUTES, *common_routes.LIVENESS, *common_routes.DESCRIPTION)
 
 
 def make_iso_app(
@@ -168,22 +111,15 @@ def make_iso_app(
 
     `forwarded_handler` is the handler for encrypted messages from other banks' gateways.
     """
-    handlers: Mapping[str, Handler] = {
-        "iso_take": _submit_messages,
-        "iso_answers": _get_status_reports,
-        "iso_passed": forwarded_handler,
-        "healthz": _get_healthz,
-        "readyz": _get_readyz,
-        "metrics": _get_metrics,
-        "openapi": _get_openapi,
-    }
     access_control = middleware.access_control.with_permission_hook(
         partial(_grant_implied_scope, middleware.access_control, parts.token_file)
     )
-    app = make_application(replace(middleware, access_control=access_control), ROUTES, handlers)
+    routes = list_routes()
+    app = make_application(replace(middleware, access_control=access_control), routes)
+    app[FORWARDED_HANDLER] = forwarded_handler
     app[GATEWAY_PARTS] = parts
     app[OPENAPI] = encode_document(
-        build_openapi_document(ROUTES, installed_version(), API_DESCRIPTION)
+        build_openapi_document(routes, installed_version(), API_DESCRIPTION)
     )
     return app
 
@@ -209,8 +145,18 @@ def _grant_implied_scope(
     return replace(principal, scopes=scopes | {Scope.GATEWAY})
 
 
+@ROUTES.add(
+    "iso_take",
+    "POST /v1/iso20022",
+    frozenset({Scope.GATEWAY}),
+    media_types=(XML,),
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.OVERSIZED, RejectReason.NOT_READY),
+)
 async def _submit_messages(request: web.Request) -> web.Response:
-    """Handle `POST /v1/iso20022`: store the messages and return their status reports."""
+    """Submit ISO 20022 messages. The gateway waits a few seconds and then responds with the status
+    that it knows. Resending the same request body returns the same status, or the final status if
+    it is known by then.
+    """
     parts = _authorize_caller(request)
     result = await parts.intake.ingest_request(await request.read())
     if result.rejection is not None:
@@ -226,8 +172,15 @@ async def _submit_messages(request: web.Request) -> web.Response:
     return _xml_response(await _await_responses(parts, numbers, deadline_s - time.monotonic()))
 
 
+@ROUTES.add(
+    "iso_answers",
+    "GET /v1/iso20022/{uetr}",
+    frozenset({Scope.GATEWAY, Scope.READ_OWN}),
+    media_types=(XML,),
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.NOT_READY),
+)
 async def _get_status_reports(request: web.Request) -> web.Response:
-    """Handle `GET /v1/iso20022/{uetr}`: return the latest status reports for a UETR."""
+    """Get the latest status reports for the payments with this UETR."""
     parts = _authorize_caller(request)
     uetr = request.match_info["uetr"].lower()
     try:
@@ -314,24 +267,31 @@ def _authorize_caller(request: web.Request) -> GatewayApiDependencies:
     return parts
 
 
-async def _get_healthz(_: web.Request) -> web.Response:
-    return web.json_response({"status": "ok"})
+@ROUTES.add("iso_passed", f"POST {PATH}", None, media_types=("application/octet-stream",))
+async def _receive_from_gateway(request: web.Request) -> web.StreamResponse:
+    """Receive encrypted payment messages from another bank's gateway."""
+    return await request.app[FORWARDED_HANDLER](request)
 
 
+@ROUTES.add("readyz", "GET /readyz", None)
 async def _get_readyz(request: web.Request) -> web.Response:
+    """Readiness check. Returns 200 while messages are being processed, otherwise 503."""
     parts = request.app[GATEWAY_PARTS]
     problem = parts.worker.blocking_error or parts.inbox.problem
     document = {"ready": not problem, "missing": [problem] if problem else []}
     return web.json_response(document, status=503 if problem else 200)
 
 
+@ROUTES.add(
+    "metrics",
+    "GET /metrics",
+    frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_METRICS}),
+    media_types=METRICS_MEDIA_TYPES,
+)
 async def _get_metrics(request: web.Request) -> web.Response:
+    """Prometheus metrics."""
     parts, principal = request.app[GATEWAY_PARTS], request[PRINCIPAL]
     if principal.scopes.isdisjoint({Scope.READ_ALL, Scope.READ_METRICS}):
         _authorize_caller(request)
     await parts.watch.refresh()
     return metrics_response(request, parts.registry)
-
-
-async def _get_openapi(request: web.Request) -> web.Response:
-    return web.Response(body=request.app[OPENAPI], content_type="application/json")

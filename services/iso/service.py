@@ -30,7 +30,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMetrics
-from tallystick.server.http.middleware import Handler, MiddlewareDependencies
+from tallystick.server.http.middleware import MiddlewareDependencies
+from tallystick.server.http.route import Handler
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import Supervisor, run_service, tune_garbage_collector
 from tallystick.server.ratelimit.quotas import Quotas

@@ -15,10 +15,10 @@ from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.server.http.https_server import ApiServer
 from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.app import web3_server as web3
-from tallystick.services.books.app.api import HANDLERS, make_books_app
+from tallystick.services.books.app.api import make_books_app
 from tallystick.services.books.app.pages import register_pages
 from tallystick.services.books.app.routes import ROUTES
-from tallystick.services.books.app.web3_route import ETHEREUM, build_ethereum_handlers
+from tallystick.services.books.app.web3_route import ETHEREUM
 from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.web import TokenSignIn
@@ -166,8 +166,7 @@ def _start_books_servers(folder: Path, stack: ExitStack) -> dict[str, RunningSer
 def _build_books_app(harness: BooksHarness) -> web.Application:
     """Return the application as `books run` assembles it."""
     parts = replace(harness.parts, registry=CollectorRegistry())
-    handlers = {**HANDLERS, **build_ethereum_handlers(parts)}
-    app = make_books_app(parts, harness.middleware_parts, (*ROUTES, ETHEREUM), handlers)
+    app = make_books_app(parts, harness.middleware_parts, (*ROUTES, ETHEREUM))
     sign_in = TokenSignIn(harness.credentials.tokens, build_viewer)
     register_pages(
         app, harness.books, sign_in, SECRET, "UTC", harness.clock.now_ms, _FakeNodeClient()

@@ -298,7 +298,7 @@ def list_parameters(app, route: str) -> Sequence[str]:
     if route in PAGES:
         return ("q",) if route == "GET /search" else ("bank",) * route.startswith("GET")
     declared = app[ROUTE_TABLE][tuple(route.split())]
-    return () if route.endswith("/stream") else [name for name, _ in declared.query]
+    return () if route.endswith("/stream") else list(declared.query)
 
 
 async def request_everything(server, certificate, history, values) -> tuple[set[str], Responses]:

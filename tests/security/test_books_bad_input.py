@@ -76,7 +76,7 @@ PATHS = {
     (name, route.scopes == {Scope.COMPLIANCE}): route.path
     for route in ROUTES
     if route.method == "GET" and not route.is_streaming
-    for name, _ in route.query
+    for name in route.query
 }
 """Maps each parameter to a path that accepts it, separately for the officers' routes."""
 

@@ -16,7 +16,7 @@ from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tallystick.node.api.app import HANDLERS, make_app
+from tallystick.node.api.app import make_app
 from tallystick.node.api.routes import ROUTES, observer_routes
 from tallystick.server.http.https_server import ApiServer
 from tests.security.api_harness import NOW_MS, OTHER, OWN, THIRD, NodeApiHarness, signed_transfer
@@ -119,10 +119,10 @@ async def test_undeclared_route_prevents_startup(tmp_path: Path) -> None:
     await server.stop()
 
 
-def test_route_without_handler_prevents_startup(tmp_path: Path) -> None:
-    handlers = {name: handler for name, handler in HANDLERS.items() if name != "account"}
-    with pytest.raises(InvariantError, match="has no handler"):
-        make_app(NodeApiHarness(tmp_path).parts, ROUTES, handlers)
+def test_route_declared_twice_prevents_startup(tmp_path: Path) -> None:
+    public_copy = replace(next(route for route in ROUTES if route.name == "account"), scopes=None)
+    with pytest.raises(InvariantError, match="duplicate method and path"):
+        make_app(NodeApiHarness(tmp_path).parts, (*ROUTES, public_copy))
 
 
 @pytest.mark.control("AML supervisor", "a supervisor's node cannot submit transactions")

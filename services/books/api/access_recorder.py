@@ -4,6 +4,7 @@ import asyncio
 from typing import Final
 
 import structlog
+from aiohttp import web
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.officer import get_user_name
@@ -80,6 +81,9 @@ class AccessRecorder:
                 subject=subject,
                 why=str(error) or "the database did not respond in time",
             )
+
+
+RECORDER: Final = web.AppKey("access_recorder", AccessRecorder)
 
 
 def _get_institution(viewer: Viewer) -> int:

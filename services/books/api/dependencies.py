@@ -19,6 +19,7 @@ from tallystick.services.books.api.query_parameters import parse_min_height
 from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.time_zones import UTC
+from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.name_lookup import UnknownAccount
 
@@ -67,6 +68,19 @@ async def run_query(
     required_height = parse_min_height(request)
     with treat_unknown_as_not_ready(deps, required_height):
         return await deps.block_watcher.run_query_at_height(required_height, query, *args, **kwargs)
+
+
+async def read_as_viewer(
+    request: web.Request,
+    query: Callable[Concatenate[ReadSnapshot, Viewer, P], T],
+    *args: P.args,
+    **kwargs: P.kwargs,
+) -> tuple[T, AsOf]:
+    """Run a query for the caller, as `run_query` does. Return its result and the latest block."""
+    viewer = get_viewer(request)
+    return await run_query(
+        request, lambda snapshot: (query(snapshot, viewer, *args, **kwargs), snapshot.as_of)
+    )
 
 
 @contextmanager

@@ -6,10 +6,10 @@ response's block height, because a 304 has no body.
 """
 
 from hashlib import sha256
-from typing import Final
+from typing import Any, Final
 
 from aiohttp import ETag, hdrs, web
-from msgspec import UNSET, Struct, structs
+from msgspec import UNSET, structs
 from pydantic import BaseModel
 
 from tallystick.services.books.api.serializers import encode_compact_json
@@ -21,11 +21,13 @@ PRIVATE_CACHE_CONTROL: Final = "private, no-cache"
 """Only the client may cache the response, and it must revalidate before reusing it."""
 
 
-def etag_response(request: web.Request, model: BaseModel | Struct, as_of: AsOf) -> web.Response:
+def etag_response(request: web.Request, model: Any) -> web.Response:
     """Return a JSON response with an ETag, or a 304 if the client already has the same result.
 
-    The body is `model` plus an `as_of` field, which names the latest block that it reflects.
+    `model` is a struct or a pydantic model. Its field `as_of` names the latest block that it
+    reflects.
     """
+    as_of = model.as_of
     if isinstance(model, BaseModel):
         text = model.model_dump_json(exclude={"as_of"})
     else:

@@ -21,6 +21,7 @@ import structlog
 from aiohttp import hdrs, web
 
 from tallystick.common.bounded_cache import BoundedCache
+from tallystick.network.proofs import history_entries
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem_from_refusal
@@ -37,10 +38,15 @@ from tallystick.services.books.api.events import (
     read_events_after,
 )
 from tallystick.services.books.api.query_parameters import (
-    MIN_HEIGHT,
     parse_min_height,
     parse_stream_position,
-    read_query_params,
+)
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_terms import (
+    ACCOUNT_REFUSALS,
+    MIN_HEIGHT_PARAM,
+    READERS,
+    SEARCH_REFUSALS,
 )
 from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.database.cursor import INDEX_MAX, Cursor, LedgerPosition
@@ -57,6 +63,20 @@ _CHUNK_BYTES: Final = 16 * 1024
 
 _TOKEN_CHECK_INTERVAL_MIN_S: Final = 0.05
 """Minimum seconds between token checks. Clocks may disagree slightly about when a token expires."""
+
+_STREAM_PARAMS: Final = {
+    "from": "Start after this position, or after this block if only a height is given. By default, "
+    "only new events are sent. `Last-Event-ID` takes precedence.",
+    "receipts": "true to include each event's receipt, if the token may read it.",
+    "events": "The kinds of events, separated by commas: payment (the default), authorization and deal.",
+    **MIN_HEIGHT_PARAM,
+}
+ROUTES: Final = BooksRouteTable(
+    response=history_entries.Event,
+    query=_STREAM_PARAMS,
+    media_types=(EVENT_STREAM_TYPE,),
+    is_streaming=True,
+)
 
 log = structlog.get_logger("tallystick.books")
 
@@ -115,11 +135,24 @@ async def stop_block_polling(app: web.Application) -> None:
     await app[BOOKS].block_watcher.close()
 
 
-async def stream_events(request: web.Request) -> web.StreamResponse:
+@ROUTES.add(
+    "account_stream", "GET /v1/accounts/{account}/stream", READERS, refusals=ACCOUNT_REFUSALS
+)
+async def stream_account_events(request: web.Request) -> web.StreamResponse:
+    """Stream an account's history as server-sent events, starting from any ledger position."""
+    return await _stream_events(request, parse_path_bytes(request, "account", 20))
+
+
+@ROUTES.add("stream", "GET /v1/stream", READERS, refusals=SEARCH_REFUSALS)
+async def stream_all_events(request: web.Request) -> web.StreamResponse:
+    """Stream the history of all accounts that you may read as server-sent events."""
+    return await _stream_events(request, None)
+
+
+async def _stream_events(request: web.Request, account: bytes | None) -> web.StreamResponse:
     """Serve an event stream for one account, or for all accounts that the caller may read."""
     streams = request.app[STREAMS]
-    query = read_query_params(request, frozenset({"from", "receipts", "events", MIN_HEIGHT}))
-    account = parse_path_bytes(request, "account", 20) if "account" in request.match_info else None
+    query = request[QUERY]
     kinds = parse_event_kinds(query.get("events", PAYMENT).split(","))
     subscription = StreamSubscription(
         build_viewer(request[PRINCIPAL]), account, query.get("receipts") == "true", kinds

@@ -6,7 +6,7 @@ an error, because a misspelled filter would otherwise return everything.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from datetime import date, datetime, time
 from typing import Any, Final
 from zoneinfo import ZoneInfo
@@ -34,7 +34,6 @@ from tallystick.services.books.queries import (
 
 MIN_HEIGHT: Final = "min_height"
 MIN_HEIGHT_HEADER: Final = "Tallystick-Min-Height"
-PERIOD_PARAMS: Final = frozenset({"period", "since", "until", "first_height", "last_height"})
 _NUMBER: Final = re.compile(r"[0-9]{1,18}")
 """Matches numbers below 2**63, which both databases can store."""
 _TIMESTAMP: Final = re.compile(
@@ -47,7 +46,7 @@ _STATUSES: Final = {status.name.lower(): status for status in Status}
 _REASONS: Final = {reason.code: reason for reason in RejectReason}
 
 
-def read_query_params(request: web.Request, allowed: frozenset[str]) -> dict[str, str]:
+def read_query_params(request: web.Request, allowed: Collection[str]) -> dict[str, str]:
     """Return the non-empty query parameters. Raise `Refused` if a parameter is repeated or not in
     `allowed`.
     """
@@ -144,6 +143,21 @@ def parse_account_param(text: str, name: str = "account") -> bytes:
     if match is None:
         raise _bad_request(f"{name} must be an account id of 40 hex digits.")
     return bytes.fromhex(match[2])
+
+
+def decode_digest(text: str) -> bytes:
+    """Return the 32 bytes that `text` gives in hex, or empty bytes if it is malformed."""
+    try:
+        digest = bytes.fromhex(text)
+    except ValueError:
+        return b""
+    return digest if len(digest) == 32 else b""
+
+
+def parse_digest_param(text: str, name: str) -> bytes:
+    if not (digest := decode_digest(text)):
+        raise _bad_request(f"{name} must be 64 hex digits.")
+    return digest
 
 
 def parse_height_param(text: str, name: str) -> int:

@@ -15,7 +15,7 @@ from tallystick.network.proofs import history_entries
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api import documents
 from tallystick.services.books.api.struct_models import Model as Model  # noqa: PLC0414
-from tallystick.services.books.api.struct_models import derive_model, derived_from, optional_field
+from tallystick.services.books.api.struct_models import derived_from, optional_field
 from tallystick.services.books.database import view_models
 
 Minor: TypeAlias = Annotated[str, StringConstraints(pattern=r"^-?[0-9]{1,38}$")]
@@ -43,13 +43,6 @@ class Line(Model): ...
 
 @derived_from(documents.Payment)
 class Payment(Model): ...
-
-
-Event = derive_model(history_entries.Event)
-OnePayment = derive_model(documents.OnePayment)
-PageOfLines = derive_model(documents.PageOfLines)
-PageOfPayments = derive_model(documents.PageOfPayments)
-Cases = derive_model(documents.Cases)
 
 
 class Balance(Model):

@@ -42,11 +42,11 @@ from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies
 from tallystick.services.books.api.viewer_scopes import build_viewer
-from tallystick.services.books.app.api import ERROR_STYLE, HANDLERS, RETRY_ADVICE, make_books_app
+from tallystick.services.books.app.api import ERROR_STYLE, RETRY_ADVICE, make_books_app
 from tallystick.services.books.app.credentials import load_credentials
 from tallystick.services.books.app.pages import register_pages
 from tallystick.services.books.app.routes import ROUTES
-from tallystick.services.books.app.web3_route import ETHEREUM, build_ethereum_handlers
+from tallystick.services.books.app.web3_route import ETHEREUM
 from tallystick.services.books.backup.key_reconciliation import (
     check_keys_at_startup,
     prepare_databases,
@@ -164,8 +164,7 @@ async def build_books_server(
         version=installed_version(),
         webhooks=config.webhooks,
     )
-    handlers = {**HANDLERS, **build_ethereum_handlers(deps)}
-    app = make_books_app(deps, middleware_parts, (*ROUTES, ETHEREUM), handlers)
+    app = make_books_app(deps, middleware_parts, (*ROUTES, ETHEREUM))
     app.cleanup_ctx.append(_run_alert_filing)
     install_expiry_monitor(app, registry, lambda: iter_books_expiries(config))
 

@@ -1,5 +1,4 @@
-"""HTTP handlers for status, health, readiness, metrics, the genesis document and the OpenAPI
-document.
+"""HTTP handlers for status, readiness, metrics and the genesis document.
 
 The books service is ready while its database responds and the latest indexed block is at most
 `ready_lag_ms` old.
@@ -17,14 +16,19 @@ from prometheus_client import CollectorRegistry, Gauge
 from tallystick.network.proofs.governance_records import GOVERNOR
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash, genesis_to_json
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.client_levels import CLIENT_LEVELS
-from tallystick.server.http.metrics import metrics_response
+from tallystick.server.http.metrics import METRICS_MEDIA_TYPES, METRICS_READERS, metrics_response
 from tallystick.server.http.middleware import PRINCIPAL
-from tallystick.server.http.openapi import OPENAPI
+from tallystick.server.http.route import model_response
 from tallystick.services.books import queries
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies, get_viewer
 from tallystick.services.books.api.event_streams import STREAMS
+from tallystick.services.books.api.route_table import BooksRouteTable
+from tallystick.services.books.api.route_terms import READERS
+from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.compliance.holds.queries import count_expiring_holds
 from tallystick.services.books.database import view_models
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -34,6 +38,9 @@ from tallystick.services.books.queries.governance_changes import get_current_rol
 from tallystick.services.books.sync.alerts import BooksAlertKind
 from tallystick.services.books.webhooks.subscriptions import count_abandoned_deliveries
 from tallystick.services.db.connections import Database, SqliteDatabase
+
+ROUTES: Final = BooksRouteTable(shard=ShardScope.NETWORK)
+_ANY_AUTHENTICATED: Final = READERS | {Scope.SUBMIT, Scope.OPERATE}
 
 BUSINESS_DAY_START: Final = time(9)
 """Business days start at 09:00, Monday to Friday. Public holidays are not taken into account."""
@@ -157,15 +164,16 @@ def find_not_ready_reasons(deps: BooksDependencies, as_of: view_models.AsOf) -> 
     return [f"the latest indexed block is {age_ms} ms old; the limit is {deps.ready_lag_ms} ms"]
 
 
-async def get_status(request: web.Request) -> web.Response:
-    """Return the service's height, lag, readiness and open alerts."""
+@ROUTES.add("status", "GET /v1/status", _ANY_AUTHENTICATED, refusals=(RejectReason.NOT_READY,))
+async def get_status(request: web.Request) -> schemas.Status:
+    """Get the service's status: height, lag and alerts."""
     deps = request.app[BOOKS]
     viewer = get_viewer(request)
     as_of, alerts = await deps.books.run_query(_read_status, viewer)
     genesis = deps.books.genesis
     not_ready_reasons = find_not_ready_reasons(deps, as_of)
     network_hash = genesis_hash(genesis)
-    model = schemas.Status(
+    return schemas.Status(
         name=deps.name,
         network=genesis.name,
         chain=chain_of(network_hash),
@@ -177,18 +185,8 @@ async def get_status(request: web.Request) -> web.Response:
         lag_ms=max(0, deps.now_ms() - as_of.time_ms),
         ready=not not_ready_reasons,
         missing=not_ready_reasons,
-        alarms=[
-            schemas.Alarm(
-                kind=alert.kind,
-                since_ms=alert.since_ms,
-                height=alert.height,
-                about=alert.about,
-                sentence=alert.sentence,
-            )
-            for alert in alerts
-        ],
+        alarms=[schemas.Alarm.model_validate(alert, from_attributes=True) for alert in alerts],
     )
-    return web.Response(text=model.model_dump_json(), content_type="application/json")
 
 
 async def list_clients(request: web.Request) -> web.Response:
@@ -197,22 +195,19 @@ async def list_clients(request: web.Request) -> web.Response:
     clients = request.app[CLIENT_LEVELS].list_visible_clients(
         request[PRINCIPAL], governor.participant
     )
-    return web.Response(text=clients.model_dump_json(), content_type="application/json")
+    return model_response(clients)
 
 
+@ROUTES.add("genesis", "GET /v1/genesis", _ANY_AUTHENTICATED)
 async def get_genesis(request: web.Request) -> web.Response:
-    """Return the network's genesis document."""
+    """Get the network's genesis document."""
     body = genesis_to_json(request.app[BOOKS].books.genesis)
     return web.Response(body=body, content_type="application/json")
 
 
-async def healthz(request: web.Request) -> web.Response:
-    """Respond with 200 to show that the process is running."""
-    return web.json_response({"status": "ok"})
-
-
+@ROUTES.add("readyz", "GET /readyz", None, response=schemas.Ready)
 async def readyz(request: web.Request) -> web.Response:
-    """Respond with 200 if the service is ready, or with 503 and the reasons if it is not."""
+    """Readiness check. Returns 200 and the lag if the service is up to date, otherwise 503."""
     deps = request.app[BOOKS]
     try:
         as_of = await deps.books.run_query(_read_as_of)
@@ -222,15 +217,12 @@ async def readyz(request: web.Request) -> web.Response:
         reasons = [str(error)]
         lag_ms = None
     model = schemas.Ready(ready=not reasons, missing=reasons, lag_ms=lag_ms)
-    return web.Response(
-        text=model.model_dump_json(),
-        status=503 if reasons else 200,
-        content_type="application/json",
-    )
+    return model_response(model, 503 if reasons else 200)
 
 
+@ROUTES.add("metrics", "GET /metrics", METRICS_READERS, media_types=METRICS_MEDIA_TYPES)
 async def get_metrics(request: web.Request) -> web.Response:
-    """Update the gauges and return the Prometheus metrics."""
+    """Get Prometheus metrics. The configuration can allow unauthenticated access on loopback."""
     deps = request.app[BOOKS]
     gauges = request.app[GAUGES]
     try:
@@ -255,8 +247,3 @@ async def get_metrics(request: web.Request) -> web.Response:
         gauges.up.set(0)
     gauges.streams.set(len(request.app[STREAMS].waiters))
     return metrics_response(request, deps.registry)
-
-
-async def get_openapi(request: web.Request) -> web.Response:
-    """Return the OpenAPI document."""
-    return web.Response(body=request.app[OPENAPI], content_type="application/json")

@@ -23,14 +23,13 @@ from tallystick.server.http.middleware import MIDDLEWARE, MiddlewareDependencies
 from tallystick.services.books.api.query_parameters import parse_min_height
 from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.app.routes import ROUTES
-from tallystick.services.books.app.web3_route import ETHEREUM
+from tallystick.services.books.app.web3_route import ETHEREUM, RPC_HANDLER
 from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.ethereum.subscriptions import OpenWebSockets, serve_websocket
 
 log = structlog.get_logger("tallystick.books")
 
-RPC_HANDLER: web.AppKey[RpcHandler] = web.AppKey("answering", RpcHandler)
 WEBSOCKETS: web.AppKey[OpenWebSockets] = web.AppKey("listeners", OpenWebSockets)
 REGISTRY: web.AppKey[CollectorRegistry] = web.AppKey("registry", CollectorRegistry)
 METRICS: Final = next(route for route in ROUTES if route.name == "metrics")

@@ -11,19 +11,16 @@ from typing import Final, NamedTuple
 
 import structlog
 from aiohttp import web
-from msgspec import json
 
 from tallystick.network.proofs.payment_details import parse_account
-from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
 from tallystick.network.wire.errors import OperationalError, Refused, require_present
-from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
+from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Decide, Resolve, Ruling
-from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.dependencies import run_query
-from tallystick.services.books.api.query_parameters import MIN_HEIGHT
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT, decode_digest
 from tallystick.services.books.compliance.fraud_alerts.pages import (
     FRAUD_CHOICES,
     can_record_disposition,
@@ -33,27 +30,25 @@ from tallystick.services.books.compliance.fraud_alerts.queries import find_fraud
 from tallystick.services.books.compliance.fraud_alerts.views import FraudAlertView
 from tallystick.services.books.compliance.holds.queries import require_held_payment
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.view_models import AsOf, Case
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.form import SUBMITTER
 from tallystick.services.books.payments.signed_actions import (
     build_resolution,
     can_submit_transactions,
-    redirect,
 )
 from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.web.browser_signatures import (
+    build_signing_template_values,
     decode_signed_transaction,
-    json_safe_typed_data,
     read_submit_form,
 )
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.wallet.core import hold_builder
 from tallystick.wallet.core.instruction_builder import PendingKey
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import WalletError
 
 VALID_MS: Final = 600_000
@@ -73,6 +68,8 @@ _KINDS: Final[tuple[type[Decide | Resolve], ...]] = Decide, Resolve
 
 log = structlog.get_logger("tallystick.books.pages")
 
+PAGES: Final = PageTable()
+
 
 class _CaseDetails(NamedTuple):
     """The review details and fraud score of a held payment, read from one database snapshot."""
@@ -82,6 +79,8 @@ class _CaseDetails(NamedTuple):
     as_of: AsOf
 
 
+@PAGES.add("GET /waiting/{digest}")
+@PAGES.add("GET /waiting/{digest}/send", signs=True)
 async def show_case_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the review page for the held payment named in the URL, with the accounts that may
     approve or deny it.
@@ -89,6 +88,7 @@ async def show_case_page(page_request: PageRequest) -> web.StreamResponse:
     return await _render_case(page_request)
 
 
+@PAGES.add("POST /waiting/{digest}", signs=True)
 async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
     """Build the unsigned decision and render the page on which the reviewer signs it."""
     form = await read_submit_form(page_request)
@@ -99,7 +99,6 @@ async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
         )
     case = details.case
     account_text = form.get("account", "").strip()
-    genesis = page_request.pages.books.genesis
     ruling = RULINGS.get(form.get("verdict", ""))
     if ruling is None:
         raise Refused(RejectReason.BAD_FIELD, "Choose a decision for this held payment.")
@@ -119,16 +118,13 @@ async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
         return await _render_case(page_request, error.detail, 400, account_text)
     if draft is None:
         return redirect(f"/waiting/{case.digest.hex()}")
-    domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     return page_request.render_page(
         "decide_sign.html",
         case=case,
         verdict=form["verdict"],
         fraud=fraud_choice,
-        transaction=encode(draft).hex(),
-        typed=json.encode(json_safe_typed_data(build_typed_data(domain, draft))).decode(),
-        chain=hex(domain.chain),
         until_ms=draft.valid_until_ms,
+        **build_signing_template_values(page_request, draft),
     )
 
 
@@ -151,7 +147,7 @@ async def _build_decision(
         )
         return draft if existing is None else None
     return hold_builder.build_hold_decision(
-        Terms.of(page_request.pages.books.genesis),
+        page_request.terms,
         account=account,
         payment=TxDigest(case.digest),
         creditor=AccountId(require_present(payment.payee, "held payment has no payee").account),
@@ -164,6 +160,7 @@ async def _build_decision(
     )
 
 
+@PAGES.add("POST /waiting/{digest}/send", signs=True)
 async def submit_decision(page_request: PageRequest) -> web.StreamResponse:
     """Submit the signed decision, then show the updated case.
 
@@ -171,10 +168,8 @@ async def submit_decision(page_request: PageRequest) -> web.StreamResponse:
     saved unless the ledger rejects the decision.
     """
     form = await read_submit_form(page_request)
-    genesis = page_request.pages.books.genesis
-    domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     try:
-        draft, signed_decision = decode_signed_transaction(form, _KINDS, Digester(domain))
+        draft, signed_decision = decode_signed_transaction(page_request, form, _KINDS)
     except Refused as refusal:
         return await _render_case(page_request, refusal.detail, 400)
     if draft.payment != _parse_digest_param(page_request):
@@ -187,9 +182,7 @@ async def submit_decision(page_request: PageRequest) -> web.StreamResponse:
         details = await page_request.run_query(_load_case, _parse_digest_param(page_request))
         fraud_choice = _disposition_from_form(page_request, form, details)
     subject = f"submitted a decision on held payment {draft.payment.hex()}"
-    await page_request.pages.recorder.try_record(
-        page_request.viewer, AccessAction.DECISION, subject, page_request.now_ms
-    )
+    await page_request.record_decision(subject)
     status, error_message, height = await _send_decision(page_request, signed_decision)
     if details is not None and fraud_choice and status != _REJECTED_STATUS:
         try:
@@ -262,7 +255,7 @@ async def _render_case(
     is_refresh = "HX-Request" in page_request.request.headers
     payer = details.case.payment.payer
     bank = ParticipantId(require_present(payer.participant, "held payment has no payer bank"))
-    root_account = account_id(chain_of(genesis_hash(page_request.pages.books.genesis)), bank, 0)
+    root_account = account_id(page_request.terms.chain, bank, 0)
     signers: tuple[bytes, ...] = ()
     if page_request.viewer.is_customer:
         signers = (payer.account,)
@@ -303,10 +296,6 @@ def _load_case(snapshot: ReadSnapshot, viewer: Viewer, digest: bytes) -> _CaseDe
 
 
 def _parse_digest_param(page_request: PageRequest) -> bytes:
-    try:
-        digest = bytes.fromhex(page_request.request.match_info["digest"])
-    except ValueError:
-        digest = b""
-    if len(digest) != 32:
+    if not (digest := decode_digest(page_request.request.match_info["digest"])):
         raise Refused(RejectReason.NOT_FOUND, "No payment has this digest.")
     return digest

@@ -33,7 +33,7 @@ from tallystick.services.books.compliance.fraud_alerts.views import (
     FraudServiceStatus,
 )
 from tallystick.services.books.compliance.holds.queries import list_ended_holds, query_held_payments
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import (
     CasePage,
@@ -50,6 +50,7 @@ from tallystick.services.books.queries import (
 )
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.web.formatting import Day
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 
 CASES_PAGE_SIZE: Final = 100
@@ -58,6 +59,8 @@ NEAR_LIMIT_MAX: Final = 10
 """Number of accounts shown in the list of accounts near their limit."""
 INCOMING_MAX: Final = 10
 """Number of incoming payments whose findings are shown."""
+
+PAGES: Final = PageTable()
 
 
 class Cursors(NamedTuple):
@@ -91,11 +94,11 @@ class Worklist:
     """The day's latest findings on incoming payments."""
 
 
+@PAGES.add("GET /compliance")
 async def show_worklist_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the compliance worklist for the selected day (today by default)."""
     day = page_request.day
-    cursor_params = map(page_request.query_parameter, Cursors._fields)
-    cursors = Cursors(*(parse_position(text) if text else None for text in cursor_params))
+    cursors = Cursors(*map(page_request.position_parameter, Cursors._fields))
     banks = await page_request.pages.books.load_banks()
     filters, errors = parse_blocked_filters(page_request.request.query, banks)
     as_of, worklist = await page_request.run_query_for_day(

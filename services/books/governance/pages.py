@@ -9,7 +9,6 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.proofs.governance_records import Limit
-from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import ChangeKind, Page, Party, SignedChange
 from tallystick.services.books.database.visibility import Viewer
@@ -20,10 +19,13 @@ from tallystick.services.books.queries import (
     list_asset_codes,
     list_governance_changes,
 )
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 
 PER_PAYMENT_RULE: Final = 1
 ROLLING_TOTAL_RULE: Final = 4
+
+PAGES: Final = PageTable(log=None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +59,7 @@ class RulesPageData:
     changes: Page[SignedChange]
 
 
+@PAGES.add("GET /rules")
 async def show_rules_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the rules in force on the selected day, and the changes up to the end of that day."""
     day = page_request.day
@@ -69,11 +72,10 @@ async def show_rules_page(page_request: PageRequest) -> web.StreamResponse:
 def parse_change_filters(page_request: PageRequest) -> ChangeQuery:
     """Parse the change history filters from the query string. An unknown `kind` is ignored."""
     kind = page_request.query_parameter("kind")
-    before = page_request.query_parameter("before")
     return ChangeQuery(
         kind=ChangeKind(kind) if kind in set(ChangeKind) else None,
         asset=page_request.query_parameter("asset").upper() or None,
-        before=parse_position(before) if before else None,
+        before=page_request.position_parameter("before"),
     )
 
 

@@ -9,22 +9,44 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books import queries
 from tallystick.services.books.api import schemas, serializers
 from tallystick.services.books.api.dependencies import get_viewer, run_query
-from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import (
-    MIN_HEIGHT,
     parse_account_param,
     parse_int_param,
-    read_query_params,
 )
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_terms import (
+    ACCOUNT_REFUSALS,
+    BEFORE_PARAM,
+    MIN_HEIGHT_PARAM,
+    READERS,
+)
+from tallystick.services.books.api.serializers import serialize_as_of
+from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.database.view_models import ChangeKind, Decision, Party, SignedChange
 
-_QUERY_PARAMS: Final = frozenset({"kind", "asset", "account", "before", "limit", MIN_HEIGHT})
+ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
 
 
-async def list_governance_changes(request: web.Request) -> web.Response:
-    """Return one page of governance changes that match the query's filters."""
-    query = read_query_params(request, _QUERY_PARAMS)
+@ROUTES.add(
+    "changes",
+    "GET /v1/changes",
+    READERS,
+    query={
+        "kind": "limit, tier, asset or role.",
+        "asset": "An asset code, such as USD. Returns changes to the asset and its limits.",
+        "account": "Return the tier changes of this account.",
+        **BEFORE_PARAM,
+        "limit": "Page size, 1 to 100. Default: 50.",
+        **MIN_HEIGHT_PARAM,
+    },
+    shard=ShardScope.NETWORK,
+)
+async def list_governance_changes(request: web.Request) -> schemas.Changes:
+    """List changes to limits, tiers, assets and roles, newest first, with the signer, old and new
+    values, and effective block.
+    """
+    query = request[QUERY]
     kind = query.get("kind")
     if kind is not None and kind not in set(ChangeKind):
         raise Refused(RejectReason.BAD_REQUEST, f"kind must be one of {', '.join(ChangeKind)}.")
@@ -38,11 +60,11 @@ async def list_governance_changes(request: web.Request) -> web.Response:
     page = await run_query(
         request, queries.list_governance_changes, get_viewer(request), change_query
     )
-    model = schemas.Changes.model_construct(
+    return schemas.Changes.model_construct(
         changes=[_serialize_change(change) for change in page.lines],
         next=serializers.format_position(page.next),
+        as_of=serialize_as_of(page.as_of),
     )
-    return etag_response(request, model, page.as_of)
 
 
 def _serialize_change(change: SignedChange) -> schemas.SignedChange:

@@ -12,6 +12,7 @@ from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.date_periods import parse_period
 from tallystick.services.books import queries
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.view_models import Line, Page, Party, Totals
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.name_lookup import (
@@ -29,9 +30,12 @@ from tallystick.services.books.statements.periods import (
 from tallystick.services.books.statements.routes import send_statement
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.list_filters import Filters, parse_list_filters
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 
 PAGE_SIZE: Final = 100
+
+PAGES: Final = PageTable()
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +74,7 @@ class Statement:
         return len(set(heights)) < len(heights)
 
 
+@PAGES.add("GET /accounts/{account}/history")
 async def show_history_page(page_request: PageRequest) -> web.StreamResponse:
     """Render an account's history with the requested filters, newest first."""
     account = parse_account(page_request.request.match_info["account"])
@@ -88,11 +93,13 @@ async def show_history_page(page_request: PageRequest) -> web.StreamResponse:
     )
 
 
+@PAGES.add("GET /accounts/{account}/statement/file", log=AccessAction.EXPORT)
 async def download_statement(page_request: PageRequest) -> web.StreamResponse:
     """Send the full statement as a download, using the same export as the API."""
     return await send_statement(page_request.request, page_request.viewer, for_people=True)
 
 
+@PAGES.add("GET /accounts/{account}/statement")
 async def show_statement_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the statement for a day, month or year, in ledger order. Defaults to yesterday."""
     account = parse_account(page_request.request.match_info["account"])

@@ -25,9 +25,12 @@ from tallystick.services.books.queries import (
     list_bank_positions,
 )
 from tallystick.services.books.web.amount_input import normalize_typed_amount
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 
 PAGE_SIZE: Final = 100
+
+PAGES: Final = PageTable()
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +42,7 @@ class AccountsPageData:
     accounts: tuple[AccountWithBalances, ...]
 
 
+@PAGES.add("GET /accounts")
 async def show_accounts_page(page_request: PageRequest) -> web.StreamResponse:
     """Render one page of accounts for the selected day and filters."""
     day = page_request.day

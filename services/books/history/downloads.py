@@ -18,6 +18,7 @@ from tallystick.services.books.api.spreadsheets.cells import (
 )
 from tallystick.services.books.api.table_export import Table, send_table
 from tallystick.services.books.database.markers import MarkerFilter
+from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.view_models import (
     ChangeKind,
     Decision,
@@ -43,6 +44,7 @@ from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.governance_changes import CHANGES_MAX
 from tallystick.services.books.web.formatting import KINDS, Day, extract_uetr
 from tallystick.services.books.web.list_filters import parse_list_filters
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.templating import describe_limit_scope
 from tallystick.wallet.core.change_description import FRAUD_SCORE, format_score_rule
@@ -89,7 +91,10 @@ CHANGE_COLUMNS: Final = (
     Column("index", "Index in block", 13),
 )
 
+PAGES: Final = PageTable(log=AccessAction.EXPORT)
 
+
+@PAGES.add("GET /payments/file")
 async def download_payments(page_request: PageRequest) -> web.StreamResponse:
     """Export all payments that match the filters, newest first."""
     query = {
@@ -112,6 +117,7 @@ async def download_payments(page_request: PageRequest) -> web.StreamResponse:
     )
 
 
+@PAGES.add("GET /accounts/file")
 async def download_accounts(page_request: PageRequest) -> web.StreamResponse:
     """Export all accounts that match the filters, with one row per account and asset."""
     day = page_request.day
@@ -122,6 +128,7 @@ async def download_accounts(page_request: PageRequest) -> web.StreamResponse:
     )
 
 
+@PAGES.add("GET /rules/file", log=None)
 async def download_changes(page_request: PageRequest) -> web.StreamResponse:
     """Export the changes to limits, tiers, assets and roles, newest first."""
     day = page_request.day

@@ -17,6 +17,7 @@ from tallystick.services.books.compliance.fraud_alerts.views import FraudAlertVi
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.view_models import AsOf, IndexedPayment, SignedChange, Usage
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.history.resubmissions import find_resubmission
@@ -43,6 +44,7 @@ from tallystick.services.books.queries.receipt_redaction import (
     fetch_visible_receipt,
 )
 from tallystick.services.books.web.list_filters import parse_list_filters
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 
 CHANGE_KINDS: Final = tuple(NUMBER_BY_KIND[kind] for kind in (Change, ChangeBank, ChangeAsset))
@@ -54,7 +56,10 @@ LIMIT_SHOWING_REASONS: Final = (
 )
 """Every hold for review is included, so that the page does not reveal which rule caused it."""
 
+PAGES: Final = PageTable()
 
+
+@PAGES.add("GET /payments")
 async def show_payments_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the filtered list of payments, newest first."""
     assets = await page_request.run_query(list_asset_codes)
@@ -75,6 +80,7 @@ async def show_payments_page(page_request: PageRequest) -> web.StreamResponse:
     )
 
 
+@PAGES.add("GET /payments/{place}/receipt", log=AccessAction.EXPORT)
 async def download_receipt(page_request: PageRequest) -> web.StreamResponse:
     """Send a payment's receipt, which can be verified offline, if the user may access it."""
     position = parse_position(page_request.request.match_info["place"])
@@ -105,6 +111,7 @@ class _PaymentPageData(NamedTuple):
     offer: QueueOffer | None
 
 
+@PAGES.add("GET /payments/{place}", "GET /payments/{place}/verdict")
 async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
     """Render a payment's outcome, the recommended next step and its details.
 

@@ -14,17 +14,29 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.services.books import queries
 from tallystick.services.books.api import documents, schemas, serializers
-from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, read_as_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import (
-    MIN_HEIGHT,
     parse_account_param,
     parse_height_param,
     parse_int_param,
     parse_search_query,
     parse_time_parameter,
-    read_query_params,
 )
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_terms import (
+    ACCOUNT_REFUSALS,
+    ASSET_PARAM,
+    BEFORE_PARAM,
+    LIMIT_PARAM,
+    LOOKUP_REFUSALS,
+    MIN_HEIGHT_PARAM,
+    READERS,
+    SEARCH_REFUSALS,
+    TIME_RANGE_PARAMS,
+)
+from tallystick.services.books.api.serializers import serialize_as_of
+from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.database import view_models
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position, parse_cursor
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -32,30 +44,47 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.message_details import attach_gateway_messages
 from tallystick.services.books.queries.payments import get_payment_legs
 
-PAGING_PARAMS: Final = frozenset({"after", "before", "order", "limit"})
-FILTER_PARAMS: Final = frozenset(
-    {"asset", "other", "amount_min", "amount_max", "since", "until", "status", "reason", "id"}
-)
-_SEARCH_PARAMS: Final = PAGING_PARAMS | FILTER_PARAMS | {MIN_HEIGHT}
+ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
+_SEARCH_PARAMS: Final = {
+    **BEFORE_PARAM,
+    "after": "Return only entries after this position.",
+    "order": "Sort order: newest (default) or oldest first.",
+    **LIMIT_PARAM,
+    **ASSET_PARAM,
+    "other": "The counterparty: an account id or a bank number.",
+    "amount_min": "Minimum payment amount, in minor units.",
+    "amount_max": "Maximum payment amount, in minor units.",
+    **TIME_RANGE_PARAMS,
+    "status": "settled, rejected, expired, queued or held.",
+    "reason": "The reason code of a payment that did not settle, such as INSUFFICIENT_FUNDS.",
+    "id": "The payment id in hex, the text that it was derived from, a UETR, end-to-end id or reference.",
+    **MIN_HEIGHT_PARAM,
+}
 _ACCOUNTS_LIMIT: Final = 50
 
 
-async def list_accounts(request: web.Request) -> web.Response:
-    """Return one page of the accounts that the caller may access."""
-    query = read_query_params(request, frozenset({"bank", "after", "limit", MIN_HEIGHT}))
+@ROUTES.add(
+    "accounts",
+    "GET /v1/accounts",
+    READERS,
+    query={
+        "bank": "Return only the accounts of the bank with this number.",
+        "after": "Cursor: the last account on the previous page.",
+        **LIMIT_PARAM,
+        **MIN_HEIGHT_PARAM,
+    },
+    refusals=SEARCH_REFUSALS,
+)
+async def list_accounts(request: web.Request) -> schemas.Accounts:
+    """List the accounts whose history you may read."""
+    query = request[QUERY]
     bank = parse_int_param(query["bank"], "bank") if "bank" in query else None
     after = parse_account_param(query["after"], "after") if "after" in query else None
     limit = parse_int_param(query.get("limit", str(_ACCOUNTS_LIMIT)), "limit")
     if not 1 <= limit <= queries.LIMIT_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {queries.LIMIT_MAX}.")
-
-    def read_accounts(
-        snapshot: ReadSnapshot, viewer: Viewer
-    ) -> tuple[tuple[view_models.IndexedAccount, ...], view_models.AsOf]:
-        return queries.list_accounts(snapshot, viewer, bank, after, limit), snapshot.as_of
-
-    accounts, as_of = await run_query(request, read_accounts, get_viewer(request))
-    model = schemas.Accounts.model_construct(
+    accounts, as_of = await read_as_viewer(request, queries.list_accounts, bank, after, limit)
+    return schemas.Accounts.model_construct(
         accounts=[
             schemas.Account(
                 account=account.account.hex(),
@@ -67,40 +96,60 @@ async def list_accounts(request: web.Request) -> web.Response:
             for account in accounts
         ],
         next=accounts[-1].account.hex() if len(accounts) == limit else None,
+        as_of=serialize_as_of(as_of),
     )
-    return etag_response(request, model, as_of)
 
 
-async def get_balances(request: web.Request) -> web.Response:
-    """Return an account's balances, either now or as of a given height or time."""
+@ROUTES.add(
+    "balances",
+    "GET /v1/accounts/{account}/balances",
+    READERS,
+    query={
+        "height": "Return the balances after this block.",
+        "time": (
+            "Return the balances after the last block at or before this date, time or Unix "
+            "millisecond."
+        ),
+        **MIN_HEIGHT_PARAM,
+    },
+)
+async def get_balances(request: web.Request) -> schemas.Balances:
+    """Get an account's balances, now or as of any height or time."""
     account = parse_path_bytes(request, "account", 20)
     zone = request.app[BOOKS].zone
-    query = read_query_params(request, frozenset({"height", "time", MIN_HEIGHT}))
+    query = request[QUERY]
     if "height" in query and "time" in query:
         raise Refused(RejectReason.BAD_REQUEST, "Specify either height or time, not both.")
 
-    def read_balances(
-        snapshot: ReadSnapshot, viewer: Viewer
-    ) -> tuple[int, tuple[view_models.Balance, ...], view_models.AsOf]:
+    def read_balances(snapshot: ReadSnapshot, viewer: Viewer) -> schemas.Balances:
         height = snapshot.as_of.height
         if "height" in query:
             height = parse_height_param(query["height"], "height")
         elif "time" in query:
             time_ms = parse_time_parameter(query["time"], "time", zone)
             height = queries.find_height_at(snapshot, time_ms)
-        return height, queries.read_balances(snapshot, viewer, account, height), snapshot.as_of
+        balances = queries.read_balances(snapshot, viewer, account, height)
+        return schemas.Balances.model_construct(
+            account=account.hex(),
+            height=height,
+            balances=serializers.serialize_balances(balances),
+            as_of=serialize_as_of(snapshot.as_of),
+        )
 
-    height, balances, as_of = await run_query(request, read_balances, get_viewer(request))
-    model = schemas.Balances.model_construct(
-        account=account.hex(), height=height, balances=serializers.serialize_balances(balances)
-    )
-    return etag_response(request, model, as_of)
+    return await run_query(request, read_balances, get_viewer(request))
 
 
+@ROUTES.add(
+    "history",
+    "GET /v1/accounts/{account}/history",
+    READERS,
+    response=documents.PageOfLines,
+    query=_SEARCH_PARAMS,
+)
 async def get_history(request: web.Request) -> web.Response:
-    """Return one page of an account's history."""
+    """List an account's incoming and outgoing payments, with the balance after each entry."""
     account = parse_path_bytes(request, "account", 20)
-    query = read_query_params(request, _SEARCH_PARAMS)
+    query = request[QUERY]
     after = parse_cursor(query.pop("after")) if "after" in query else None
     before = parse_cursor(query.pop("before")) if "before" in query else None
     search_query = parse_search_query(query, request.app[BOOKS].zone)
@@ -118,15 +167,21 @@ async def get_history(request: web.Request) -> web.Response:
         if (after is None or line.cursor > after) and (before is None or line.cursor < before)
     ]
     document = documents.PageOfLines(lines=lines, **_paging_fields(page))
-    response = etag_response(request, document, page.as_of)
-    return _add_next_link(request, response, page, payment_query)
+    return _add_next_link(request, etag_response(request, document), page, payment_query)
 
 
+@ROUTES.add(
+    "payments",
+    "GET /v1/payments",
+    READERS,
+    response=documents.PageOfPayments,
+    query=_SEARCH_PARAMS,
+    refusals=SEARCH_REFUSALS,
+)
 async def get_payments(request: web.Request) -> web.Response:
-    """Return one page of matching payments among those that the caller may see."""
-    payment_query = parse_search_query(
-        read_query_params(request, _SEARCH_PARAMS), request.app[BOOKS].zone
-    )
+    """Search all payments that you may see."""
+    query = request[QUERY]
+    payment_query = parse_search_query(query, request.app[BOOKS].zone)
 
     def search_payments(
         snapshot: ReadSnapshot, viewer: Viewer
@@ -137,40 +192,39 @@ async def get_payments(request: web.Request) -> web.Response:
     page = await run_query(request, search_payments, get_viewer(request))
     matches = list(map(serializers.serialize_payment_with_message, page.lines))
     document = documents.PageOfPayments(payments=matches, **_paging_fields(page))
-    response = etag_response(request, document, page.as_of)
-    return _add_next_link(request, response, page, payment_query)
+    return _add_next_link(request, etag_response(request, document), page, payment_query)
 
 
-async def get_payment_at_position(request: web.Request) -> web.Response:
-    """Return the payment at a ledger position."""
-    return await _respond_with_payment(request, parse_cursor(request.match_info["place"]).place)
+@ROUTES.add(
+    "payment_at",
+    "GET /v1/payments/{place}",
+    READERS,
+    query=MIN_HEIGHT_PARAM,
+    refusals=LOOKUP_REFUSALS,
+    shard=ShardScope.TRANSACTION,
+)
+async def get_payment_at_position(request: web.Request) -> documents.OnePayment:
+    """Get the payment at a ledger position."""
+    position = parse_cursor(request.match_info["place"]).place
+    return await run_query(request, _read_payment, get_viewer(request), position)
 
 
-async def get_payment_by_id(request: web.Request) -> web.Response:
-    """Return the payment with a given payer account and id."""
-    return await _respond_with_payment(
-        request, (parse_path_bytes(request, "account", 20), parse_path_bytes(request, "id", 32))
-    )
+@ROUTES.add("payment", "GET /v1/payments/{account}/{id}", READERS, query=MIN_HEIGHT_PARAM)
+async def get_payment_by_id(request: web.Request) -> documents.OnePayment:
+    """Get a payment by payer account and id."""
+    locator = parse_path_bytes(request, "account", 20), parse_path_bytes(request, "id", 32)
+    return await run_query(request, _read_payment, get_viewer(request), locator)
 
 
-async def _respond_with_payment(
-    request: web.Request, locator: LedgerPosition | tuple[bytes, bytes]
-) -> web.Response:
-    read_query_params(request, frozenset({MIN_HEIGHT}))
-
-    def read_legs(
-        snapshot: ReadSnapshot, viewer: Viewer
-    ) -> tuple[tuple[view_models.IndexedPayment, ...], view_models.AsOf]:
-        payment_legs = get_payment_legs(snapshot, viewer, locator)
-        return attach_gateway_messages(snapshot, viewer, payment_legs), snapshot.as_of
-
-    legs, as_of = await run_query(request, read_legs, get_viewer(request))
-    document = documents.OnePayment(
+def _read_payment(
+    snapshot: ReadSnapshot, viewer: Viewer, locator: LedgerPosition | tuple[bytes, bytes]
+) -> documents.OnePayment:
+    legs = attach_gateway_messages(snapshot, viewer, get_payment_legs(snapshot, viewer, locator))
+    return documents.OnePayment(
         **structs.asdict(serializers.serialize_payment_with_message(legs[0])),
         legs=serializers.serialize_legs(legs),
-        as_of=as_of,
+        as_of=snapshot.as_of,
     )
-    return etag_response(request, document, as_of)
 
 
 def _paging_fields(

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from aiohttp import hdrs, web
+from aiohttp import web
 
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
@@ -28,7 +28,8 @@ from tallystick.services.books.queries.payee_names import find_payee_accounts
 from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.books.web.amount_input import parse_possible_amounts
 from tallystick.services.books.web.formatting import Day, format_long_date
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.wallet.core.reformatted_ids import iter_former_spellings
 
 GROUP_SIZE_MAX: Final = 20
@@ -39,6 +40,8 @@ payments.
 """
 
 _QUOTED: Final = re.compile(r"[\"“„«]\s*([^\"“”„«»]+?)\s*[\"“”»]")
+
+PAGES: Final = PageTable()
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,17 +70,18 @@ class SearchResults:
     fragments_ms: int = 0
 
 
+@PAGES.add("GET /search")
 async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
     """Redirect to the only match for the search text, or render all matches."""
     text = " ".join(page_request.query_parameter("q").split())
     if quoted_match := _QUOTED.fullmatch(text):
         text = quoted_match[1]
     if not text:
-        return _redirect("/payments")
+        return redirect("/payments")
     if (path := _find_direct_url(text)) is not None:
-        return _redirect(path)
-    cursor = _parse_cursor_parameter(page_request, "before")
-    partial_cursor = _parse_cursor_parameter(page_request, "parts_before")
+        return redirect(path)
+    cursor = page_request.position_parameter("before")
+    partial_cursor = page_request.position_parameter("parts_before")
     day = page_request.pages.zone.parse_day(text) if not text.isalnum() else None
     results = await page_request.run_query(search_payments, text, cursor, day)
     if not results.groups:
@@ -85,17 +89,8 @@ async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
     groups = results.groups
     has_single_match = len(groups) == 1 and len(groups[0].payments) == 1
     if has_single_match and results.searched_to is None:
-        return _redirect(f"/payments/{groups[0].payments[0].place}")
+        return redirect(f"/payments/{groups[0].payments[0].place}")
     return page_request.render_page("search.html", results.as_of, sought=text, found=results)
-
-
-def _parse_cursor_parameter(page_request: PageRequest, name: str) -> LedgerPosition | None:
-    text = page_request.query_parameter(name)
-    return parse_position(text) if text else None
-
-
-def _redirect(path: str) -> web.Response:
-    return web.Response(status=303, headers={hdrs.LOCATION: path})
 
 
 def _find_direct_url(text: str) -> str | None:

@@ -18,7 +18,6 @@ from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_int_param
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
-from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.approvals.actions import (
     REASON_MAX,
@@ -26,10 +25,7 @@ from tallystick.services.books.payments.approvals.actions import (
     ApprovalActions,
     build_signed_transaction,
 )
-from tallystick.services.books.payments.approvals.preparation import (
-    build_signing_template_values,
-    describe_for_viewer,
-)
+from tallystick.services.books.payments.approvals.preparation import describe_for_viewer
 from tallystick.services.books.payments.approvals.queries import (
     ApprovalState,
     ApprovalView,
@@ -37,10 +33,15 @@ from tallystick.services.books.payments.approvals.queries import (
     list_approvals,
 )
 from tallystick.services.books.payments.form import SUBMITTER, save_reference
-from tallystick.services.books.payments.signed_actions import can_submit_transactions, redirect
-from tallystick.services.books.web.browser_signatures import read_submit_form, recover_signer
+from tallystick.services.books.payments.signed_actions import can_submit_transactions
+from tallystick.services.books.web.browser_signatures import (
+    build_signing_template_values,
+    read_submit_form,
+    recover_signer,
+)
 from tallystick.services.books.web.formatting import Zone
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.wallet.core.approval_terms import Approvable, Description
 from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.errors import WalletError
@@ -50,7 +51,10 @@ _ERROR_STATUSES: Final = {RejectReason.FORBIDDEN: 403, RejectReason.NOT_READY: 5
 
 log = structlog.get_logger("tallystick.books.pages")
 
+PAGES: Final = PageTable()
 
+
+@PAGES.add("GET /approvals")
 async def show_approvals_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the approvals that await signatures, and the earlier ones."""
     values: dict[str, object] = {}
@@ -67,11 +71,13 @@ async def show_approvals_page(page_request: PageRequest) -> web.StreamResponse:
     return page_request.render_page("approvals.html", page.as_of, 200, **values)
 
 
+@PAGES.add("GET /approvals/{approval}")
 async def show_approval_page(page_request: PageRequest) -> web.StreamResponse:
     """Render an approval with its terms, its history and the actions open to the user."""
     return await _render_approval(page_request)
 
 
+@PAGES.add("POST /approvals", signs=True)
 async def prepare_approval(page_request: PageRequest) -> web.StreamResponse:
     """Store a transaction with the preparer's signature, and redirect to its approval."""
     form = await read_submit_form(page_request)
@@ -86,6 +92,7 @@ async def prepare_approval(page_request: PageRequest) -> web.StreamResponse:
     return redirect(f"/approvals/{view.id}")
 
 
+@PAGES.add("POST /approvals/{approval}", signs=True)
 async def handle_approval_form(page_request: PageRequest) -> web.StreamResponse:
     """Approve, decline or resubmit an approval."""
     form = await read_submit_form(page_request)
@@ -113,9 +120,7 @@ async def _submit_transaction(
     page_request: PageRequest, actions: ApprovalActions, view: ApprovalView
 ) -> web.StreamResponse:
     transaction = encode_signed(build_signed_transaction(view.stored), actions.digester)
-    await page_request.pages.recorder.try_record(
-        page_request.viewer, AccessAction.DECISION, f"approval {view.id} submitted", actions.now_ms
-    )
+    await page_request.record_decision(f"approval {view.id} submitted")
     try:
         with attach_payee_credential(view.stored.payee_credential):
             outcome = await page_request.request.app[SUBMITTER].send(transaction, actions.token)

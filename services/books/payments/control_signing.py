@@ -9,25 +9,23 @@ from collections.abc import Sequence
 from typing import Final, TypeAlias
 
 import structlog
-from aiohttp import hdrs, web
-from msgspec import json
+from aiohttp import web
 
-from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
+from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Attest, ManageQueue, Resolve, Restrict, Seize
-from tallystick.network.wire.transactions.codec import decode, encode
+from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
-from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.payments.form import SUBMITTER
 from tallystick.services.books.web.browser_signatures import (
+    build_signing_template_values,
     decode_signed_transaction,
-    json_safe_typed_data,
     read_submit_form,
 )
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.errors import WalletError
 
@@ -43,6 +41,8 @@ _UNKNOWN_OUTCOME_MESSAGE: Final = (
 
 log = structlog.get_logger("tallystick.books.pages")
 
+PAGES: Final = PageTable(signs=True)
+
 
 def can_sign(page_request: PageRequest) -> bool:
     """Return whether the user can submit transactions for a bank."""
@@ -55,7 +55,7 @@ async def list_signers(page_request: PageRequest) -> tuple[bytes, ...]:
     bank = page_request.viewer.bank
     if bank is None or not can_sign(page_request):
         return ()
-    root_account = account_id(_signing_domain(page_request).chain, ParticipantId(bank), 0)
+    root_account = account_id(page_request.terms.chain, ParticipantId(bank), 0)
     try:
         reviewers = await page_request.request.app[SUBMITTER].reviewers(
             bank, page_request.identity.token
@@ -82,7 +82,6 @@ def render_sign_page(
     back_url: str,
 ) -> web.Response:
     """Render the page on which the user checks and signs `draft`, then returns to `back_url`."""
-    domain = _signing_domain(page_request)
     is_queue_action = isinstance(draft, ManageQueue | Resolve)
     return page_request.render_page(
         "control_sign.html",
@@ -93,12 +92,11 @@ def render_sign_page(
         draft=draft,
         target=f"{back_url}/send" if is_queue_action else "/compliance/send",
         command="tallystick queue" if is_queue_action else "tallystick controls",
-        transaction=encode(draft).hex(),
-        typed=json.encode(json_safe_typed_data(build_typed_data(domain, draft))).decode(),
-        chain=hex(domain.chain),
+        **build_signing_template_values(page_request, draft),
     )
 
 
+@PAGES.add("POST /compliance/send", "POST /queue/{digest}/send")
 async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse:
     """Submit a signed transaction, and return to the page that prepared it."""
     form = await read_bank_form(page_request)
@@ -109,13 +107,9 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
         draft = None
     if not isinstance(draft, Control) or not _BACK_URL_PATTERN.fullmatch(back_url):
         raise Refused(RejectReason.BAD_FIELD, "The form has no transaction to sign. Start again.")
-    _, signed_control = decode_signed_transaction(
-        form, type(draft), Digester(_signing_domain(page_request))
-    )
+    _, signed_control = decode_signed_transaction(page_request, form, type(draft))
     subject = f"submitted {type(draft).__name__} {draft.id.hex()} from {back_url}"
-    await page_request.pages.recorder.try_record(
-        page_request.viewer, AccessAction.DECISION, subject, page_request.now_ms
-    )
+    await page_request.record_decision(subject)
     try:
         outcome = await page_request.request.app[SUBMITTER].send(
             signed_control, page_request.identity.token
@@ -131,7 +125,7 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
         message = f"{outcome}. {_UNKNOWN_OUTCOME_MESSAGE}"
         return _render_failure_page(page_request, "Not confirmed", message, back_url, 202)
     location = f"{back_url}?{MIN_HEIGHT}={outcome.receipt.outcome.height}"
-    return web.Response(status=303, headers={hdrs.LOCATION: location})
+    return redirect(location)
 
 
 def _render_failure_page(
@@ -140,8 +134,3 @@ def _render_failure_page(
     return page_request.render_page(
         "control_sign.html", status=status, heading=title, fault=error_message, back=back_url
     )
-
-
-def _signing_domain(page_request: PageRequest) -> Domain:
-    network_hash = genesis_hash(page_request.pages.books.genesis)
-    return Domain(chain_of(network_hash), network_hash)

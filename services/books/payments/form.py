@@ -12,8 +12,8 @@ from secrets import token_bytes
 from typing import Final, Protocol
 
 import structlog
-from aiohttp import hdrs, web
-from msgspec import json, msgpack, structs
+from aiohttp import web
+from msgspec import msgpack, structs
 
 from tallystick.network.card_numbers import card_number_error_message, holds_card_number
 from tallystick.network.proofs.payment_details import (
@@ -22,13 +22,10 @@ from tallystick.network.proofs.payment_details import (
     to_payment_id,
 )
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Priority, Transaction, Transfer
-from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -53,11 +50,12 @@ from tallystick.services.books.queries import list_accounts, list_asset_codes
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import (
+    build_signing_template_values,
     decode_signed_transaction,
-    json_safe_typed_data,
     read_submit_form,
 )
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.outcomes import Expired, Outcome
 from tallystick.wallet.core.payee_credential import PayeeCredential
@@ -79,6 +77,8 @@ _FORM_TAG: Final = Tag(b"tallystick/payment-form")
 _KINDS: Final[tuple[type[Transfer | Instruction], ...]] = Transfer, Instruction
 
 log = structlog.get_logger("tallystick.books.pages")
+
+PAGES: Final = PageTable(signs=True, log=None)
 
 
 class TransactionSubmitter(Protocol):
@@ -141,6 +141,7 @@ cannot pay twice.
 """
 
 
+@PAGES.add("GET /pay", "GET /pay/send", "GET /pay/request", "GET /pay/request/sign")
 async def show_payment_form(page_request: PageRequest) -> web.StreamResponse:
     """Render the payment form, filled in from the query string."""
     names = ("payer", "payee", "amount", "asset", "priority")
@@ -150,6 +151,7 @@ async def show_payment_form(page_request: PageRequest) -> web.StreamResponse:
     )
 
 
+@PAGES.add("POST /pay")
 async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
     """Validate the payment form and render the signing page.
 
@@ -160,8 +162,7 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
     form_input = PaymentFormInput(
         *(form_data.get(name, "").strip() for name in PaymentFormInput.__slots__)
     )
-    genesis = page_request.pages.books.genesis
-    terms = Terms.of(genesis).with_assets(await page_request.run_query(list_asset_codes))
+    terms = page_request.terms.with_assets(await page_request.run_query(list_asset_codes))
     try:
         payee = None
         if form_input.payee:
@@ -200,7 +201,7 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
 
 def redirect_to_duplicate(place: LedgerPosition) -> web.Response:
     """Redirect to an existing payment's page, which then shows a duplicate notice."""
-    return web.Response(status=303, headers={hdrs.LOCATION: payment_page_url(place, before=True)})
+    return redirect(payment_page_url(place, before=True))
 
 
 def render_signing_page(
@@ -216,8 +217,6 @@ def render_signing_page(
     `payment_request` is the payment request being paid, if any. `payee` holds what the user's bank
     knows about the payee.
     """
-    network_hash = genesis_hash(page_request.pages.books.genesis)
-    domain = Domain(chain_of(network_hash), network_hash)
     signed_values = _to_form_input(terms, transfer)
     return page_request.render_page(
         "sign.html",
@@ -227,29 +226,26 @@ def render_signing_page(
         amount=signed_values.amount,
         priority=signed_values.priority,
         queued=transfer if signed_values.priority else None,
-        transaction=encode(transfer).hex(),
-        typed=json.encode(json_safe_typed_data(build_typed_data(domain, transfer))).decode(),
-        chain=hex(domain.chain),
         until_ms=transfer.valid_until_ms,
         id=transfer.id.hex(),
+        **build_signing_template_values(page_request, transfer),
     )
 
 
+@PAGES.add("POST /pay/send")
 async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
     """Submit the signed payment and redirect to its page once it has a receipt.
 
     If the outcome is unknown, render a page from which the user can resubmit the same transaction.
     """
     form_data = await read_submit_form(page_request)
-    genesis = page_request.pages.books.genesis
-    domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     try:
-        transfer, signed_payment = decode_signed_transaction(form_data, _KINDS, Digester(domain))
+        transfer, signed_payment = decode_signed_transaction(page_request, form_data, _KINDS)
     except Refused as refusal:
         return await _render_retry(
             page_request, PaymentFormInput(), form_data, FormError(NOT_PAID_TITLE, refusal.detail)
         )
-    form_input = _to_form_input(Terms.of(genesis), transfer)
+    form_input = _to_form_input(page_request.terms, transfer)
     await save_reference(page_request, transfer, form_data.get("reference", ""))
     try:
         with attach_payee_credential(_read_payee_credential(form_data)):
@@ -284,7 +280,7 @@ async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
     is_repeat = was_settled or was_rejected
     # "Check again" is not a duplicate payment
     page_url = payment_page_url(position, before=is_repeat and "again" not in form_data)
-    return web.Response(status=303, headers={hdrs.LOCATION: page_url})
+    return redirect(page_url)
 
 
 def _read_payee_credential(form_data: dict[str, str]) -> str:

@@ -8,14 +8,12 @@ from collections.abc import Mapping
 from typing import Final, TypeAlias
 
 import structlog
-from aiohttp import hdrs, web
-from msgspec import json, structs
+from aiohttp import web
+from msgspec import structs
 
-from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Issue, Redeem, Resolve
-from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.database.cursor import LedgerPosition
@@ -25,11 +23,12 @@ from tallystick.services.books.payments.duplicate_check import choose_attempt_ke
 from tallystick.services.books.payments.form import ATTEMPTS_MAX, SUBMITTER, VALID_MS
 from tallystick.services.books.queries import list_asset_codes
 from tallystick.services.books.web.browser_signatures import (
+    build_signing_template_values,
     decode_signed_transaction,
-    json_safe_typed_data,
     read_submit_form,
 )
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.outcomes import Expired, Interim, Outcome, Rejected, Settled
 from tallystick.wallet.core.tx_builder import Terms
@@ -42,22 +41,18 @@ _EXPIRED_MESSAGE: Final = "The transaction expired before the network accepted i
 
 log = structlog.get_logger("tallystick.books.pages")
 
+PAGES: Final = PageTable(signs=True)
+
 
 async def load_network_terms(page_request: PageRequest) -> Terms:
     """Return the network's terms, including the assets that were added after genesis."""
-    return Terms.of(page_request.pages.books.genesis).with_assets(
-        await page_request.run_query(list_asset_codes)
-    )
+    return page_request.terms.with_assets(await page_request.run_query(list_asset_codes))
 
 
 def can_submit_transactions(page_request: PageRequest) -> bool:
     """Return whether the user can submit transactions. Supervisors have read-only access."""
     can_submit = bool(page_request.identity.token) and SUBMITTER in page_request.request.app
     return can_submit and not page_request.viewer.everything
-
-
-def redirect(path: str) -> web.Response:
-    return web.Response(status=303, headers={hdrs.LOCATION: path})
 
 
 async def build_resolution(
@@ -108,7 +103,6 @@ async def render_signing_page(
     """
     if (approval_page := await render_approval_if_required(page_request, draft, back)) is not None:
         return approval_page
-    domain = _signing_domain(page_request)
     return page_request.render_page(
         "action_sign.html",
         as_of=None,
@@ -116,22 +110,19 @@ async def render_signing_page(
         action=action,
         back=back,
         draft=draft,
-        transaction=encode(draft).hex(),
-        typed=json.encode(json_safe_typed_data(build_typed_data(domain, draft))).decode(),
-        chain=hex(domain.chain),
         **template_values,
+        **build_signing_template_values(page_request, draft),
     )
 
 
+@PAGES.add("POST /submit")
 async def submit_signed_action(page_request: PageRequest) -> web.StreamResponse:
     """Submit the signed transaction, and redirect to the page that shows its effect.
 
     If the outcome is unknown, render a page from which the user can resubmit the same transaction.
     """
     form = await read_submit_form(page_request)
-    draft, signed_action = decode_signed_transaction(
-        form, _KINDS, Digester(_signing_domain(page_request))
-    )
+    draft, signed_action = decode_signed_transaction(page_request, form, _KINDS)
     try:
         outcome = await page_request.request.app[SUBMITTER].send(
             signed_action, page_request.identity.token
@@ -186,8 +177,3 @@ def _render_unconfirmed_action(
         transaction=form["transaction"],
         signature=form["signature"],
     )
-
-
-def _signing_domain(page_request: PageRequest) -> Domain:
-    terms = Terms.of(page_request.pages.books.genesis)
-    return Domain(terms.chain, terms.genesis_hash)

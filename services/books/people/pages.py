@@ -17,15 +17,18 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.people import payee_directory
 from tallystick.services.books.people.payee_directory import DirectoryPayee
 from tallystick.services.books.web.browser_signatures import read_submit_form
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.books.web.sessions import CSRF_COOKIE
 from tallystick.services.personal_data.payee_directory import AddPayeesResult
 from tallystick.wallet.core.payee_file import FIELDS, parse_payees
 
 PAGE_SIZE: Final = 100
 ERRORS_SHOWN_MAX: Final = 20
 
+PAGES: Final = PageTable(logs_all_methods=True)
 
+
+@PAGES.add("GET /payees", "GET /payees/find", "GET /payees/file", "GET /payees/remove")
 async def show_payees_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the payee directory, newest first.
 
@@ -34,14 +37,10 @@ async def show_payees_page(page_request: PageRequest) -> web.StreamResponse:
     return await _render_payees_page(page_request)
 
 
+@PAGES.add("POST /payees/find")
 async def search_payees(page_request: PageRequest) -> web.StreamResponse:
     """Search the payee directory by name, IBAN or account number."""
-    form = await page_request.request.post()
-    csrf_token = str(form.get("mark", ""))
-    text = str(form.get("text", "")).strip()
-    csrf_cookie = page_request.request.cookies.get(CSRF_COOKIE, "")
-    if not page_request.pages.sessions.is_csrf_token_valid(csrf_cookie, csrf_token):
-        raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
+    text = (await page_request.read_form()).get("text", "").strip()
     if not text:
         return await _render_payees_page(page_request)
     (match,) = await page_request.run_query(payee_directory.match_payees, [text])
@@ -49,6 +48,7 @@ async def search_payees(page_request: PageRequest) -> web.StreamResponse:
     return await _render_payees_page(page_request, text=text, payees=match.payees, errors=errors)
 
 
+@PAGES.add("POST /payees")
 async def add_payee(page_request: PageRequest) -> web.StreamResponse:
     """Add the payee entered in the form."""
     form = await read_submit_form(page_request)
@@ -60,6 +60,7 @@ async def add_payee(page_request: PageRequest) -> web.StreamResponse:
     )
 
 
+@PAGES.add("POST /payees/file")
 async def import_payee_file(page_request: PageRequest) -> web.StreamResponse:
     """Import the payees from an uploaded file. If any row is invalid, import none."""
     form = await read_submit_form(page_request)
@@ -82,6 +83,7 @@ async def import_payee_file(page_request: PageRequest) -> web.StreamResponse:
     )
 
 
+@PAGES.add("POST /payees/remove")
 async def remove_payee(page_request: PageRequest) -> web.StreamResponse:
     """Remove a payee from the directory. Past payments still show the payee's name."""
     form = await read_submit_form(page_request)

@@ -6,16 +6,17 @@ import re
 from typing import Annotated, Final
 
 from aiohttp import web
-from pydantic import BaseModel, Field, StringConstraints
+from pydantic import Field, StringConstraints
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
-from tallystick.server.http.middleware import PRINCIPAL, Handler
-from tallystick.server.http.route import Route
+from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.request_bodies import parse_json_body
+from tallystick.services.books.api.route_table import BooksRouteTable
+from tallystick.services.books.api.route_terms import LOOKUP_REFUSALS
 from tallystick.services.books.api.schemas import Model, Party
 from tallystick.services.books.api.serializers import serialize_party_model
 from tallystick.services.books.people import payee_directory
@@ -126,60 +127,8 @@ class FoundPayees(Model):
 
 
 _READ_SCOPES: Final = frozenset({Scope.READ_OWN})
-_REFUSALS: Final = (
-    RejectReason.BAD_REQUEST,
-    RejectReason.BAD_FIELD,
-    RejectReason.NOT_FOUND,
-    RejectReason.NOT_READY,
-)
 
-PAYEES_ROUTES: Final = (
-    Route(
-        "payees",
-        "GET",
-        "/v1/payees",
-        _READ_SCOPES,
-        "List your bank's payee directory, newest first.",
-        Payees,
-        query=(
-            ("older_than", "Cursor: the value of `next` on the previous page."),
-            ("ended", "`true` to include replaced and removed entries."),
-        ),
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "find_payees",
-        "POST",
-        "/v1/payees/find",
-        _READ_SCOPES,
-        "Look up payees in your bank's directory by name, IBAN or account number.",
-        FoundPayees,
-        request=WantedPayees,
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "add_payees",
-        "POST",
-        "/v1/payees",
-        _READ_SCOPES,
-        "Add payees to your bank's directory atomically. The token must also have the scope "
-        "`submit`. If your bank runs an ISO 20022 gateway, the token needs the scope `gateway` as "
-        "well.",
-        AddedPayees,
-        request=NewPayees,
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "remove_payee",
-        "DELETE",
-        "/v1/payees/{payee}",
-        _READ_SCOPES,
-        "Remove a payee from your bank's directory. The token must also have the scope `submit`. "
-        "If your bank runs an ISO 20022 gateway, the token needs the scope `gateway` as well.",
-        Removed,
-        refusals=_REFUSALS,
-    ),
-)
+ROUTES: Final = BooksRouteTable(refusals=LOOKUP_REFUSALS, checks_query=False)
 
 
 WRITE_SCOPES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN})
@@ -189,8 +138,18 @@ bank and to see its payments.
 _PAYEE_ID: Final = re.compile("[0-9a-fA-F]{32}")
 
 
-async def list_payees(request: web.Request) -> web.Response:
-    """Return one page of the bank's payee directory."""
+@ROUTES.add(
+    "payees",
+    "GET /v1/payees",
+    _READ_SCOPES,
+    query={
+        "older_than": "Cursor: the value of `next` on the previous page.",
+        "ended": "`true` to include replaced and removed entries.",
+    },
+    logs_access=True,
+)
+async def list_payees(request: web.Request) -> Payees:
+    """List your bank's payee directory, newest first."""
     cursor = request.query.get("older_than")
     ended = request.query.get("ended", "false")
     if ended not in ("true", "false"):
@@ -201,24 +160,28 @@ async def list_payees(request: web.Request) -> web.Response:
         request, payee_directory.list_payees, viewer, older_than, LISTED_MAX, ended=ended == "true"
     )
     next_cursor = entries[-1].entry.id.hex() if len(entries) == LISTED_MAX else None
-    return _json_response(
-        Payees(payees=[_serialize_payee(entry) for entry in entries], next=next_cursor)
-    )
+    return Payees(payees=[_serialize_payee(entry) for entry in entries], next=next_cursor)
 
 
-async def find_payees(request: web.Request) -> web.Response:
-    """Look up payees by name, IBAN or account number."""
+@ROUTES.add(
+    "find_payees", "POST /v1/payees/find", _READ_SCOPES, request=WantedPayees, logs_access=True
+)
+async def find_payees(request: web.Request) -> FoundPayees:
+    """Look up payees in your bank's directory by name, IBAN or account number."""
     texts = (await parse_json_body(request, WantedPayees)).texts
     viewer = get_viewer(request)
     results = [
         MeantPayees(payees=[_serialize_payee(payee) for payee in match.payees], fault=match.error)
         for match in await run_query(request, payee_directory.match_payees, viewer, texts)
     ]
-    return _json_response(FoundPayees(found=results))
+    return FoundPayees(found=results)
 
 
-async def add_payees(request: web.Request) -> web.Response:
-    """Add payees to the bank's directory. If any is invalid, add none."""
+@ROUTES.add("add_payees", "POST /v1/payees", _READ_SCOPES, request=NewPayees)
+async def add_payees(request: web.Request) -> AddedPayees:
+    """Add payees to your bank's directory atomically. The token must also have the scope `submit`.
+    If your bank runs an ISO 20022 gateway, the token needs the scope `gateway` as well.
+    """
     _require_write_scopes(request)
     body = await parse_json_body(request, NewPayees)
     deps = request.app[BOOKS]
@@ -233,17 +196,17 @@ async def add_payees(request: web.Request) -> web.Response:
         additional=body.additional,
         gateway_scope=Scope.GATEWAY in request[PRINCIPAL].scopes,
     )
-    errors = [
-        WrongPayee(place=error.place, field=error.field, sentence=error.sentence)
-        for error in result.wrong
-    ]
-    return _json_response(
-        AddedPayees(added=result.added, known=result.known, replaced=result.replaced, wrong=errors)
+    errors = [WrongPayee.model_validate(error, from_attributes=True) for error in result.wrong]
+    return AddedPayees(
+        added=result.added, known=result.known, replaced=result.replaced, wrong=errors
     )
 
 
-async def remove_payee(request: web.Request) -> web.Response:
-    """Remove a payee from the bank's directory."""
+@ROUTES.add("remove_payee", "DELETE /v1/payees/{payee}", _READ_SCOPES)
+async def remove_payee(request: web.Request) -> Removed:
+    """Remove a payee from your bank's directory. The token must also have the scope `submit`. If
+    your bank runs an ISO 20022 gateway, the token needs the scope `gateway` as well.
+    """
     _require_write_scopes(request)
     parts = request.app[BOOKS]
     payee_id = _parse_payee_id(request.match_info["payee"])
@@ -252,15 +215,7 @@ async def remove_payee(request: web.Request) -> web.Response:
     await payee_directory.remove_payee(
         parts.books, viewer, payee_id, parts.now_ms(), gateway_scope=has_gateway_scope
     )
-    return _json_response(Removed(removed=True))
-
-
-PAYEES_HANDLERS: Final[dict[str, Handler]] = {
-    "payees": list_payees,
-    "find_payees": find_payees,
-    "add_payees": add_payees,
-    "remove_payee": remove_payee,
-}
+    return Removed(removed=True)
 
 
 def _require_write_scopes(request: web.Request) -> None:
@@ -296,7 +251,3 @@ def _serialize_payee(directory_payee: DirectoryPayee) -> Payee:
         ended_by=entry.ended_by,
         ended_ms=entry.ended_ms,
     )
-
-
-def _json_response(model: BaseModel) -> web.Response:
-    return web.Response(text=model.model_dump_json(), content_type="application/json")

@@ -6,6 +6,8 @@ from typing import Any
 from sqlalchemy import Select, Table, bindparam, select
 
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
+from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
+from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.active_limits import last_position
 
@@ -30,3 +32,9 @@ def _select_settlement_roles(bank_roles: Table) -> Select[*tuple[Any, ...]]:
         .where(roles.role == SETTLEMENT_ACCOUNT, roles.position <= bindparam("until"))
         .order_by(roles.position)
     )
+
+
+def list_pooled_accounts(snapshot: ReadSnapshot, bank: int) -> set[bytes]:
+    """Return the bank's root account and settlement account, which pay for many customers."""
+    root = account_id(chain_of(genesis_hash(snapshot.genesis)), ParticipantId(bank), 0)
+    return {root, get_settlement_accounts(snapshot).get(bank, root)}

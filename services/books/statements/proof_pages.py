@@ -2,14 +2,14 @@
 
 import asyncio
 from dataclasses import dataclass
+from typing import Final
 
 from aiohttp import hdrs, web
 
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.proofs.statement_file import statement_to_bytes
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.block_store.block_ranges import is_following_feed
@@ -25,8 +25,10 @@ from tallystick.services.books.statements.proofs import (
     has_proofs,
     resolve_proof_heights,
 )
-from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.books.web.sessions import CSRF_COOKIE
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
+
+PAGES: Final = PageTable()
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +42,7 @@ class ProofStatus:
     can_replay: bool
 
 
+@PAGES.add("GET /accounts/{account}/statement/proofs")
 async def show_proofs_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the status of a period's proofs: ready, in progress or not yet requested."""
     account = parse_account(page_request.request.match_info["account"])
@@ -68,25 +71,21 @@ def _load_proof_status(
     )
 
 
+@PAGES.add("POST /accounts/{account}/statement/proofs")
 async def request_proofs(page_request: PageRequest) -> web.StreamResponse:
     """Queue proof generation for the period, then redirect to the status page."""
     account = parse_account(page_request.request.match_info["account"])
     period = page_request.query_parameter("period")
-    form = await page_request.request.post()
-    csrf_cookie = page_request.request.cookies.get(CSRF_COOKIE, "")
-    csrf_token = str(form.get("mark"))
-    if not page_request.pages.sessions.is_csrf_token_valid(csrf_cookie, csrf_token):
-        raise Refused(
-            RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
-        )
+    await page_request.read_form()
     _, status = await page_request.run_query(_load_proof_status, account, period, page_request)
     database = page_request.pages.books.database
     job = await database.write_durably(add_proof_job, account, status.first, status.last)
     if job.error_message:  # the user has seen the earlier failure, so retry
         await database.write_durably(add_proof_job, account, status.first, status.last)
-    return web.Response(status=303, headers={hdrs.LOCATION: page_request.request.path_qs})
+    return redirect(page_request.request.path_qs)
 
 
+@PAGES.add("GET /accounts/{account}/statement/proven", log=AccessAction.EXPORT)
 async def download_proven_statement(page_request: PageRequest) -> web.StreamResponse:
     """Send the statement with its proofs as a download."""
     account = parse_account(page_request.request.match_info["account"])

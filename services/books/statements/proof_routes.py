@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Mapping
+from typing import Final
 from zoneinfo import ZoneInfo
 
 from aiohttp import web
@@ -15,10 +16,14 @@ from tallystick.services.books.api import bounds, schemas
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.etag_responses import set_freshness_headers
 from tallystick.services.books.api.query_parameters import (
-    MIN_HEIGHT,
-    PERIOD_PARAMS,
-    read_query_params,
     resolve_period_heights,
+)
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_terms import (
+    ACCOUNT_REFUSALS,
+    INSTITUTIONS,
+    MIN_HEIGHT_PARAM,
+    PERIOD_PARAMS,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
@@ -31,6 +36,8 @@ from tallystick.services.books.statements.proofs import (
     build_proven_statement,
     resolve_proof_heights,
 )
+
+ROUTES: Final = BooksRouteTable(refusals=ACCOUNT_REFUSALS, query=PERIOD_PARAMS | MIN_HEIGHT_PARAM)
 
 
 def create_proof_limiter() -> ConcurrencyLimit:
@@ -45,12 +52,20 @@ def create_proof_limiter() -> ConcurrencyLimit:
 PROOF_LIMITER: web.AppKey[ConcurrencyLimit] = web.AppKey("proving", ConcurrencyLimit)
 
 
+@ROUTES.add(
+    "proven_statement",
+    "GET /v1/accounts/{account}/statement/proven",
+    INSTITUTIONS,
+    refusals=(*ACCOUNT_REFUSALS, RejectReason.OVERSIZED),
+)
 async def get_proven_statement(request: web.Request) -> web.Response:
-    """Return a statement that can be verified offline. Verification detects any omitted entry."""
+    """Get a statement that can be verified offline. The statement contains the account's proven
+    opening and closing state, and every payment in between.
+    """
     deps = request.app[BOOKS]
     viewer = get_viewer(request)
     account = parse_path_bytes(request, "account", 20)
-    query = read_query_params(request, PERIOD_PARAMS | {MIN_HEIGHT})
+    query = request[QUERY]
 
     def resolve_period(snapshot: ReadSnapshot) -> tuple[int, int, AsOf]:
         first_height, last_height = resolve_period_heights(snapshot, query, deps.zone)
@@ -94,23 +109,24 @@ def _resolve_past_heights(
     return first_height, last_height
 
 
-async def enable_account_proofs(request: web.Request) -> web.Response:
-    """Start storing state proofs for an account, so that its statements can be verified offline.
+@ROUTES.add("keep_proofs", "PUT /v1/accounts/{account}/proofs", INSTITUTIONS)
+async def enable_account_proofs(request: web.Request) -> schemas.ProofsKept:
+    """Start storing proofs for an account's verifiable statements, and optionally generate them for
+    a past period.
 
     If the query specifies a past period, also queue proof generation for that period.
     """
     deps = request.app[BOOKS]
     account = parse_path_bytes(request, "account", 20)
-    query = read_query_params(request, PERIOD_PARAMS | {MIN_HEIGHT})
+    query = request[QUERY]
     await run_query(request, require_readable_account, get_viewer(request), account)
     database = deps.books.database
     progress = None
-    if PERIOD_PARAMS & query.keys():
+    if PERIOD_PARAMS.keys() & query.keys():
         heights = await run_query(request, _resolve_past_heights, account, query, deps.zone)
         job = await database.write_durably(add_proof_job, account, *heights)
         progress = schemas.ProofsMade.model_construct(
             first_height=job.first, last_height=job.last, reached=job.reached, why=job.error_message
         )
     await database.write_durably(enable_proofs, account, deps.now_ms())
-    model = schemas.ProofsKept(account=account.hex(), kept=True, made=progress)
-    return web.Response(text=model.model_dump_json(), content_type="application/json")
+    return schemas.ProofsKept(account=account.hex(), kept=True, made=progress)

@@ -20,10 +20,17 @@ from tallystick.services.books.api import schemas, serializers, table_export
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.etag_responses import set_freshness_headers
 from tallystick.services.books.api.query_parameters import (
-    MIN_HEIGHT,
-    PERIOD_PARAMS,
     read_query_params,
     resolve_period_heights,
+)
+from tallystick.services.books.api.route_table import BooksRouteTable
+from tallystick.services.books.api.route_terms import (
+    ACCOUNT_REFUSALS,
+    ASSET_PARAM,
+    DECIMAL_PARAM,
+    MIN_HEIGHT_PARAM,
+    PERIOD_PARAMS,
+    READERS,
 )
 from tallystick.services.books.api.spreadsheets.csv_writer import PLAIN
 from tallystick.services.books.api.table_export import (
@@ -53,6 +60,15 @@ from tallystick.services.books.statements.rows import (
     iter_workbook_rows,
 )
 
+ROUTES: Final = BooksRouteTable(refusals=ACCOUNT_REFUSALS)
+_STATEMENT_PARAMS: Final = {
+    **PERIOD_PARAMS,
+    **ASSET_PARAM,
+    "format": "json, csv, jsonl (JSON Lines) or xlsx (Excel). By default, the Accept header decides.",
+    **DECIMAL_PARAM,
+    **MIN_HEIGHT_PARAM,
+}
+
 CONTENT_TYPES: Final = {
     "json": "application/json",
     "csv": table_export.CONTENT_TYPES["csv"],
@@ -62,8 +78,18 @@ CONTENT_TYPES: Final = {
 """Content type of each export format."""
 
 
+@ROUTES.add(
+    "statement",
+    "GET /v1/accounts/{account}/statement",
+    READERS,
+    response=schemas.Statement,
+    query=_STATEMENT_PARAMS,
+    media_types=tuple(CONTENT_TYPES.values()),
+)
 async def get_statement(request: web.Request) -> web.StreamResponse:
-    """Stream an account's statement to an API client."""
+    """Get an account's statement for any period, with totals and all entries. There is no length
+    limit.
+    """
     return await send_statement(request, get_viewer(request))
 
 
@@ -77,8 +103,7 @@ async def send_statement(
     """
     deps = request.app[BOOKS]
     account = parse_path_bytes(request, "account", 20)
-    allowed_params = PERIOD_PARAMS | {"asset", "format", "decimal", MIN_HEIGHT}
-    query = read_query_params(request, allowed_params)
+    query = read_query_params(request, _STATEMENT_PARAMS)
     export_format = query.get("format") or _negotiate_format(request)
     if export_format not in CONTENT_TYPES:
         raise Refused(

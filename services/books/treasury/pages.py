@@ -69,6 +69,7 @@ from tallystick.services.books.queries.statements import (
 from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 from tallystick.services.books.treasury.queues.pages import QueueTotal, load_queue_totals
 from tallystick.services.books.web.formatting import DAY_MS, Day, active_hours
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 
 RECENT_LINES_MAX: Final = 20
@@ -78,6 +79,8 @@ SCANS_MAX: Final = 50
 """How many bounded scans may fill one list. They skip at least 40,000 markers."""
 
 T = TypeVar("T")
+
+PAGES: Final = PageTable()
 
 
 class BusinessDate(NamedTuple):
@@ -175,6 +178,7 @@ def _chain_id(genesis: Genesis) -> int:
     return chain_of(genesis_hash(genesis))
 
 
+@PAGES.add("GET /accounts/{account}")
 async def show_account_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the treasury page for the account in the URL, if the user may see it."""
     return await _render_treasury_page(

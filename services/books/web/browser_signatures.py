@@ -9,9 +9,10 @@ import re
 from typing import Any, Final, TypeVar
 
 from coincurve import PublicKey
+from msgspec import json
 from msgspec.structs import replace
 
-from tallystick.network.wire.eip712 import Digester
+from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.keys import normalize_low_s
 from tallystick.network.wire.reason_codes import RejectReason
@@ -20,9 +21,8 @@ from tallystick.network.wire.transactions import (
     Transaction,
     Witness,
 )
-from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.books.web.sessions import CSRF_COOKIE
 from tallystick.wallet.core.signed_transaction import Signed, encode_signed
 
 T = TypeVar("T", bound=Transaction)
@@ -39,8 +39,6 @@ async def read_submit_form(page_request: PageRequest) -> dict[str, str]:
     """Return the submitted form's fields. Raise `Refused` if the user may not submit transactions
     or the CSRF token is invalid.
     """
-    post_data = await page_request.request.post()
-    form = {name: value for name, value in post_data.items() if isinstance(value, str)}
     if page_request.identity.too_long:
         raise Refused(RejectReason.FORBIDDEN, _TOO_LONG)
     if not page_request.identity.token:
@@ -48,17 +46,26 @@ async def read_submit_form(page_request: PageRequest) -> dict[str, str]:
             RejectReason.FORBIDDEN,
             "To make payments, sign in with a token that has the scope submit.",
         )
-    csrf_cookie = page_request.request.cookies.get(CSRF_COOKIE, "")
-    csrf_token = form.get("mark", "")
-    if not page_request.pages.sessions.is_csrf_token_valid(csrf_cookie, csrf_token):
-        raise Refused(
-            RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
-        )
-    return form
+    return await page_request.read_form()
+
+
+def build_signing_template_values(page_request: PageRequest, draft: Transaction) -> dict[str, Any]:
+    """Return the template values with which a browser wallet signs `draft`."""
+    domain = _signing_domain(page_request)
+    return {
+        "transaction": encode(draft).hex(),
+        "typed": json.encode(json_safe_typed_data(build_typed_data(domain, draft))).decode(),
+        "chain": hex(domain.chain),
+    }
+
+
+def _signing_domain(page_request: PageRequest) -> Domain:
+    terms = page_request.terms
+    return Domain(terms.chain, terms.genesis_hash)
 
 
 def decode_signed_transaction(
-    form: dict[str, str], expected_type: type[T] | tuple[type[T], ...], digester: Digester
+    page_request: PageRequest, form: dict[str, str], expected_type: type[T] | tuple[type[T], ...]
 ) -> tuple[T, Signed]:
     """Decode the form's transaction and return it both without and with the wallet's signature.
 
@@ -73,6 +80,7 @@ def decode_signed_transaction(
         raise Refused(RejectReason.BAD_FIELD, "The form data is invalid.") from None
     if not isinstance(draft, expected_type):
         raise Refused(RejectReason.BAD_FIELD, "The signed transaction is of the wrong type.")
+    digester = Digester(_signing_domain(page_request))
     public_key, compact_signature = recover_signer(signature, digester.digest(draft))
     witness = Witness(SUITE_SECP256K1_EIP712, public_key, compact_signature)
     return draft, encode_signed(replace(draft, witnesses=(witness,)), digester)

@@ -3,12 +3,17 @@
 from typing import Final
 from urllib.parse import quote, urlencode
 
-from aiohttp import BodyPartReader, hdrs, web
+from aiohttp import BodyPartReader, web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.server.bounds import TOKEN_BYTES_MAX
 from tallystick.services.books.database.store.access_log import AccessAction
-from tallystick.services.books.web.request_context import WEB_DEPENDENCIES, WebDependencies
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import (
+    WEB_DEPENDENCIES,
+    WebDependencies,
+    redirect,
+)
 from tallystick.services.books.web.sessions import (
     CSRF_COOKIE,
     OIDC_HINT_COOKIE,
@@ -24,7 +29,10 @@ FIELD_BYTES_MAX: Final = 2 * TOKEN_BYTES_MAX
 _FIELDS_MAX: Final = 8
 _FORM_EXPIRED: Final = "This form has expired or did not come from this site. Submit it again."
 
+PAGES: Final = PageTable()
 
+
+@PAGES.add_public("GET /sign-in")
 async def show_sign_in_page(request: web.Request) -> web.Response:
     """Render the sign-in form, or redirect to the requested page if the user is already signed
     in.
@@ -33,10 +41,11 @@ async def show_sign_in_page(request: web.Request) -> web.Response:
     now_ms = pages.now_ms()
     next_path = safe_redirect_path(request.query.get("next", "/"))
     if pages.sessions.get_identity(request, now_ms) is not None:
-        return web.Response(status=303, headers={hdrs.LOCATION: next_path})
+        return redirect(next_path)
     return render_sign_in_form(request, next_path)
 
 
+@PAGES.add_public("POST /sign-in")
 async def sign_in(request: web.Request) -> web.Response:
     """Handle the sign-in form. Start a session and redirect, or show the form again with an
     error.
@@ -49,7 +58,7 @@ async def sign_in(request: web.Request) -> web.Response:
         return render_sign_in_form(request, next_path, _FORM_EXPIRED, by_token_first=True)
     try:
         identity = pages.sign_in.identify(fields.get("token") or fields.get("file", ""))
-        response = web.Response(status=303, headers={hdrs.LOCATION: next_path})
+        response = redirect(next_path)
         await begin_session(response, pages, identity)
     except Refused as error:
         return render_sign_in_form(request, next_path, error.detail, by_token_first=True)
@@ -93,6 +102,7 @@ async def begin_session(response: web.Response, pages: WebDependencies, identity
     return len(cookie)
 
 
+@PAGES.add_public("POST /sign-out")
 async def sign_out(request: web.Request) -> web.Response:
     """End the session if the form's CSRF token is valid.
 
@@ -104,14 +114,14 @@ async def sign_out(request: web.Request) -> web.Response:
     fields = await _read_sign_in_fields(request)
     csrf_cookie = request.cookies.get(CSRF_COOKIE, "")
     if not pages.sessions.is_csrf_token_valid(csrf_cookie, fields.get("mark", "")):
-        return web.Response(status=303, headers={hdrs.LOCATION: "/"})
+        return redirect("/")
     logout_url = _provider_logout_url(request)
     if logout_url:
         response = pages.renderer.render_page(
             request, "arriving.html", pages.now_ms(), address=logout_url
         )
     else:
-        response = web.Response(status=303, headers={hdrs.LOCATION: "/sign-in"})
+        response = redirect("/sign-in")
     delete_cookie(response, SESSION_COOKIE)
     delete_cookie(response, OIDC_HINT_COOKIE)
     return response

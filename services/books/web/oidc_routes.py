@@ -6,7 +6,9 @@ sign-in state is therefore stored in a Lax cookie. The callback responds with a 
 so that the next request is same-site and includes the session cookie.
 """
 
-from aiohttp import hdrs, web
+from typing import Final
+
+from aiohttp import web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.web.login import (
@@ -15,7 +17,8 @@ from tallystick.services.books.web.login import (
     safe_redirect_path,
 )
 from tallystick.services.books.web.oidc_login import SIGN_IN_TIMEOUT_MS, PendingSignIn
-from tallystick.services.books.web.request_context import WEB_DEPENDENCIES
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import WEB_DEPENDENCIES, redirect
 from tallystick.services.books.web.sessions import (
     ALL_CHARACTERS_MAX,
     COOKIE_CHARACTERS_MAX,
@@ -25,7 +28,10 @@ from tallystick.services.books.web.sessions import (
     set_cookie,
 )
 
+PAGES: Final = PageTable()
 
+
+@PAGES.add_public("GET /sign-in/with/{name}")
 async def start_oidc_sign_in(request: web.Request) -> web.Response:
     """Redirect to the chosen identity provider, or show the sign-in form with an error."""
     pages = request.app[WEB_DEPENDENCIES]
@@ -39,7 +45,7 @@ async def start_oidc_sign_in(request: web.Request) -> web.Response:
         )
     except Refused as error:
         return render_sign_in_form(request, next_path, error.detail)
-    response = web.Response(status=303, headers={hdrs.LOCATION: authorization_url})
+    response = redirect(authorization_url)
     cookie = pages.sessions.encrypt_cookie(SIGN_IN_STATE_COOKIE, pending)
     set_cookie(
         response, SIGN_IN_STATE_COOKIE, cookie, SIGN_IN_TIMEOUT_MS // 1000, follows_links=True
@@ -47,6 +53,7 @@ async def start_oidc_sign_in(request: web.Request) -> web.Response:
     return response
 
 
+@PAGES.add_public("GET /sign-in/back")
 async def handle_oidc_callback(request: web.Request) -> web.Response:
     """Handle the identity provider's callback. Start a session and continue to the requested page,
     or show the sign-in form with an error.

@@ -1,10 +1,10 @@
 """Request context for web pages, the session check that runs before each page, and the mapping from
 errors to error pages.
 
-The pages themselves are listed in `routes`.
+Pages are declared with `page_table`.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 from urllib.parse import urlencode
@@ -16,8 +16,11 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import RETRY_AFTER_S
 from tallystick.server.http.middleware import MIDDLEWARE
+from tallystick.server.http.route import Handler
 from tallystick.services.books.api.access_recorder import AccessRecorder
-from tallystick.services.books.api.shard_routing import require_page_on_shard
+from tallystick.services.books.api.shard_routing import ShardScope, require_page_on_shard
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
+from tallystick.services.books.database.officer import Officer, require_officer
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.view_models import AsOf
@@ -27,8 +30,15 @@ from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.web.formatting import Day, Zone
 from tallystick.services.books.web.login_methods import SignIn
 from tallystick.services.books.web.oidc_login import OidcSignIn
-from tallystick.services.books.web.sessions import SESSION_COOKIE, Identity, Sessions, delete_cookie
+from tallystick.services.books.web.sessions import (
+    CSRF_COOKIE,
+    SESSION_COOKIE,
+    Identity,
+    Sessions,
+    delete_cookie,
+)
 from tallystick.services.books.web.templating import PageRenderer
+from tallystick.wallet.core.tx_builder import Terms
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -75,6 +85,41 @@ class PageRequest:
         absent.
         """
         return self.request.query.get(name, "").strip()
+
+    def position_parameter(self, name: str) -> LedgerPosition | None:
+        """Return the ledger position in the query parameter `name`, or None if it is absent."""
+        text = self.query_parameter(name)
+        return parse_position(text) if text else None
+
+    async def read_form(self) -> dict[str, str]:
+        """Return the submitted form's text fields. Raise `Refused` if its CSRF token is invalid."""
+        posted = await self.request.post()
+        form = {name: value for name, value in posted.items() if isinstance(value, str)}
+        csrf_cookie = self.request.cookies.get(CSRF_COOKIE, "")
+        if not self.pages.sessions.is_csrf_token_valid(csrf_cookie, form.get("mark", "")):
+            raise Refused(
+                RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
+            )
+        return form
+
+    def require_officer(self) -> Officer:
+        """Return the user as a compliance officer. Raise `Refused` if they are not one."""
+        return require_officer(self.viewer, compliance=self.identity.compliance)
+
+    async def record_view(self, path: str, query: str = "") -> None:
+        """Record a view in the access log. Raise `OperationalError` if that fails."""
+        await self.pages.recorder.record_view(self.viewer, path, query, self.now_ms)
+
+    async def record_decision(self, subject: str) -> None:
+        """Record a decision in the access log, or write a warning if that fails."""
+        await self.pages.recorder.try_record(
+            self.viewer, AccessAction.DECISION, subject, self.now_ms
+        )
+
+    @property
+    def terms(self) -> Terms:
+        """The network's terms, without the assets that were added after genesis."""
+        return Terms.of(self.pages.books.genesis)
 
     @property
     def today(self) -> Day:
@@ -153,12 +198,18 @@ class PageRequest:
 
 
 PageHandler: TypeAlias = Callable[[PageRequest], Awaitable[web.StreamResponse]]
-Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-def require_sign_in(handler: PageHandler) -> Handler:
+def redirect(location: str) -> web.Response:
+    """Return a response that makes the browser load `location` with GET."""
+    return web.Response(status=303, headers={hdrs.LOCATION: location})
+
+
+def require_sign_in(
+    handler: PageHandler, shard: ShardScope, logged_methods: Mapping[str, AccessAction]
+) -> Handler:
     """Wrap a page handler so that it requires a session, applies rate limits and renders errors as
-    pages.
+    pages. Requests with one of `logged_methods` are recorded in the access log.
     """
 
     async def handle_request(request: web.Request) -> web.StreamResponse:
@@ -174,8 +225,9 @@ def require_sign_in(handler: PageHandler) -> Handler:
                 await middleware.quotas.admit_request(
                     f"page:{viewer.name}", viewer.participant, "page"
                 )
-            await require_page_on_shard(pages.books, request, identity.viewer)
-            await _log_personal_data_access(page_request)
+            await require_page_on_shard(pages.books, request, identity.viewer, shard)
+            if (action := logged_methods.get(request.method)) is not None:
+                await _log_personal_data_access(page_request, action)
             return await handler(page_request)
         except Refused as refusal:
             return render_error_page(request, refusal.reason, refusal.detail, identity)
@@ -191,37 +243,10 @@ def require_sign_in(handler: PageHandler) -> Handler:
     return handle_request
 
 
-_PERSONAL_SECTIONS: Final = frozenset(
-    {
-        "",
-        "accounts",
-        "approvals",
-        "compliance",
-        "payees",
-        "payments",
-        "pending",
-        "queue",
-        "search",
-        "waiting",
-    }
-)
-"""The first path segments of the pages that can show personal data. Case pages log themselves."""
-_DOWNLOAD_SUFFIXES: Final = ("/file", "/receipt", "/proven")
-
-
-async def _log_personal_data_access(page_request: PageRequest) -> None:
+async def _log_personal_data_access(page_request: PageRequest, action: AccessAction) -> None:
     """Record in the access log that a bank's or supervisor's user requested personal data."""
-    request = page_request.request
-    viewer = page_request.viewer
-    if not viewer.everything and viewer.bank is None:
-        return
-    section = request.path.split("/")[1]
-    if section not in _PERSONAL_SECTIONS:
-        return
-    is_get = request.method == hdrs.METH_GET
-    is_download = is_get and request.path.endswith(_DOWNLOAD_SUFFIXES)
-    action = AccessAction.EXPORT if is_download else AccessAction.VIEW
-    if is_get or request.path.startswith("/payees"):
+    request, viewer = page_request.request, page_request.viewer
+    if viewer.everything or viewer.bank is not None:
         await page_request.pages.recorder.try_record(
             viewer, action, request.path, page_request.now_ms, request.query_string
         )
@@ -239,7 +264,7 @@ def _redirect_to_sign_in(request: web.Request, pages: WebDependencies, now_ms: i
         # The user followed a cross-site link, as in an email. Browsers withhold the session cookie
         # until one of our own pages navigates.
         return pages.renderer.render_page(request, "arriving.html", now_ms, address=request.path_qs)
-    response = web.Response(status=303, headers={hdrs.LOCATION: url})
+    response = redirect(url)
     if SESSION_COOKIE in request.cookies:
         delete_cookie(response, SESSION_COOKIE)
     return response

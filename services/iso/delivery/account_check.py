@@ -5,10 +5,11 @@ from typing import Final
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Underlying
-from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
-from tallystick.network.wire.ids import AccountId, ParticipantId
+from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
+from tallystick.services.books.queries.bank_accounts import (
+    list_pooled_accounts,
+)
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, RejectedMessage
 from tallystick.services.iso.interbank.message_validation import build_rejection
@@ -35,7 +36,7 @@ def find_account_mismatches(
     payments = list(payments)
     marks = [_get_payee_identifier(message) for _, message in payments]
     directory_accounts = directory(snapshot, {mark for mark in marks if mark})
-    own_accounts = _get_own_accounts(snapshot, own_bank)
+    own_accounts = list_pooled_accounts(snapshot, own_bank)
     payment_accounts = {
         party_account
         for announced, _ in payments
@@ -107,12 +108,6 @@ def _find_payee_error(
         )
         return "AC03", message
     return "AC03", "the credited account does not belong to the payee named in the message"
-
-
-def _get_own_accounts(snapshot: ReadSnapshot, bank: int) -> set[bytes]:
-    """Return a bank's root and settlement accounts, which are paid on behalf of its customers."""
-    root = account_id(chain_of(genesis_hash(snapshot.genesis)), ParticipantId(bank), 0)
-    return {root, get_settlement_accounts(snapshot).get(bank, root)}
 
 
 def _get_payee_identifier(message: Message) -> str | None:

@@ -183,19 +183,7 @@ class InquiryHandler:
         if error is None:
             results.silent.append(row.number)
             return
-        message_id = response_message_id(row.key, "undelivered")
-        reference = message.reference or ""
-        content = build_rejection_file(
-            self.responder,
-            reference,
-            "NARR",
-            error,
-            None,
-            _received_at(row),
-            message_id,
-            message.header,
-        )
-        results.final.append(Reply(row, REJECTED, message_id, content))
+        results.final.append(self._build_rejection(row, message, REJECTED, "undelivered", error))
 
     async def _handle_business_day_request(
         self,
@@ -230,21 +218,30 @@ class InquiryHandler:
             Reply(row, "RPRT", response_message_id(row.key, str(index)), file.content)
             for index, file in enumerate(files)
         ]
-        if replies:
-            return replies
-        message_id = response_message_id(row.key, "none")
+        return replies or [self._build_rejection(row, message, "RPRT", "none", NO_REPORT_TEXT)]
+
+    def _build_rejection(
+        self,
+        row: message_store.MessageRow,
+        message: Message,
+        status: str,
+        id_suffix: str,
+        text: str,
+    ) -> Reply:
+        """Return an admi.002 that explains in `text` why a message has no other response."""
+        message_id = response_message_id(row.key, id_suffix)
         reference = message.reference or ""
         content = build_rejection_file(
             self.responder,
             reference,
             "NARR",
-            NO_REPORT_TEXT,
+            text,
             None,
             _received_at(row),
             message_id,
             message.header,
         )
-        return [Reply(row, "RPRT", message_id, content)]
+        return Reply(row, status, message_id, content)
 
     async def _build_status_replies(
         self, row: message_store.MessageRow, message: Message, request: StatusRequest

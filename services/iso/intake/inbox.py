@@ -30,11 +30,11 @@ from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.intake.file_intake import (
     SMALL_FILE_BYTES_MAX,
     SMALL_FILES_MAX,
-    FileRejection,
     Intake,
     IntakeResult,
 )
 from tallystick.services.iso.intake.open_files import WriterState, detect_writer
+from tallystick.services.iso.messages.file_rejection import FileRejection
 
 SCAN_INTERVAL_S: Final = 0.02
 """Shortest pause between two scans of the folder."""

@@ -35,9 +35,9 @@ async def echo(request: web.Request) -> web.Response:
 @pytest.fixture
 async def port() -> AsyncIterator[int]:
     quotas, meters = Quotas(1, 1, 1, time.monotonic), RequestMetrics(CollectorRegistry())
-    routes = [Route("echo", "POST", path, None, "", None) for path in ("/v1/echo", "/echo")]
+    routes = [Route("POST", path, echo, "echo", None, "") for path in ("/v1/echo", "/echo")]
     parts = MiddlewareDependencies(AccessControl(None, {}), quotas, meters)
-    async with TestServer(make_application(parts, routes, {"echo": echo})) as server:
+    async with TestServer(make_application(parts, routes)) as server:
         yield server.port
 
 

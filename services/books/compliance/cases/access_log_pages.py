@@ -5,6 +5,7 @@ from typing import Final
 
 from aiohttp import web
 
+from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.api.table_export import EXPORTS
 from tallystick.services.books.compliance.cases.access_log_queries import (
     list_access_entries,
@@ -17,6 +18,7 @@ from tallystick.services.books.compliance.cases.pages import (
     parse_selected_period,
 )
 from tallystick.services.books.database.store.access_log import AccessAction
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 
 ACTION_NAMES: Final[Mapping[str, str]] = {
@@ -28,7 +30,11 @@ ACTION_NAMES: Final[Mapping[str, str]] = {
     AccessAction.ERASURE: "Erasure",
 }
 
+PAGES: Final = PageTable(log=None)
+"""These handlers write their own access log entries."""
 
+
+@PAGES.add("GET /access-log", shard=ShardScope.INSTANCE)
 async def show_access_log_page(page_request: PageRequest) -> web.StreamResponse:
     """Render one page of the log. With the parameter `verify`, also verify the whole log."""
     institution = require_log_institution(
@@ -39,9 +45,7 @@ async def show_access_log_page(page_request: PageRequest) -> web.StreamResponse:
     query = parse_access_query(
         fields | get_nonempty_fields(page_request, "cursor"), parse_selected_period(page_request)
     )
-    await page_request.pages.recorder.record_view(
-        page_request.viewer, "/access-log", "", page_request.now_ms
-    )
+    await page_request.record_view("/access-log")
     page = await books.database.read(list_access_entries, books.keys, institution, query)
     verification = None
     if page_request.query_parameter("verify"):

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from secrets import token_bytes
 from typing import Final, NamedTuple
 
-from aiohttp import hdrs, web
+from aiohttp import web
 
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.digest import ZERO
@@ -26,19 +26,21 @@ from tallystick.services.books.compliance.cases.seizures import (
     plan_seizure,
 )
 from tallystick.services.books.compliance.cases.views import CaseFile
-from tallystick.services.books.database.officer import Officer, require_officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.payments import control_signing
 from tallystick.services.books.people.payee_directory import resolve_payee
 from tallystick.services.books.queries.limit_findings import make_amount_formatter
 from tallystick.services.books.queries.payee_names import with_payee_names
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.wallet.core import control_builder, hold_builder
-from tallystick.wallet.core.tx_builder import Terms
 
 _CHANGED_MESSAGE: Final = (
     "The amount or the decision on its hit has changed. Check the next step below."
 )
+
+PAGES: Final = PageTable(log=None)
+"""These handlers write their own access log entries."""
 
 
 class _AmountWithPlan(NamedTuple):
@@ -46,14 +48,16 @@ class _AmountWithPlan(NamedTuple):
     plan: PlannedSeizure | None
 
 
+@PAGES.add("GET /cases/{number}/blocked")
 async def show_blocked_amounts_page(page_request: PageRequest) -> web.StreamResponse:
     """Render a case's blocked amounts, each with its next step."""
     return await _render_amounts_page(page_request)
 
 
+@PAGES.add("POST /cases/{number}/blocked", signs=True)
 async def handle_blocked_amount_form(page_request: PageRequest) -> web.StreamResponse:
     """Prepare a seizure, or render the signing page of a release, an endorsement or a seizure."""
-    officer = _require_officer(page_request)
+    officer = page_request.require_officer()
     form = await control_signing.read_bank_form(page_request)
     case, amounts = await page_request.run_query(
         lambda snapshot, _: _load_case_blocked_amounts(snapshot, page_request)
@@ -90,7 +94,7 @@ async def handle_blocked_amount_form(page_request: PageRequest) -> web.StreamRes
                 accounts,
                 page_request.now_ms,
             )
-            return web.Response(status=303, headers={hdrs.LOCATION: _page_path(case_number)})
+            return redirect(_page_path(case_number))
     except Refused as error:
         return await _render_amounts_page(page_request, error.detail or error.reason.sentence, form)
     if plan is None or plan.failure:
@@ -115,7 +119,7 @@ def _render_release_page(
     """Render the signing page that frees all amounts under one reference."""
     first_amount = blocked_amounts[0]
     draft = control_builder.build_restrict_transaction(
-        Terms.of(page_request.pages.books.genesis),
+        page_request.terms,
         account=signer,
         holder=AccountId(first_amount.account),
         lift=RestrictionFlag.BLOCK_AMOUNT,
@@ -149,7 +153,7 @@ def _render_seizure_page(
             page_request, seizure, f"Seize {amount_text}", facts, _page_path(case_number)
         )
     endorsement = hold_builder.build_attest_transaction(
-        Terms.of(page_request.pages.books.genesis),
+        page_request.terms,
         account=AccountId(seizure.cosigner),
         payment=plan.digest,
         subject=Subject.ENDORSEMENT,
@@ -168,14 +172,12 @@ def _render_seizure_page(
 async def _render_amounts_page(
     page_request: PageRequest, error_message: str = "", form_values: Mapping[str, str] | None = None
 ) -> web.Response:
-    _require_officer(page_request)
+    page_request.require_officer()
     case, amounts = await run_query(
         page_request.request,
         lambda snapshot: _load_case_blocked_amounts(with_payee_names(snapshot), page_request),
     )
-    await page_request.pages.recorder.record_view(
-        page_request.viewer, _page_path(case.summary.number), "", page_request.now_ms
-    )
+    await page_request.record_view(_page_path(case.summary.number))
     return page_request.render_page(
         "blocked_amounts.html",
         case.as_of,
@@ -191,7 +193,7 @@ async def _render_amounts_page(
 def _load_case_blocked_amounts(
     snapshot: ReadSnapshot, page_request: PageRequest
 ) -> tuple[CaseFile, list[_AmountWithPlan]]:
-    officer = _require_officer(page_request)
+    officer = page_request.require_officer()
     case_no = parse_case_number(page_request.request.match_info["number"])
     case = load_case_file(snapshot, officer, case_no)
     return case, [
@@ -200,10 +202,6 @@ def _load_case_blocked_amounts(
         )
         for blocked in list_case_blocked_amounts(snapshot, officer.viewer, case)
     ]
-
-
-def _require_officer(page_request: PageRequest) -> Officer:
-    return require_officer(page_request.viewer, compliance=page_request.identity.compliance)
 
 
 def _page_path(case_number: int) -> str:

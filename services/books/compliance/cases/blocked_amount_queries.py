@@ -14,7 +14,6 @@ from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.errors import require_present
-from tallystick.services.books.compliance.cases.freezes import list_pooled_accounts
 from tallystick.services.books.compliance.cases.views import CaseFile
 from tallystick.services.books.compliance.holds.queries import load_legs_at
 from tallystick.services.books.compliance.restrictions.queries import (
@@ -27,6 +26,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import Asset
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.versions import ControlQuery
 

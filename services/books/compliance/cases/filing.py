@@ -22,7 +22,6 @@ from tallystick.services.books.compliance.alerts.store import (
     raise_alerts,
 )
 from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.compliance.cases.freezes import list_pooled_accounts
 from tallystick.services.books.compliance.cases.queries import (
     CASE_ALERTS_MAX,
     list_customer_accounts,
@@ -45,6 +44,7 @@ from tallystick.services.books.database.store.encryption import (
 )
 from tallystick.services.books.database.store.fraud_tables import NOTICES
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 DEADLINE_MS: Final = 30 * 86_400_000

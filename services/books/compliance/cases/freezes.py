@@ -7,15 +7,15 @@ from sqlalchemy import Connection, select, update
 
 from tallystick.contracts.aml.profile import STOPS_DEBITS
 from tallystick.network.wire.errors import require_present
-from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
-from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.compliance.restrictions.queries import list_active_restrictions
 from tallystick.services.books.compliance.screening.hits import Hit, load_hits
 from tallystick.services.books.compliance.screening.tables import HITS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
+from tallystick.services.books.queries.bank_accounts import (
+    list_pooled_accounts,
+)
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.books.queries.versions import ControlQuery
@@ -38,12 +38,6 @@ def find_role_holder(snapshot: ReadSnapshot, bank: int, role: str) -> bytes | No
     query = select(roles.holder).filter_by(bank=bank, role=role).order_by(roles.position.desc())
     holder: bytes | None = snapshot.connection.scalar(query.limit(1))
     return holder
-
-
-def list_pooled_accounts(snapshot: ReadSnapshot, bank: int) -> set[bytes]:
-    """Return the bank's root account and settlement account, which pay for many customers."""
-    root = account_id(chain_of(genesis_hash(snapshot.genesis)), ParticipantId(bank), 0)
-    return {root, get_settlement_accounts(snapshot).get(bank, root)}
 
 
 def list_accounts_to_freeze(

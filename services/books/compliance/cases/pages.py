@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from aiohttp import hdrs, web
+from aiohttp import web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -37,12 +37,12 @@ from tallystick.services.books.compliance.cases.views import (
     CaseFile,
     CaseOutcome,
 )
-from tallystick.services.books.database.officer import Officer, require_officer
+from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.web.formatting import Day
-from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.books.web.sessions import CSRF_COOKIE
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
 
 _FILTERS: Final = ("state", "source", "outcome", "owner", "account", "from", "to")
 _TEMPLATE_CONTEXT: Final = {
@@ -52,16 +52,21 @@ _TEMPLATE_CONTEXT: Final = {
 }
 _INPUT_ERRORS: Final = (RejectReason.BAD_FIELD, RejectReason.BAD_REQUEST)
 
+PAGES: Final = PageTable(log=None)
+"""These handlers write their own access log entries."""
 
+
+@PAGES.add("GET /cases")
 async def show_cases_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the bank's cases."""
-    return await _render_list_page(page_request, _require_officer(page_request))
+    return await _render_list_page(page_request, page_request.require_officer())
 
 
+@PAGES.add("POST /cases")
 async def create_case(page_request: PageRequest) -> web.StreamResponse:
     """Open a case from the form below the list."""
-    officer = _require_officer(page_request)
-    form = await _read_form(page_request)
+    officer = page_request.require_officer()
+    form = await page_request.read_form()
     try:
         account = parse_account_param(form.get("account", "").strip(), "The account")
         number = await open_case(
@@ -73,18 +78,20 @@ async def create_case(page_request: PageRequest) -> web.StreamResponse:
         return await _render_list_page(
             page_request, officer, error.detail or "Your bank has no such account.", form
         )
-    return _redirect_to_case(number)
+    return redirect(f"/cases/{number}")
 
 
+@PAGES.add("GET /cases/{number}")
 async def show_case_page(page_request: PageRequest) -> web.StreamResponse:
     """Render one case."""
-    return await _render_case_page(page_request, _require_officer(page_request))
+    return await _render_case_page(page_request, page_request.require_officer())
 
 
+@PAGES.add("POST /cases/{number}")
 async def update_case(page_request: PageRequest) -> web.StreamResponse:
     """Apply one of the case page's forms. On an error, show the page again with what was typed."""
-    officer = _require_officer(page_request)
-    form = await _read_form(page_request)
+    officer = page_request.require_officer()
+    form = await page_request.read_form()
     number = parse_case_number(page_request.request.match_info["number"])
     try:
         case_change = _parse_case_change(page_request, officer, form)
@@ -98,19 +105,21 @@ async def update_case(page_request: PageRequest) -> web.StreamResponse:
     if case_change.alert:
         _, blocked_amounts = await page_request.run_query(_load_case, officer, number)
         if any(amount.step != "review" for amount in blocked_amounts):
-            return web.Response(status=303, headers={hdrs.LOCATION: f"/cases/{number}/blocked"})
-    return _redirect_to_case(number)
+            return redirect(f"/cases/{number}/blocked")
+    return redirect(f"/cases/{number}")
 
 
+@PAGES.add("GET /cases/{number}/export")
 async def download_case(page_request: PageRequest) -> web.StreamResponse:
     """Send a case as a ZIP archive."""
-    return await send_case_export(page_request.request, _require_officer(page_request))
+    return await send_case_export(page_request.request, page_request.require_officer())
 
 
+@PAGES.add("GET /case-exports/{table}")
 async def download_spreadsheet(page_request: PageRequest) -> web.StreamResponse:
     """Send the bank's alerts or decisions of the selected days."""
     return await send_case_sheet(
-        page_request.request, _require_officer(page_request), parse_selected_period(page_request)
+        page_request.request, page_request.require_officer(), parse_selected_period(page_request)
     )
 
 
@@ -142,9 +151,7 @@ async def _render_list_page(
         lambda snapshot, _: list_cases(snapshot, officer, query, page_request.now_ms)
     )
     query_string = page_request.request.query_string
-    await page_request.pages.recorder.record_view(
-        page_request.viewer, "/cases", query_string, page_request.now_ms
-    )
+    await page_request.record_view("/cases", query_string)
     return page_request.render_page(
         "cases.html",
         page.as_of,
@@ -169,9 +176,7 @@ async def _render_case_page(
 ) -> web.Response:
     number = parse_case_number(page_request.request.match_info["number"])
     case, blocked_amounts = await page_request.run_query(_load_case, officer, number)
-    await page_request.pages.recorder.record_view(
-        page_request.viewer, f"/cases/{number}", "", page_request.now_ms
-    )
+    await page_request.record_view(f"/cases/{number}")
     return page_request.render_page(
         "case_file.html",
         case.as_of,
@@ -223,21 +228,3 @@ def _parse_day(page_request: PageRequest, text: str) -> Day | None:
             RejectReason.BAD_REQUEST, f"{text!r} is not a valid date. Use the format 2026-12-23."
         )
     return day
-
-
-async def _read_form(page_request: PageRequest) -> dict[str, str]:
-    posted = await page_request.request.post()
-    form = {name: value for name, value in posted.items() if isinstance(value, str)}
-    if not page_request.pages.sessions.is_csrf_token_valid(
-        page_request.request.cookies.get(CSRF_COOKIE, ""), form.get("mark", "")
-    ):
-        raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
-    return form
-
-
-def _require_officer(page_request: PageRequest) -> Officer:
-    return require_officer(page_request.viewer, compliance=page_request.identity.compliance)
-
-
-def _redirect_to_case(number: int) -> web.Response:
-    return web.Response(status=303, headers={hdrs.LOCATION: f"/cases/{number}"})

@@ -7,23 +7,24 @@ import asyncio
 from typing import Final
 
 from aiohttp import hdrs, web
-from msgspec import Struct
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.server.auth.tokens import Scope
-from tallystick.server.http.middleware import Handler
-from tallystick.server.http.route import Route
+from tallystick.services.books.api.access_recorder import RECORDER
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer
-from tallystick.services.books.api.query_parameters import parse_account_param, read_query_params
+from tallystick.services.books.api.query_parameters import parse_account_param
 from tallystick.services.books.api.request_bodies import parse_json_body
-from tallystick.services.books.api.serializers import encode_compact_json
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_terms import (
+    DECIMAL_PARAM,
+    LOOKUP_REFUSALS,
+    OFFICERS,
+    SEARCH_REFUSALS,
+    TIME_RANGE_PARAMS,
+)
 from tallystick.services.books.api.table_export import EXPORTS, XLSX_CONTENT_TYPE, send_table
 from tallystick.services.books.compliance.cases import documents, schemas
 from tallystick.services.books.compliance.cases.access_log_routes import (
-    NO_STORE,
-    PAGE_QUERY,
-    PERIOD_QUERY,
-    RECORDER,
+    PAGE_PARAMS,
     has_compliance_scope,
     parse_period,
 )
@@ -44,93 +45,34 @@ from tallystick.services.books.compliance.cases.sheets import build_sheet
 from tallystick.services.books.database.officer import Officer, require_officer
 from tallystick.services.books.database.store.access_log import AccessAction
 
-_OFFICER_SCOPES: Final = frozenset({Scope.COMPLIANCE})
-_SCOPE_NOTE: Final = " Also requires read:own."
-_READ_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY, RejectReason.NOT_FOUND)
-_LIST_QUERY: Final = (
-    ("state", "open (default), overdue, closed or all."),
-    ("source", "Only cases with an alert from this source: model, rule or sanctions."),
-    ("outcome", "not_suspicious, monitor, fraud or reported. Makes `closed` the default state."),
-    ("owner", "The subject of the owner's token, or - for unassigned cases."),
-    ("account", "Any account of the customer."),
-    *PERIOD_QUERY,
-    *PAGE_QUERY,
-)
-_TABLE_QUERY: Final = (
-    *PERIOD_QUERY,
-    ("format", "xlsx (default) or csv."),
-    ("decimal", "comma or point: format CSV for a spreadsheet that uses this decimal separator."),
-)
+_LIST_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY)
 
-CASE_ROUTES: Final = (
-    Route(
-        "list_cases",
-        "GET",
-        "/v1/cases",
-        _OFFICER_SCOPES,
-        "List your bank's compliance cases." + _SCOPE_NOTE,
-        schemas.PageOfCaseSummaries,
-        query=_LIST_QUERY,
-        refusals=_READ_REFUSALS[:2],
-    ),
-    Route(
-        "open_case",
-        "POST",
-        "/v1/cases",
-        _OFFICER_SCOPES,
-        "Open a case on an account, or add the reason to the customer's open case." + _SCOPE_NOTE,
-        schemas.OpenedCase,
-        request=schemas.NewCase,
-        refusals=(*_READ_REFUSALS[:2], RejectReason.BAD_FIELD, RejectReason.FOREIGN_ACCOUNT),
-    ),
-    Route(
-        "get_case",
-        "GET",
-        "/v1/cases/{number}",
-        _OFFICER_SCOPES,
-        "Get a case with its alerts, history and money flow." + _SCOPE_NOTE,
-        schemas.CaseFile,
-        refusals=_READ_REFUSALS,
-    ),
-    Route(
-        "change_case",
-        "POST",
-        "/v1/cases/{number}/history",
-        _OFFICER_SCOPES,
-        "Append a note, an owner, a deadline or a decision to a case's history." + _SCOPE_NOTE,
-        schemas.CaseVersion,
-        request=schemas.NewCaseEvent,
-        refusals=(*_READ_REFUSALS, RejectReason.BAD_FIELD),
-    ),
-    Route(
-        "export_case",
-        "GET",
-        "/v1/cases/{number}/export",
-        _OFFICER_SCOPES,
-        "Download a case and its receipts as a ZIP archive that verifies offline." + _SCOPE_NOTE,
-        None,
-        media_types=("application/zip",),
-        refusals=_READ_REFUSALS,
-    ),
-    Route(
-        "export_case_table",
-        "GET",
-        "/v1/case-exports/{table}",
-        _OFFICER_SCOPES,
-        "Download your bank's alerts or decisions as a spreadsheet." + _SCOPE_NOTE,
-        None,
-        query=_TABLE_QUERY,
-        media_types=(XLSX_CONTENT_TYPE, "text/csv"),
-        refusals=_READ_REFUSALS,
-    ),
-)
+ROUTES: Final = BooksRouteTable(refusals=(*_LIST_REFUSALS, RejectReason.NOT_FOUND))
 
 
-async def get_cases(request: web.Request) -> web.Response:
-    """Return one page of cases, including the alerts that have just been raised."""
+@ROUTES.add(
+    "list_cases",
+    "GET /v1/cases",
+    OFFICERS,
+    query={
+        "state": "open (default), overdue, closed or all.",
+        "source": "Only cases with an alert from this source: model, rule or sanctions.",
+        "outcome": "not_suspicious, monitor, fraud or reported. Makes `closed` the default state.",
+        "owner": "The subject of the owner's token, or - for unassigned cases.",
+        "account": "Any account of the customer.",
+        **TIME_RANGE_PARAMS,
+        **PAGE_PARAMS,
+    },
+    refusals=_LIST_REFUSALS,
+)
+async def get_cases(request: web.Request) -> documents.PageOfCaseSummaries:
+    """List your bank's compliance cases. Also requires read:own.
+
+    The list includes the alerts that have just been raised.
+    """
     deps = request.app[BOOKS]
     officer = _require_officer(request)
-    query = read_query_params(request, frozenset(dict(_LIST_QUERY)))
+    query = request[QUERY]
     now_ms = deps.now_ms()
     filters = parse_case_query(query, parse_period(request, query))
     await file_alerts(deps.books, now_ms, batches_max=1)
@@ -139,55 +81,85 @@ async def get_cases(request: web.Request) -> web.Response:
         officer.viewer, request.path, request.query_string, now_ms
     )
     cases = [serialize_case_summary(case) for case in page.cases]
-    return _json_response(
-        documents.PageOfCaseSummaries(
-            cases=cases, total=page.total, next=page.next, as_of=page.as_of
-        )
+    return documents.PageOfCaseSummaries(
+        cases=cases, total=page.total, next=page.next, as_of=page.as_of
     )
 
 
-async def create_case(request: web.Request) -> web.Response:
-    """Open a case without an alert."""
+@ROUTES.add(
+    "open_case",
+    "POST /v1/cases",
+    OFFICERS,
+    request=schemas.NewCase,
+    refusals=(*SEARCH_REFUSALS, RejectReason.FOREIGN_ACCOUNT),
+)
+async def create_case(request: web.Request) -> documents.OpenedCase:
+    """Open a case on an account, or add the reason to the customer's open case. Also requires
+    read:own.
+    """
     deps = request.app[BOOKS]
     officer = _require_officer(request)
     body = await parse_json_body(request, schemas.NewCase)
     account = parse_account_param(body.account.strip())
     number = await open_case(deps.books, officer, account, body.reason, deps.now_ms())
-    return _json_response(documents.OpenedCase(number=number))
+    return documents.OpenedCase(number=number)
 
 
-async def get_case(request: web.Request) -> web.Response:
-    """Return a case in full."""
+@ROUTES.add("get_case", "GET /v1/cases/{number}", OFFICERS, query={})
+async def get_case(request: web.Request) -> documents.CaseFile:
+    """Get a case with its alerts, history and money flow. Also requires read:own."""
     deps = request.app[BOOKS]
     officer = _require_officer(request)
-    read_query_params(request, frozenset())
     number = parse_case_number(request.match_info["number"])
     case = await deps.books.run_query(load_case_file, officer, number)
     await request.app[RECORDER].record_view(
         officer.viewer, f"/v1/cases/{number}", "", deps.now_ms()
     )
-    return _json_response(serialize_case_file(case))
+    return serialize_case_file(case)
 
 
-async def create_case_event(request: web.Request) -> web.Response:
-    """Append an event to a case's history. It is durable before the response is sent."""
+@ROUTES.add(
+    "change_case",
+    "POST /v1/cases/{number}/history",
+    OFFICERS,
+    request=schemas.NewCaseEvent,
+    refusals=LOOKUP_REFUSALS,
+)
+async def create_case_event(request: web.Request) -> documents.CaseVersion:
+    """Append a note, an owner, a deadline or a decision to a case's history. Also requires
+    read:own.
+
+    The event is durable before the response is sent.
+    """
     deps = request.app[BOOKS]
     officer = _require_officer(request)
     number = parse_case_number(request.match_info["number"])
     case_change = CaseChange(**dict(await parse_json_body(request, schemas.NewCaseEvent)))
     version = await change_case(deps.books, officer, number, case_change, deps.now_ms())
-    return _json_response(documents.CaseVersion(version=version))
+    return documents.CaseVersion(version=version)
 
 
+@ROUTES.add(
+    "export_case", "GET /v1/cases/{number}/export", OFFICERS, media_types=("application/zip",)
+)
 async def download_case(request: web.Request) -> web.Response:
-    """Return a case as a ZIP archive."""
+    """Download a case and its receipts as a ZIP archive that verifies offline. Also requires
+    read:own.
+    """
     return await send_case_export(request, _require_officer(request))
 
 
+@ROUTES.add(
+    "export_case_table",
+    "GET /v1/case-exports/{table}",
+    OFFICERS,
+    query={**TIME_RANGE_PARAMS, "format": "xlsx (default) or csv.", **DECIMAL_PARAM},
+    media_types=(XLSX_CONTENT_TYPE, "text/csv"),
+)
 async def download_case_table(request: web.Request) -> web.StreamResponse:
-    """Stream the bank's alerts or decisions."""
+    """Download your bank's alerts or decisions as a spreadsheet. Also requires read:own."""
     officer = _require_officer(request)
-    query = read_query_params(request, frozenset(dict(_TABLE_QUERY)))
+    query = request[QUERY]
     return await send_case_sheet(request, officer, parse_period(request, query))
 
 
@@ -203,7 +175,7 @@ async def send_case_export(request: web.Request, officer: Officer) -> web.Respon
         await request.app[RECORDER].record(
             officer.viewer, AccessAction.EXPORT, f"case {number}", now_ms, export.digest
         )
-    headers = {hdrs.CONTENT_DISPOSITION: f'attachment; filename="{export.name}.zip"', **NO_STORE}
+    headers = {hdrs.CONTENT_DISPOSITION: f'attachment; filename="{export.name}.zip"'}
     return web.Response(body=archive, content_type="application/zip", headers=headers)
 
 
@@ -218,19 +190,5 @@ async def send_case_sheet(
     return await send_table(request, officer.viewer.name, name, table, deps.zone)
 
 
-CASE_HANDLERS: Final[dict[str, Handler]] = {
-    "list_cases": get_cases,
-    "open_case": create_case,
-    "get_case": get_case,
-    "change_case": create_case_event,
-    "export_case": download_case,
-    "export_case_table": download_case_table,
-}
-
-
 def _require_officer(request: web.Request) -> Officer:
     return require_officer(get_viewer(request), compliance=has_compliance_scope(request))
-
-
-def _json_response(document: Struct) -> web.Response:
-    return web.json_response(text=encode_compact_json(document), headers=NO_STORE)

@@ -1,20 +1,14 @@
-"""The pydantic models of the case routes."""
+"""The request bodies of the case routes."""
 
 from typing import Annotated
 
 from pydantic import Field, StrictInt
 
-from tallystick.services.books.api.struct_models import Model, derive_model
-from tallystick.services.books.compliance.cases import documents
+from tallystick.services.books.api.struct_models import Model
 from tallystick.services.books.compliance.cases.actions import CaseAction
 from tallystick.services.books.compliance.cases.views import CaseOutcome
 
 _Number = Annotated[StrictInt, Field(ge=0, lt=2**53)]
-
-PageOfCaseSummaries = derive_model(documents.PageOfCaseSummaries)
-CaseFile = derive_model(documents.CaseFile)
-OpenedCase = derive_model(documents.OpenedCase)
-CaseVersion = derive_model(documents.CaseVersion)
 
 
 class NewCase(Model):

@@ -12,12 +12,12 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.controls.incoming_findings import list_incoming_findings
 from tallystick.services.books.compliance.controls.reported_payments import list_reported_payments
 from tallystick.services.books.compliance.restrictions import queries as restrictions
-from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Page
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
 from tallystick.services.books.queries import limit_rows
 from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 
 _Query: TypeAlias = Callable[[ReadSnapshot, Viewer, ControlQuery], Page[Any]]
@@ -28,7 +28,10 @@ _LIMIT_VIEWS: Final[Mapping[str, tuple[str, _Query]]] = {
     "roles": ("Bank roles", limit_rows.list_bank_role_changes),
 }
 
+PAGES: Final = PageTable()
 
+
+@PAGES.add("GET /rules/limits", log=None)
 async def show_limits_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the limit rows in force, their changes, or the changes to bank roles."""
     view = page_request.query_parameter("view")
@@ -44,6 +47,7 @@ async def show_limits_page(page_request: PageRequest) -> web.StreamResponse:
     )
 
 
+@PAGES.add("GET /compliance/restrictions", "GET /compliance/send")
 async def show_restrictions_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the restrictions in force, or their changes including seizures."""
     view = "history" if page_request.query_parameter("view") == "history" else ""
@@ -59,6 +63,7 @@ async def show_restrictions_page(page_request: PageRequest) -> web.StreamRespons
     )
 
 
+@PAGES.add("GET /compliance/reports")
 async def show_reported_payments_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the outgoing payments that a rule reported."""
     query = await _parse_control_query(page_request, ControlDetail.HIDDEN_ROWS)
@@ -67,6 +72,7 @@ async def show_reported_payments_page(page_request: PageRequest) -> web.StreamRe
     return page_request.render_page("reported_payments.html", page.as_of, page=page, bank=bank)
 
 
+@PAGES.add("GET /compliance/incoming")
 async def show_incoming_findings_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the findings on incoming payments of a bank, of one account or of the network."""
     query = await _parse_control_query(page_request, ControlDetail.INCOMING_FINDINGS)
@@ -82,7 +88,6 @@ async def show_incoming_findings_page(page_request: PageRequest) -> web.StreamRe
 async def _parse_control_query(page_request: PageRequest, detail: ControlDetail) -> ControlQuery:
     if not page_request.viewer.can_see_controls(detail, page_request.viewer.bank):
         raise Refused(RejectReason.FORBIDDEN, "This page is for banks and supervisors.")
-    before = page_request.query_parameter("before")
     banks = await page_request.pages.books.load_banks()
     bank = {str(bank.id): int(bank.id) for bank in banks}.get(page_request.query_parameter("bank"))
-    return ControlQuery(bank=bank, before=parse_position(before) if before else None)
+    return ControlQuery(bank=bank, before=page_request.position_parameter("before"))

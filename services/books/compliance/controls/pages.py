@@ -44,9 +44,9 @@ from tallystick.services.books.queries.name_lookup import (
 )
 from tallystick.services.books.queries.payee_names import attach_payee_names, with_payee_names
 from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import control_builder
-from tallystick.wallet.core.tx_builder import Terms
 
 USAGE: Final[web.AppKey[Callable[[bytes], Awaitable[AccountUsage | None]]]] = web.AppKey("usage")
 
@@ -58,6 +58,8 @@ ACTIONS: Final = {
 }
 """The flag, label and effect of each button."""
 HISTORY_MAX: Final = 20
+
+PAGES: Final = PageTable()
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +76,7 @@ class AccountControls:
     incoming: IncomingPage
 
 
+@PAGES.add("GET /accounts/{account}/controls")
 async def show_account_controls_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the controls of the account in the URL."""
     account = parse_account(page_request.request.match_info["account"])
@@ -105,6 +108,7 @@ async def show_account_controls_page(page_request: PageRequest) -> web.StreamRes
     )
 
 
+@PAGES.add("POST /accounts/{account}/controls", signs=True)
 async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
     """Build the `Restrict` for the pressed button, and render the page on which it is signed."""
     form = await control_signing.read_bank_form(page_request)
@@ -132,7 +136,7 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
     if whole_customer and controls.customer is None:
         raise Refused(RejectReason.BAD_FIELD, "This account is not linked to a customer.")
     draft = control_builder.build_restrict_transaction(
-        Terms.of(page_request.pages.books.genesis),
+        page_request.terms,
         account=parse_account(form.get("signer", "")),
         holder=AccountId(account),
         add=flags_to_add,

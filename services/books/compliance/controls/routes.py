@@ -1,10 +1,9 @@
 """Routes and handlers for limit rows, restrictions, customers and the replay of a limit change."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final, TypeVar
 
 from aiohttp import web
-from msgspec import Struct
 from msgspec.structs import asdict
 
 from tallystick.contracts.aml.measures import MEASURES
@@ -14,19 +13,23 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import LimitRow, Period
-from tallystick.server.auth.tokens import Scope
-from tallystick.server.http.middleware import Handler
 from tallystick.server.http.parameters import parse_path_bytes
-from tallystick.server.http.route import Route
-from tallystick.services.books.api.dependencies import get_viewer, run_query
-from tallystick.services.books.api.etag_responses import etag_response
+from tallystick.services.books.api.dependencies import get_viewer, read_as_viewer, run_query
 from tallystick.services.books.api.query_parameters import (
-    MIN_HEIGHT,
     parse_account_param,
     parse_int_param,
-    read_query_params,
 )
 from tallystick.services.books.api.request_bodies import parse_json_body
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_terms import (
+    ACCOUNT_REFUSALS,
+    ASSET_PARAM,
+    INSTITUTIONS,
+    LIMIT_PARAM,
+    MIN_HEIGHT_PARAM,
+    READERS,
+    SEARCH_REFUSALS,
+)
 from tallystick.services.books.api.serializers import (
     format_position,
     serialize_optional_party,
@@ -49,153 +52,73 @@ from tallystick.services.books.queries.versions import ControlQuery
 
 T = TypeVar("T")
 
-_BANK_SCOPES: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
-_REFUSALS: Final = (
-    RejectReason.BAD_REQUEST,
-    RejectReason.BAD_FIELD,
-    RejectReason.NOT_READY,
-    RejectReason.FOREIGN_ACCOUNT,
-    RejectReason.NOT_FOUND,
+
+ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
+_BANK_PARAMS: Final = {
+    "bank": "Return only what applies at the bank with this number.",
+    "before": "Return only changes before this position.",
+    **LIMIT_PARAM,
+    **MIN_HEIGHT_PARAM,
+}
+_ACCOUNT_PARAMS: Final = {"account": "Return only what applies to this account.", **_BANK_PARAMS}
+
+
+@ROUTES.add("limits", "GET /v1/limits", READERS, query=ASSET_PARAM | _ACCOUNT_PARAMS)
+async def list_limits(request: web.Request) -> documents.LimitSets:
+    """List the limit rows in force that you may see."""
+    return _serialize_limit_sets(await _read_page(request, limit_rows.list_active_limit_sets))
+
+
+@ROUTES.add(
+    "limit_changes", "GET /v1/limits/changes", INSTITUTIONS, query=ASSET_PARAM | _ACCOUNT_PARAMS
 )
-_HEIGHT_PARAMS: Final = ((MIN_HEIGHT, "Respond with 503 unless this block has been indexed."),)
-_PAGE_PARAMS: Final = (
-    ("account", "Return only what applies to this account."),
-    ("bank", "Return only what applies at the bank with this number."),
-    ("before", "Return only changes before this position."),
-    ("limit", "Page size, 1 to 200. Default: 50."),
-    *_HEIGHT_PARAMS,
+async def list_limit_changes(request: web.Request) -> documents.LimitSets:
+    """List the changes to limit rows."""
+    return _serialize_limit_sets(await _read_page(request, limit_rows.list_limit_set_changes))
+
+
+@ROUTES.add(
+    "bank_role_changes",
+    "GET /v1/bank-roles/changes",
+    INSTITUTIONS,
+    query=_BANK_PARAMS,
+    refusals=SEARCH_REFUSALS,
 )
-_LIMIT_SET_PARAMS: Final = (("asset", "An asset code, such as USD."), *_PAGE_PARAMS)
+async def list_bank_role_changes(request: web.Request) -> documents.BankRoleChanges:
+    """List the changes to bank roles."""
+    return _serialize_role_changes(await _read_page(request, limit_rows.list_bank_role_changes))
 
-_FINDING_PARAMS: Final = (
-    ("account", "Return only the findings on payments to this account."),
-    ("bank", "Return only the findings at the bank with this number."),
-    ("before", "The `next` value of the previous page."),
-    _LIMIT_SET_PARAMS[0],
-    *_PAGE_PARAMS[3:],
+
+@ROUTES.add("restrictions", "GET /v1/restrictions", INSTITUTIONS, query=_ACCOUNT_PARAMS)
+async def list_restrictions(request: web.Request) -> documents.Restrictions:
+    """List the restrictions in force."""
+    return _serialize_restrictions(await _read_page(request, restrictions.list_active_restrictions))
+
+
+@ROUTES.add(
+    "restriction_changes", "GET /v1/restrictions/changes", INSTITUTIONS, query=_ACCOUNT_PARAMS
 )
+async def list_restriction_changes(request: web.Request) -> documents.Restrictions:
+    """List the changes to restrictions."""
+    return _serialize_restrictions(await _read_page(request, restrictions.list_restriction_history))
 
-CONTROL_ROUTES: Final = (
-    Route(
-        "limits",
-        "GET",
-        "/v1/limits",
-        _BANK_SCOPES | {Scope.READ_ACCOUNTS},
-        "List the limit rows in force that you may see.",
-        schemas.LimitSets,
-        query=_LIMIT_SET_PARAMS,
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "limit_changes",
-        "GET",
-        "/v1/limits/changes",
-        _BANK_SCOPES,
-        "List the changes to limit rows.",
-        schemas.LimitSets,
-        query=_LIMIT_SET_PARAMS,
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "bank_role_changes",
-        "GET",
-        "/v1/bank-roles/changes",
-        _BANK_SCOPES,
-        "List the changes to bank roles.",
-        schemas.BankRoleChanges,
-        query=_PAGE_PARAMS[1:],
-        refusals=_REFUSALS[:3],
-    ),
-    Route(
-        "limit_replay",
-        "POST",
-        "/v1/limits/replay",
-        _BANK_SCOPES,
-        "Replay past payments under a proposed change of limits or tiers.",
-        schemas.LimitReplay,
-        request=schemas.LimitReplayRequest,
-        query=_HEIGHT_PARAMS,
-        refusals=_REFUSALS[:3],
-    ),
-    Route(
-        "restrictions",
-        "GET",
-        "/v1/restrictions",
-        _BANK_SCOPES,
-        "List the restrictions in force.",
-        schemas.Restrictions,
-        query=_PAGE_PARAMS,
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "restriction_changes",
-        "GET",
-        "/v1/restrictions/changes",
-        _BANK_SCOPES,
-        "List the changes to restrictions.",
-        schemas.Restrictions,
-        query=_PAGE_PARAMS,
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "incoming_findings",
-        "GET",
-        "/v1/incoming-findings",
-        _BANK_SCOPES,
-        "List the incoming payments that a payee's limit row reported or rejected.",
-        schemas.IncomingFindings,
-        query=_FINDING_PARAMS,
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "customer",
-        "GET",
-        "/v1/accounts/{account}/customer",
-        _BANK_SCOPES,
-        "Get the customer that an account belongs to, with all of their accounts.",
-        schemas.Customer,
-        query=_HEIGHT_PARAMS,
-        refusals=_REFUSALS,
-    ),
+
+@ROUTES.add(
+    "incoming_findings",
+    "GET /v1/incoming-findings",
+    INSTITUTIONS,
+    query={
+        "account": "Return only the findings on payments to this account.",
+        "bank": "Return only the findings at the bank with this number.",
+        "before": "The `next` value of the previous page.",
+        **ASSET_PARAM,
+        **LIMIT_PARAM,
+        **MIN_HEIGHT_PARAM,
+    },
 )
-
-
-def _make_list_handler(
-    find_page: Callable[[ReadSnapshot, Viewer, ControlQuery], Page[T]],
-    parameters: tuple[tuple[str, str], ...],
-    serialize: Callable[[Page[T]], Struct],
-) -> Handler:
-    """Return a handler that responds with one page of a query's results."""
-
-    async def handle(request: web.Request) -> web.Response:
-        page = await run_query(
-            request, find_page, get_viewer(request), _parse_control_query(request, parameters)
-        )
-        return etag_response(request, serialize(page), page.as_of)
-
-    return handle
-
-
-def _parse_control_query(
-    request: web.Request, parameters: tuple[tuple[str, str], ...]
-) -> ControlQuery:
-    query = read_query_params(request, frozenset(name for name, _ in parameters))
-    return ControlQuery(
-        account=parse_account_param(query["account"], "account") if "account" in query else None,
-        bank=parse_int_param(query["bank"], "bank") if "bank" in query else None,
-        asset=query["asset"].upper() if "asset" in query else None,
-        before=parse_position(query["before"]) if "before" in query else None,
-        limit=parse_int_param(query.get("limit", "50"), "limit"),
-    )
-
-
-async def _list_incoming_findings(request: web.Request) -> web.Response:
-    page = await run_query(
-        request,
-        list_incoming_findings,
-        get_viewer(request),
-        _parse_control_query(request, _FINDING_PARAMS),
-    )
+async def get_incoming_findings(request: web.Request) -> documents.IncomingFindings:
+    """List the incoming payments that a payee's limit row reported or rejected."""
+    page = await _read_page(request, list_incoming_findings)
     findings = [
         documents.IncomingFinding(
             height=finding.height,
@@ -212,18 +135,18 @@ async def _list_incoming_findings(request: web.Request) -> web.Response:
         )
         for finding in page.lines
     ]
-    document = documents.IncomingFindings(
+    return documents.IncomingFindings(
         findings=findings,
         next=format_position(page.next),
         complete_through=page.complete_through,
         as_of=page.as_of,
     )
-    return etag_response(request, document, page.as_of)
 
 
-async def _get_customer(request: web.Request) -> web.Response:
+@ROUTES.add("customer", "GET /v1/accounts/{account}/customer", INSTITUTIONS, query=MIN_HEIGHT_PARAM)
+async def get_customer(request: web.Request) -> documents.Customer:
+    """Get the customer that an account belongs to, with all of their accounts."""
     account = parse_path_bytes(request, "account", 20)
-    read_query_params(request, frozenset({MIN_HEIGHT}))
 
     def load_customer(snapshot: ReadSnapshot, viewer: Viewer) -> documents.Customer:
         require_readable_account(snapshot, viewer, account)
@@ -236,21 +159,24 @@ async def _get_customer(request: web.Request) -> web.Response:
             as_of=snapshot.as_of,
         )
 
-    document = await run_query(request, load_customer, get_viewer(request))
-    return etag_response(request, document, document.as_of)
+    return await run_query(request, load_customer, get_viewer(request))
 
 
-async def _replay_limit_change(request: web.Request) -> web.Response:
-    read_query_params(request, frozenset({MIN_HEIGHT}))
+@ROUTES.add(
+    "limit_replay",
+    "POST /v1/limits/replay",
+    INSTITUTIONS,
+    request=schemas.LimitReplayRequest,
+    query=MIN_HEIGHT_PARAM,
+    refusals=SEARCH_REFUSALS,
+)
+async def replay_limit_change(request: web.Request) -> documents.LimitReplay:
+    """Replay past payments under a proposed change of limits or tiers."""
     body = await parse_json_body(request, schemas.LimitReplayRequest)
-    viewer = get_viewer(request)
     change = _decode_change(body.change)
-    with request.app[EXPORTS].reserve(viewer.name, 1):
-        replay, as_of = await run_query(
-            request,
-            lambda snapshot: (replay_change(snapshot, viewer, change, body.days), snapshot.as_of),
-        )
-    document = documents.LimitReplay(
+    with request.app[EXPORTS].reserve(get_viewer(request).name, 1):
+        replay, as_of = await read_as_viewer(request, replay_change, change, body.days)
+    return documents.LimitReplay(
         first_height=replay.first_height,
         last_height=replay.last_height,
         is_partial=replay.is_partial,
@@ -273,7 +199,21 @@ async def _replay_limit_change(request: web.Request) -> web.Response:
         differences=list(map(_serialize_difference, replay.differences)),
         as_of=as_of,
     )
-    return etag_response(request, document, as_of)
+
+
+async def _read_page(
+    request: web.Request, find_page: Callable[[ReadSnapshot, Viewer, ControlQuery], T]
+) -> T:
+    """Run a list query with the request's filters."""
+    query = request[QUERY]
+    filters = ControlQuery(
+        account=parse_account_param(query["account"], "account") if "account" in query else None,
+        bank=parse_int_param(query["bank"], "bank") if "bank" in query else None,
+        asset=query["asset"].upper() if "asset" in query else None,
+        before=parse_position(query["before"]) if "before" in query else None,
+        limit=parse_int_param(query.get("limit", "50"), "limit"),
+    )
+    return await run_query(request, find_page, get_viewer(request), filters)
 
 
 def _decode_change(text: str) -> ChangePolicy:
@@ -405,25 +345,3 @@ def _serialize_restrictions(page: Page[restrictions.IndexedRestriction]) -> docu
     return documents.Restrictions(
         restrictions=entries, next=format_position(page.next), as_of=page.as_of
     )
-
-
-CONTROL_HANDLERS: Final[Mapping[str, Handler]] = {
-    "limits": _make_list_handler(
-        limit_rows.list_active_limit_sets, _LIMIT_SET_PARAMS, _serialize_limit_sets
-    ),
-    "limit_changes": _make_list_handler(
-        limit_rows.list_limit_set_changes, _LIMIT_SET_PARAMS, _serialize_limit_sets
-    ),
-    "bank_role_changes": _make_list_handler(
-        limit_rows.list_bank_role_changes, _PAGE_PARAMS[1:], _serialize_role_changes
-    ),
-    "limit_replay": _replay_limit_change,
-    "restrictions": _make_list_handler(
-        restrictions.list_active_restrictions, _PAGE_PARAMS, _serialize_restrictions
-    ),
-    "restriction_changes": _make_list_handler(
-        restrictions.list_restriction_history, _PAGE_PARAMS, _serialize_restrictions
-    ),
-    "incoming_findings": _list_incoming_findings,
-    "customer": _get_customer,
-}

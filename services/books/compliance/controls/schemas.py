@@ -1,19 +1,11 @@
-"""The pydantic models of the control routes."""
+"""The request body of the control routes."""
 
 from typing import Annotated
 
 from pydantic import StringConstraints
 
 from tallystick.network.wire.bounds import TRANSACTION_BYTES_MAX
-from tallystick.services.books.api.struct_models import Model, derive_model
-from tallystick.services.books.compliance.controls import documents
-
-LimitSets = derive_model(documents.LimitSets)
-BankRoleChanges = derive_model(documents.BankRoleChanges)
-Restrictions = derive_model(documents.Restrictions)
-IncomingFindings = derive_model(documents.IncomingFindings)
-Customer = derive_model(documents.Customer)
-LimitReplay = derive_model(documents.LimitReplay)
+from tallystick.services.books.api.struct_models import Model
 
 
 class LimitReplayRequest(Model):

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from aiohttp import hdrs, web
+from aiohttp import web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -25,8 +25,8 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.web.formatting import Day
 from tallystick.services.books.web.login import safe_redirect_path
-from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.books.web.sessions import CSRF_COOKIE
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
 
 OPEN_MAX: Final = 100
 REVIEWED_MAX: Final = 50
@@ -37,6 +37,8 @@ AlertsByPayer = tuple[tuple[FraudAlertView, ...], ...]
 """Alerts grouped by payer, oldest first within each group. The payer with the highest score comes
 first.
 """
+
+PAGES: Final = PageTable()
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,19 +94,16 @@ def can_record_disposition(page_request: PageRequest) -> bool:
     return may_record_disposition(page_request.viewer, compliance=page_request.identity.compliance)
 
 
+@PAGES.add("POST /payments/{place}/verdict")
 async def submit_disposition(page_request: PageRequest) -> web.StreamResponse:
     """Save the submitted fraud disposition and redirect back to the form's page."""
     position = parse_position(page_request.request.match_info["place"])
-    raw_form = await page_request.request.post()
-    form = {name: value for name, value in raw_form.items() if isinstance(value, str)}
-    csrf_cookie = page_request.request.cookies.get(CSRF_COOKIE, "")
-    if not page_request.pages.sessions.is_csrf_token_valid(csrf_cookie, form.get("mark", "")):
-        raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
+    form = await page_request.read_form()
     if form.get("fraud") not in FRAUD_CHOICES:
         raise Refused(RejectReason.BAD_FIELD, "Choose whether the payment was fraud.")
     await save_user_disposition(page_request, position, is_fraud=FRAUD_CHOICES[form["fraud"]])
     return_path = safe_redirect_path(form.get("back", f"/payments/{position}"))
-    return web.Response(status=303, headers={hdrs.LOCATION: f"{return_path}#noticed"})
+    return redirect(f"{return_path}#noticed")
 
 
 async def save_user_disposition(

@@ -13,18 +13,22 @@ from pydantic import StrictBool
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
-from tallystick.server.http.middleware import PRINCIPAL, Handler
-from tallystick.server.http.route import Route
-from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
-from tallystick.services.books.api.etag_responses import etag_response
+from tallystick.server.http.middleware import PRINCIPAL
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, read_as_viewer, run_query
 from tallystick.services.books.api.query_parameters import (
     MIN_HEIGHT,
     parse_search_query,
-    read_query_params,
 )
 from tallystick.services.books.api.request_bodies import parse_json_body
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_terms import (
+    INSTITUTIONS,
+    LIMIT_PARAM,
+    OFFICERS,
+    TIME_RANGE_PARAMS,
+)
 from tallystick.services.books.api.serializers import format_position, serialize_payment
-from tallystick.services.books.api.struct_models import Model, derive_model
+from tallystick.services.books.api.struct_models import Model
 from tallystick.services.books.compliance.fraud_alerts import documents
 from tallystick.services.books.compliance.fraud_alerts import views as fraud_views
 from tallystick.services.books.compliance.fraud_alerts.dispositions import record_disposition
@@ -41,82 +45,39 @@ class NewVerdict(Model):
     is_fraud: StrictBool
 
 
-Verdict = derive_model(fraud_views.Verdict)
-OneNotice = derive_model(documents.OneNotice)
-PageOfNotices = derive_model(documents.PageOfNotices)
+_LIST_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY)
+_MIN_HEIGHT_PARAM: Final = {
+    MIN_HEIGHT: "Respond with 503 unless this block has been indexed. Its fraud scores may arrive later."
+}
 
-_INSTITUTION_SCOPES: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
-_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY)
-_MIN_HEIGHT_PARAM: Final = (
-    MIN_HEIGHT,
-    "Respond with 503 unless this block has been indexed. Its fraud scores may arrive later.",
-)
-
-FRAUD_ALERT_ROUTES: Final = (
-    Route(
-        "notices",
-        "GET",
-        "/v1/notices",
-        _INSTITUTION_SCOPES,
-        "List payments with a high fraud score, with the reasons, newest first. A bank sees "
-        "payments from its own accounts; a supervisor sees all.",
-        PageOfNotices,
-        query=(
-            (
-                "judged",
-                (
-                    "false: only alerts without a disposition from your organization. true: only "
-                    "alerts with one."
-                ),
-            ),
-            (
-                "since",
-                (
-                    "Start of the period: a date or time in the network's time zone, or Unix "
-                    "milliseconds."
-                ),
-            ),
-            ("until", "End of the period (exclusive), in the same formats as `since`."),
-            ("before", "Cursor: the value of `next` on the previous page."),
-            ("limit", "Page size, 1 to 200. Default: 50."),
-            _MIN_HEIGHT_PARAM,
-        ),
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "notice",
-        "GET",
-        "/v1/notices/{place}",
-        _INSTITUTION_SCOPES,
-        "Get the fraud alert for the payment at a ledger position. A payment that is held for "
-        "review has a fraud alert even if its score is low.",
-        OneNotice,
-        query=(_MIN_HEIGHT_PARAM,),
-        refusals=(*_REFUSALS, RejectReason.NOT_FOUND),
-    ),
-    Route(
-        "give_verdict",
-        "PUT",
-        "/v1/notices/{place}/verdict",
-        frozenset({Scope.COMPLIANCE}),
-        "Record whether a flagged payment was fraud. Any previous decision stays in the fraud "
-        "alert's history. Also requires read:own or read:all.",
-        Verdict,
-        request=NewVerdict,
-        refusals=(*_REFUSALS, RejectReason.NOT_FOUND),
-    ),
-)
+ROUTES: Final = BooksRouteTable(has_etags=True, refusals=(*_LIST_REFUSALS, RejectReason.NOT_FOUND))
 
 
-_QUERY_PARAMS: Final = frozenset({"judged", "since", "until", "before", "limit", MIN_HEIGHT})
 _JUDGED_VALUES: Final = {None: None, "true": True, "false": False}
 
 
-async def list_fraud_alerts(request: web.Request) -> web.Response:
-    """Return one page of fraud alerts and the status of the fraud service."""
+@ROUTES.add(
+    "notices",
+    "GET /v1/notices",
+    INSTITUTIONS,
+    query={
+        "judged": "false: only alerts without a disposition from your organization. true: only "
+        "alerts with one.",
+        **TIME_RANGE_PARAMS,
+        "before": "Cursor: the value of `next` on the previous page.",
+        **LIMIT_PARAM,
+        **_MIN_HEIGHT_PARAM,
+    },
+    refusals=_LIST_REFUSALS,
+    logs_access=True,
+)
+async def list_fraud_alerts(request: web.Request) -> documents.PageOfNotices:
+    """List payments with a high fraud score, with the reasons, newest first. A bank sees payments
+    from its own accounts; a supervisor sees all.
+    """
     deps = request.app[BOOKS]
     viewer = get_viewer(request)
-    alert_query = _parse_alert_query(read_query_params(request, _QUERY_PARAMS), deps.zone)
+    alert_query = _parse_alert_query(request[QUERY], deps.zone)
     now_ms = deps.now_ms()
     page, service_status = await run_query(
         request,
@@ -125,29 +86,39 @@ async def list_fraud_alerts(request: web.Request) -> web.Response:
             get_fraud_service_status(snapshot, viewer, now_ms),
         ),
     )
-    document = documents.PageOfNotices(
+    return documents.PageOfNotices(
         notices=[_serialize_alert(alert) for alert in page.lines],
         next=format_position(page.next),
         scoring=None if service_status is None else _serialize_status(service_status),
         as_of=page.as_of,
     )
-    return etag_response(request, document, page.as_of)
 
 
-async def get_fraud_alert(request: web.Request) -> web.Response:
-    """Return the fraud alert for the payment at a ledger position."""
-    read_query_params(request, frozenset({MIN_HEIGHT}))
+@ROUTES.add(
+    "notice", "GET /v1/notices/{place}", INSTITUTIONS, query=_MIN_HEIGHT_PARAM, logs_access=True
+)
+async def get_fraud_alert(request: web.Request) -> documents.OneNotice:
+    """Get the fraud alert for the payment at a ledger position. A payment that is held for review
+    has a fraud alert even if its score is low.
+    """
     position = parse_position(request.match_info["place"])
-    viewer = get_viewer(request)
-    alert, as_of = await run_query(
-        request, lambda snapshot: (require_fraud_alert(snapshot, viewer, position), snapshot.as_of)
-    )
-    document = documents.OneNotice(**structs.asdict(_serialize_alert(alert)), as_of=as_of)
-    return etag_response(request, document, as_of)
+    alert, as_of = await read_as_viewer(request, require_fraud_alert, position)
+    return documents.OneNotice(**structs.asdict(_serialize_alert(alert)), as_of=as_of)
 
 
+@ROUTES.add(
+    "give_verdict",
+    "PUT /v1/notices/{place}/verdict",
+    OFFICERS,
+    response=fraud_views.Verdict,
+    request=NewVerdict,
+)
 async def put_disposition(request: web.Request) -> web.Response:
-    """Record a fraud alert's disposition. It is durable before the response is sent."""
+    """Record whether a flagged payment was fraud. Any previous decision stays in the fraud alert's
+    history. Also requires read:own or read:all.
+
+    The disposition is durable before the response is sent.
+    """
     position = parse_position(request.match_info["place"])
     parts = request.app[BOOKS]
     disposition = await record_disposition(
@@ -159,13 +130,6 @@ async def put_disposition(request: web.Request) -> web.Response:
         compliance=Scope.COMPLIANCE in request[PRINCIPAL].scopes,
     )
     return web.json_response(asdict(disposition))
-
-
-FRAUD_ALERT_HANDLERS: Final[dict[str, Handler]] = {
-    "notices": list_fraud_alerts,
-    "notice": get_fraud_alert,
-    "give_verdict": put_disposition,
-}
 
 
 def _parse_alert_query(query: dict[str, str], zone: ZoneInfo) -> FraudAlertQuery:

@@ -3,17 +3,13 @@
 Each form calls `render_approval_if_required` before it renders its own signing page.
 """
 
-from typing import Any
-
 import structlog
 from aiohttp import web
-from msgspec import json, structs
+from msgspec import structs
 
-from tallystick.network.wire.eip712 import Domain, build_typed_data
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.network.wire.transactions import ManageQueue, Resolve, Transaction
-from tallystick.network.wire.transactions.codec import encode
+from tallystick.network.wire.transactions import ManageQueue, Resolve
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
@@ -21,7 +17,7 @@ from tallystick.services.books.payments.approvals.actions import SIGNING_RULES
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.payments import get_payment_legs
-from tallystick.services.books.web.browser_signatures import json_safe_typed_data
+from tallystick.services.books.web.browser_signatures import build_signing_template_values
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core.approval_terms import (
@@ -60,7 +56,7 @@ async def render_approval_if_required(
         return None
     if signatures_required == 1:
         return None
-    terms = Terms.of(page_request.pages.books.genesis)
+    terms = page_request.terms
     request_until_ms = None if request is None else request.until_ms
     until_ms = approval_deadline_ms(draft, terms, page_request.now_ms, request_until_ms)
     draft = structs.replace(draft, valid_until_ms=until_ms)
@@ -73,19 +69,8 @@ async def render_approval_if_required(
         reference=reference,
         payee_credential="" if request is None else str(request.badge),
         back=back,
-        transaction=encode(draft).hex(),
         **build_signing_template_values(page_request, draft),
     )
-
-
-def build_signing_template_values(page_request: PageRequest, draft: Transaction) -> dict[str, Any]:
-    """Return the template values with which a browser wallet signs `draft`."""
-    terms = Terms.of(page_request.pages.books.genesis)
-    typed_data = build_typed_data(Domain(terms.chain, terms.genesis_hash), draft)
-    return {
-        "typed": json.encode(json_safe_typed_data(typed_data)).decode(),
-        "chain": hex(terms.chain),
-    }
 
 
 def describe_for_viewer(

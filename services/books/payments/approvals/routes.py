@@ -13,12 +13,16 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.server.auth.tokens import Scope
-from tallystick.server.http.middleware import Handler
-from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
-from tallystick.services.books.api.query_parameters import parse_int_param, read_query_params
+from tallystick.services.books.api.query_parameters import parse_int_param
 from tallystick.services.books.api.request_bodies import parse_json_body
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_terms import (
+    ACCOUNT_REFUSALS,
+    LOOKUP_REFUSALS,
+    SEARCH_REFUSALS,
+)
 from tallystick.services.books.api.schemas import AsOf, Model
 from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.database.store.approvals import StepAction
@@ -95,93 +99,54 @@ class ApprovalDecline(Model):
 
 _READERS: Final = frozenset({Scope.READ_OWN, Scope.READ_ACCOUNTS})
 _SIGNERS: Final = frozenset({Scope.SUBMIT})
-_SCOPE_NOTE: Final = " Also requires read:own or read:accounts."
-_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.BAD_FIELD, RejectReason.NOT_READY)
-_ITEM_REFUSALS: Final = (*_REFUSALS, RejectReason.NOT_FOUND)
-_LIST_QUERY: Final = (
-    ("ended", "true to list the approvals that no longer accept signatures."),
-    ("cursor", "The value of `next` in the previous page."),
+
+ROUTES: Final = BooksRouteTable(refusals=LOOKUP_REFUSALS)
+
+
+@ROUTES.add(
+    "list_approvals",
+    "GET /v1/approvals",
+    _READERS,
+    query={
+        "ended": "true to list the approvals that no longer accept signatures.",
+        "cursor": "The value of `next` in the previous page.",
+    },
+    refusals=SEARCH_REFUSALS,
+    logs_access=True,
 )
-_NO_STORE: Final = {hdrs.CACHE_CONTROL: "no-store"}
-
-APPROVAL_ROUTES: Final = (
-    Route(
-        "list_approvals",
-        "GET",
-        "/v1/approvals",
-        _READERS,
-        "List the transactions that await approval.",
-        PageOfApprovals,
-        query=_LIST_QUERY,
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "prepare_approval",
-        "POST",
-        "/v1/approvals",
-        _SIGNERS,
-        "Prepare a transaction for approval. Repeating it has no effect." + _SCOPE_NOTE,
-        Approval,
-        request=NewApproval,
-        refusals=(*_ITEM_REFUSALS, RejectReason.FOREIGN_ACCOUNT),
-    ),
-    Route(
-        "get_approval",
-        "GET",
-        "/v1/approvals/{approval}",
-        _READERS,
-        "Get an approval by its id, or by at least 12 digits of it.",
-        Approval,
-        refusals=_ITEM_REFUSALS,
-    ),
-    Route(
-        "sign_approval",
-        "POST",
-        "/v1/approvals/{approval}/signatures",
-        _SIGNERS,
-        "Add your signature. If it is the last, submit the returned transaction." + _SCOPE_NOTE,
-        Approval,
-        request=ApprovalSignature,
-        refusals=_ITEM_REFUSALS,
-    ),
-    Route(
-        "decline_approval",
-        "POST",
-        "/v1/approvals/{approval}/decline",
-        _SIGNERS,
-        "Decline an approval that still lacks signatures." + _SCOPE_NOTE,
-        Approval,
-        request=ApprovalDecline,
-        refusals=_ITEM_REFUSALS,
-    ),
-)
-
-
-async def get_approvals(request: web.Request) -> web.Response:
-    """Return one page of approvals."""
-    query = read_query_params(request, frozenset(dict(_LIST_QUERY)))
+async def get_approvals(request: web.Request) -> PageOfApprovals:
+    """List the transactions that await approval."""
+    query = request[QUERY]
     if query.get("ended", "false") not in ("true", "false"):
         raise Refused(RejectReason.BAD_REQUEST, "ended must be true or false")
     cursor = parse_int_param(query["cursor"], "cursor") if "cursor" in query else None
     is_open = query.get("ended") != "true"
     now_ms = request.app[BOOKS].now_ms()
     page = await run_query(request, list_approvals, get_viewer(request), is_open, cursor, now_ms)
-    document = PageOfApprovals(
+    return PageOfApprovals(
         approvals=[_serialize_approval(view) for view in page.approvals],
         next=None if page.next is None else str(page.next),
         as_of=serialize_as_of(page.as_of),
     )
-    return web.json_response(text=document.model_dump_json(), headers=_NO_STORE)
 
 
-async def get_approval(request: web.Request) -> web.Response:
-    """Return one approval."""
-    read_query_params(request, frozenset())
-    return _approval_response(await _build_actions(request).get(request.match_info["approval"]))
+@ROUTES.add("get_approval", "GET /v1/approvals/{approval}", _READERS, query={}, logs_access=True)
+async def get_approval(request: web.Request) -> Approval:
+    """Get an approval by its id, or by at least 12 digits of it."""
+    return _serialize_approval(await _build_actions(request).get(request.match_info["approval"]))
 
 
-async def prepare_approval(request: web.Request) -> web.Response:
-    """Store a transaction with its first signature."""
+@ROUTES.add(
+    "prepare_approval",
+    "POST /v1/approvals",
+    _SIGNERS,
+    request=NewApproval,
+    refusals=ACCOUNT_REFUSALS,
+)
+async def prepare_approval(request: web.Request) -> Approval:
+    """Prepare a transaction for approval. Repeating it has no effect. Also requires read:own or
+    read:accounts.
+    """
     body = await parse_json_body(request, NewApproval)
     try:
         transaction = decode(bytes.fromhex(body.transaction))
@@ -192,32 +157,31 @@ async def prepare_approval(request: web.Request) -> web.Response:
     (witness,) = transaction.witnesses
     actions = _build_actions(request)
     view = await actions.prepare(transaction, witness.key, witness.signature, body.payee_credential)
-    return _approval_response(view)
+    return _serialize_approval(view)
 
 
-async def sign_approval(request: web.Request) -> web.Response:
-    """Store an approver's signature."""
+@ROUTES.add(
+    "sign_approval", "POST /v1/approvals/{approval}/signatures", _SIGNERS, request=ApprovalSignature
+)
+async def sign_approval(request: web.Request) -> Approval:
+    """Add your signature. If it is the last, submit the returned transaction. Also requires
+    read:own or read:accounts.
+    """
     body = await parse_json_body(request, ApprovalSignature)
     view = await _build_actions(request).approve(
         request.match_info["approval"], bytes.fromhex(body.key), bytes.fromhex(body.signature)
     )
-    return _approval_response(view)
+    return _serialize_approval(view)
 
 
-async def decline_approval(request: web.Request) -> web.Response:
-    """Close an approval with a reason."""
+@ROUTES.add(
+    "decline_approval", "POST /v1/approvals/{approval}/decline", _SIGNERS, request=ApprovalDecline
+)
+async def decline_approval(request: web.Request) -> Approval:
+    """Decline an approval that still lacks signatures. Also requires read:own or read:accounts."""
     body = await parse_json_body(request, ApprovalDecline)
     view = await _build_actions(request).decline(request.match_info["approval"], body.reason)
-    return _approval_response(view)
-
-
-APPROVAL_HANDLERS: Final[dict[str, Handler]] = {
-    "list_approvals": get_approvals,
-    "prepare_approval": prepare_approval,
-    "get_approval": get_approval,
-    "sign_approval": sign_approval,
-    "decline_approval": decline_approval,
-}
+    return _serialize_approval(view)
 
 
 def _build_actions(request: web.Request) -> ApprovalActions:
@@ -225,10 +189,6 @@ def _build_actions(request: web.Request) -> ApprovalActions:
     token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")[2].strip()
     rules = request.app.get(SIGNING_RULES)
     return ApprovalActions(deps.books, rules, get_viewer(request), token, deps.now_ms())
-
-
-def _approval_response(view: ApprovalView) -> web.Response:
-    return web.json_response(text=_serialize_approval(view).model_dump_json(), headers=_NO_STORE)
 
 
 def _serialize_approval(view: ApprovalView) -> Approval:

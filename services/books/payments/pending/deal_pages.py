@@ -32,7 +32,6 @@ from tallystick.services.books.payments.instructions import (
 )
 from tallystick.services.books.payments.signed_actions import (
     load_network_terms,
-    redirect,
     render_signing_page,
 )
 from tallystick.services.books.people.payee_directory import resolve_payee
@@ -46,7 +45,8 @@ from tallystick.services.books.queries.pending import (
 from tallystick.services.books.queries.rejection_advice import format_money
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import read_submit_form
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.deal import (
     Deal,
@@ -61,6 +61,8 @@ from tallystick.wallet.tabular.date_parser import parse_datetime
 _LEG_FIELDS: Final = ("payer", "payee", "amount", "asset")
 _LABELS: Final = {"amount_minor": "amount", "leg": "whole leg"}
 
+PAGES: Final = PageTable(signs=True, log=None)
+
 
 class Difference(NamedTuple):
     """One term in which two sides of a deal differ, as text."""
@@ -70,11 +72,13 @@ class Difference(NamedTuple):
     offered: str
 
 
+@PAGES.add("GET /deals", "GET /deals/sign")
 async def show_deal_form_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the forms for pasting the text of a deal and for entering its terms."""
     return await _render_form(page_request, {})
 
 
+@PAGES.add("POST /deals")
 async def review_deal(page_request: PageRequest) -> web.StreamResponse:
     """Show the terms and their text, and compare them with the side that is already committed."""
     form = await read_submit_form(page_request)
@@ -119,6 +123,7 @@ async def review_deal(page_request: PageRequest) -> web.StreamResponse:
     )
 
 
+@PAGES.add("POST /deals/sign")
 async def prepare_commitment(page_request: PageRequest) -> web.StreamResponse:
     """Render the signing page for a commitment, or redirect to the one that was already made."""
     form = await read_submit_form(page_request)
@@ -148,7 +153,7 @@ def describe_differences(
     page_request: PageRequest, committed_side: PendingPayment, differences: Sequence[TermDifference]
 ) -> list[Difference]:
     """Write each difference with formatted amounts and times."""
-    terms = Terms.of(page_request.pages.books.genesis)
+    terms = page_request.terms
     offered_assets = {
         difference.leg: difference.offered
         for difference in differences

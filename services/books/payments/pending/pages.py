@@ -15,7 +15,7 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.dependencies import run_query
-from tallystick.services.books.database.cursor import parse_position
+from tallystick.services.books.api.query_parameters import decode_digest
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf, Page, Party
 from tallystick.services.books.database.visibility import Viewer
@@ -29,7 +29,6 @@ from tallystick.services.books.payments.signed_actions import (
     build_resolution,
     can_submit_transactions,
     load_network_terms,
-    redirect,
     render_signing_page,
 )
 from tallystick.services.books.queries.payee_names import with_payee_names
@@ -40,7 +39,8 @@ from tallystick.services.books.queries.pending import (
 )
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import read_submit_form
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.wallet.core.instruction_builder import derive_pending_key
 
 _RESOLVE_ACTIONS: Final = {
@@ -48,6 +48,8 @@ _RESOLVE_ACTIONS: Final = {
     "void": ResolveAction.VOID,
     "cancel": ResolveAction.CANCEL,
 }
+
+PAGES: Final = PageTable()
 
 
 class _PendingDetails(NamedTuple):
@@ -59,16 +61,15 @@ class _PendingDetails(NamedTuple):
     hits: Sequence[object]
 
 
+@PAGES.add("GET /pending")
+@PAGES.add("GET /submit", signs=True)
 async def show_pending_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the open deals and authorizations of the user's accounts, oldest first."""
-
-    def build_query(state: PendingState, cursor_parameter: str) -> PendingQuery:
-        cursor_text = page_request.query_parameter(cursor_parameter)
-        return PendingQuery(state=state, after=parse_position(cursor_text) if cursor_text else None)
-
     queries = (
-        build_query(PendingState.COUNTERPARTY, "deals"),
-        build_query(PendingState.CAPTURE, "after"),
+        PendingQuery(
+            state=PendingState.COUNTERPARTY, after=page_request.position_parameter("deals")
+        ),
+        PendingQuery(state=PendingState.CAPTURE, after=page_request.position_parameter("after")),
     )
 
     def load_pages(snapshot: ReadSnapshot, viewer: Viewer) -> list[Page[PendingPayment]]:
@@ -90,11 +91,13 @@ async def show_pending_page(page_request: PageRequest) -> web.StreamResponse:
     )
 
 
+@PAGES.add("GET /pending/{digest}")
 async def show_pending_payment_page(page_request: PageRequest) -> web.StreamResponse:
     """Render an authorization or deal, with the actions that the user may take."""
     return _render_pending_payment(page_request, await _load_pending_details(page_request))
 
 
+@PAGES.add("POST /pending/{digest}", signs=True)
 async def prepare_pending_action(page_request: PageRequest) -> web.StreamResponse:
     """Render the signing page for the chosen action, or show the outcome if there is one."""
     form = await read_submit_form(page_request)
@@ -182,10 +185,7 @@ def _render_pending_payment(
 
 async def _load_pending_details(page_request: PageRequest) -> _PendingDetails:
     """Load the payment in the URL, after waiting for the block in the `min_height` parameter."""
-    try:
-        digest = bytes.fromhex(page_request.request.match_info["digest"])
-    except ValueError:
-        digest = b""
+    digest = decode_digest(page_request.request.match_info["digest"])
 
     hits = await page_request.load_payment_hits(digest)
 

@@ -10,22 +10,24 @@ from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.server.auth.tokens import Scope
-from tallystick.server.http.route import Route
 from tallystick.services.books.api.dependencies import get_viewer, run_query
-from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import (
-    MIN_HEIGHT,
     parse_account_param,
+    parse_digest_param,
     parse_int_param,
-    read_query_params,
+)
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_terms import (
+    ACCOUNT_REFUSALS,
+    LIMIT_PARAM,
+    MIN_HEIGHT_PARAM,
+    READERS,
 )
 from tallystick.services.books.api.serializers import (
     format_position,
     serialize_optional_party,
     serialize_party,
 )
-from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.queries import pending
@@ -93,55 +95,45 @@ class PendingPayments(Struct, frozen=True, kw_only=True):
     as_of: AsOf
 
 
-_QUERY_PARAMS: Final = (
-    ("account", "Return only the payments to which this account is a party."),
-    ("type", "authorization, deal or queued."),
-    ("request", "A payment request's commitment or the hash of a deal's name, in hex."),
-    ("after", "A position: return only later payments."),
-    ("limit", "Page size, 1 to 200. Default: 50."),
-    (MIN_HEIGHT, "Respond with 503 unless this block has been indexed."),
-)
-PENDING_ROUTES: Final = (
-    Route(
-        "pending",
-        "GET",
-        "/v1/pending",
-        frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS}),
-        "List the open authorizations, deals and queued payments to which you are a party.",
-        derive_model(PendingPayments),
-        query=_QUERY_PARAMS,
-        refusals=(
-            RejectReason.BAD_REQUEST,
-            RejectReason.BAD_FIELD,
-            RejectReason.NOT_READY,
-            RejectReason.FOREIGN_ACCOUNT,
-            RejectReason.NOT_FOUND,
-        ),
-    ),
-)
+ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
 
 
-async def list_pending_payments(request: web.Request) -> web.Response:
-    """Return one page of the pending payments to which the caller's accounts are a party."""
-    query = read_query_params(request, frozenset(name for name, _ in _QUERY_PARAMS))
+@ROUTES.add(
+    "pending",
+    "GET /v1/pending",
+    READERS,
+    query={
+        "account": "Return only the payments to which this account is a party.",
+        "type": "authorization, deal or queued.",
+        "request": "A payment request's commitment or the hash of a deal's name, in hex.",
+        "after": "A position: return only later payments.",
+        **LIMIT_PARAM,
+        **MIN_HEIGHT_PARAM,
+    },
+)
+async def list_pending_payments(request: web.Request) -> PendingPayments:
+    """List the open authorizations, deals and queued payments to which you are a party."""
+    query = request[QUERY]
     if "type" in query and query["type"] not in _STATES:
         raise Refused(RejectReason.BAD_REQUEST, f"type must be one of: {', '.join(_STATES)}.")
+    request_hash = None
+    if "request" in query:
+        request_hash = parse_digest_param(query["request"].removeprefix("0x"), "request")
     pending_query = pending.PendingQuery(
         account=parse_account_param(query["account"], "account") if "account" in query else None,
         state=_STATES.get(query.get("type", "")),
-        request=_parse_request_hash(query["request"]) if "request" in query else None,
+        request=request_hash,
         after=parse_position(query["after"]) if "after" in query else None,
         limit=parse_int_param(query.get("limit", "50"), "limit"),
     )
     page = await run_query(
         request, pending.list_pending_payments, get_viewer(request), pending_query
     )
-    document = PendingPayments(
+    return PendingPayments(
         pending=list(map(serialize_pending_payment, page.lines)),
         next=format_position(page.next),
         as_of=page.as_of,
     )
-    return etag_response(request, document, page.as_of)
 
 
 def serialize_pending_payment(payment: pending.PendingPayment) -> PendingPayment:
@@ -178,13 +170,3 @@ def _serialize_leg(number: int, leg: pending.PendingLeg) -> PendingLeg:
 def _serialize_mismatch(mismatch: pending.Mismatch) -> Mismatch:
     differences = [TermDifference(**difference._asdict()) for difference in mismatch.differences]
     return Mismatch(place=str(mismatch.place), differences=differences)
-
-
-def _parse_request_hash(text: str) -> bytes:
-    try:
-        digest = bytes.fromhex(text.removeprefix("0x"))
-    except ValueError:
-        digest = b""
-    if len(digest) != 32:
-        raise Refused(RejectReason.BAD_REQUEST, "request must be 64 hex digits.")
-    return digest

@@ -27,6 +27,7 @@ from tallystick.services.books.web.browser_signatures import (
     read_submit_form,
     recover_signer,
 )
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core.instruction_builder import LEVEL, check_leg_count
 from tallystick.wallet.core.payee_credential import (
@@ -53,12 +54,16 @@ _SECRET_TAG: Final = Tag(b"tallystick/request-form")
 _SHARE_PATTERN: Final = re.compile(r"([^\s,;:=]+)[\s,;:=]+(.+)")
 """Matches an account and an amount, as typed or as pasted from two columns of a spreadsheet."""
 
+PAGES: Final = PageTable(signs=True, log=None)
 
+
+@PAGES.add("GET /ask", "GET /ask/signed")
 async def show_request_form(page_request: PageRequest) -> web.StreamResponse:
     """Render the form for creating a payment request."""
     return await _render_request_form(page_request, {})
 
 
+@PAGES.add("POST /ask")
 async def create_payment_request(page_request: PageRequest) -> web.StreamResponse:
     """Create a payment request and show it. For a split, first render the signing page."""
     form = await read_submit_form(page_request)
@@ -94,6 +99,7 @@ async def create_payment_request(page_request: PageRequest) -> web.StreamRespons
     )
 
 
+@PAGES.add("POST /ask/signed")
 async def add_split_signature(page_request: PageRequest) -> web.StreamResponse:
     """Complete a split with the payee's signature, and show the request."""
     form = await read_submit_form(page_request)

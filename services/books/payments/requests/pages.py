@@ -10,6 +10,7 @@ the format.
 
 from dataclasses import dataclass
 from secrets import token_bytes
+from typing import Final
 
 from aiohttp import web
 
@@ -32,9 +33,10 @@ from tallystick.services.books.payments.form import (
     redirect_to_duplicate,
     render_signing_page,
 )
-from tallystick.services.books.queries import list_asset_codes
+from tallystick.services.books.payments.signed_actions import load_network_terms
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import read_submit_form
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import instruction_builder, tx_builder
 from tallystick.wallet.core.payment_request import (
@@ -48,6 +50,8 @@ from tallystick.wallet.core.payment_request import (
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Denied, Unreachable
 
+PAGES: Final = PageTable(signs=True)
+
 
 @dataclass(frozen=True, slots=True)
 class DisplayedRequest:
@@ -59,12 +63,14 @@ class DisplayedRequest:
     """The formatted amount, or "" if the payer chooses it."""
 
 
+@PAGES.add("POST /pay/request")
 async def show_payment_request(page_request: PageRequest) -> web.StreamResponse:
     """Render a payment request, with a form for choosing the account to pay from."""
     form = await read_submit_form(page_request)
     return await _render_request_page(page_request, form.get("request", ""))
 
 
+@PAGES.add("POST /pay/request/sign")
 async def prepare_request_payment(page_request: PageRequest) -> web.StreamResponse:
     """Render the signing page for a payment request, or redirect to the payment if it was already
     made.
@@ -73,8 +79,7 @@ async def prepare_request_payment(page_request: PageRequest) -> web.StreamRespon
     text = form.get("request", "")
     payer = form.get("payer", "").strip()
     try:
-        terms = Terms.of(page_request.pages.books.genesis)
-        terms = terms.with_assets(await page_request.run_query(list_asset_codes))
+        terms = await load_network_terms(page_request)
         displayed_request = await _parse_request(page_request, terms, text)
         request = displayed_request.request
         account = parse_account(payer)
@@ -164,7 +169,7 @@ async def _render_request_page(
     verified_request = None
     if text:
         try:
-            terms = Terms.of(page_request.pages.books.genesis).with_assets(assets)
+            terms = page_request.terms.with_assets(assets)
             parsed_request = await _parse_request(page_request, terms, text)
             await _verify_payee(page_request, parsed_request.request)
             verified_request = parsed_request

@@ -7,15 +7,11 @@ from msgspec import UNSET, Struct, UnsetType
 
 from tallystick.network.proofs.history_entries import Line, Minor, PlaceText
 from tallystick.network.proofs.pending_records import PendingState
-from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.parameters import parse_path_bytes
-from tallystick.server.http.route import Route
 from tallystick.services.books.api import serializers
 from tallystick.services.books.api.dependencies import get_viewer, run_query
-from tallystick.services.books.api.etag_responses import etag_response
-from tallystick.services.books.api.query_parameters import MIN_HEIGHT, read_query_params
-from tallystick.services.books.api.struct_models import derive_model
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, MIN_HEIGHT_PARAM, READERS
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
@@ -52,38 +48,23 @@ class RequestPayments(Struct, frozen=True, kw_only=True):
     as_of: AsOf
 
 
-REQUESTS_ROUTES: Final = (
-    Route(
-        "request_payments",
-        "GET",
-        "/v1/accounts/{account}/requests/{commitment}",
-        frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS}),
-        "List the settled and pending payments for one of the account's payment requests.",
-        derive_model(RequestPayments),
-        query=(
-            ("after", "A position: return only later payments."),
-            (MIN_HEIGHT, "Respond with 503 unless this block has been indexed."),
-        ),
-        refusals=(
-            RejectReason.BAD_REQUEST,
-            RejectReason.BAD_FIELD,
-            RejectReason.NOT_READY,
-            RejectReason.FOREIGN_ACCOUNT,
-            RejectReason.NOT_FOUND,
-        ),
-    ),
+ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
+
+
+@ROUTES.add(
+    "request_payments",
+    "GET /v1/accounts/{account}/requests/{commitment}",
+    READERS,
+    query={"after": "A position: return only later payments.", **MIN_HEIGHT_PARAM},
 )
-
-
-async def list_request_payments(request: web.Request) -> web.Response:
-    """Return the settled and pending payments for one of an account's payment requests."""
+async def list_request_payments(request: web.Request) -> RequestPayments:
+    """List the settled and pending payments for one of the account's payment requests."""
     account = parse_path_bytes(request, "account", 20)
     commitment = parse_path_bytes(request, "commitment", 32)
-    query = read_query_params(request, frozenset({"after", MIN_HEIGHT}))
+    query = request[QUERY]
     after = parse_position(query["after"]) if "after" in query else None
     viewer = get_viewer(request)
-    document = await run_query(request, _read_request_payments, viewer, account, commitment, after)
-    return etag_response(request, document, document.as_of)
+    return await run_query(request, _read_request_payments, viewer, account, commitment, after)
 
 
 def _read_request_payments(

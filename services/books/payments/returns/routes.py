@@ -6,13 +6,10 @@ from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.parameters import parse_path_bytes
-from tallystick.server.http.route import Route
 from tallystick.services.books.api.dependencies import get_viewer, run_query
-from tallystick.services.books.api.etag_responses import etag_response
-from tallystick.services.books.api.query_parameters import MIN_HEIGHT, read_query_params
+from tallystick.services.books.api.route_table import BooksRouteTable
+from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, MIN_HEIGHT_PARAM, READERS
 from tallystick.services.books.api.schemas import AsOf, Minor, Model
 from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.database.cursor import parse_position
@@ -28,38 +25,23 @@ class Returned(Model):
     as_of: AsOf
 
 
-RETURNS_ROUTES: Final = (
-    Route(
-        "returned",
-        "GET",
-        "/v1/accounts/{account}/returns/{place}",
-        frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS}),
-        "Get the amount of an incoming payment that the account's bank has returned with a "
-        "pacs.004.",
-        Returned,
-        query=((MIN_HEIGHT, "Respond with 503 unless this block has been indexed."),),
-        refusals=(
-            RejectReason.BAD_REQUEST,
-            RejectReason.BAD_FIELD,
-            RejectReason.NOT_READY,
-            RejectReason.FOREIGN_ACCOUNT,
-            RejectReason.NOT_FOUND,
-        ),
-    ),
+ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
+
+
+@ROUTES.add(
+    "returned", "GET /v1/accounts/{account}/returns/{place}", READERS, query=MIN_HEIGHT_PARAM
 )
-
-
-async def get_returned_amounts(request: web.Request) -> web.Response:
-    """Return the settled and pending amounts that were returned for an incoming payment."""
+async def get_returned_amounts(request: web.Request) -> Returned:
+    """Get the amount of an incoming payment that the account's bank has returned with a
+    pacs.004.
+    """
     account = parse_path_bytes(request, "account", 20)
     position = parse_position(request.match_info["place"])
-    read_query_params(request, frozenset({MIN_HEIGHT}))
     settled_minor, pending_minor, as_of = await run_query(
         request, returns.fetch_return_totals, get_viewer(request), account, position
     )
-    document = Returned(
+    return Returned(
         settled_minor=str(settled_minor),
         pending_minor=str(pending_minor),
         as_of=serialize_as_of(as_of),
     )
-    return etag_response(request, document, as_of)

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from secrets import token_bytes
 from typing import Final, NamedTuple
 
-from aiohttp import hdrs, web
+from aiohttp import web
 
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
@@ -17,6 +17,7 @@ from tallystick.network.wire.transactions import ManageQueue, Priority, Resolve
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
 from tallystick.services.books.api.dependencies import run_query
+from tallystick.services.books.api.query_parameters import decode_digest
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
@@ -33,8 +34,11 @@ from tallystick.services.books.treasury.queues.queries import (
     find_queue_exit_position,
     find_queued_payment,
 )
-from tallystick.services.books.web.request_context import PageRequest
-from tallystick.wallet.core.tx_builder import Terms, build_envelope
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.wallet.core.tx_builder import build_envelope
+
+PAGES: Final = PageTable()
 
 
 class _QueueActionOption(NamedTuple):
@@ -57,6 +61,7 @@ ACTIONS: Final[Mapping[str, _QueueActionOption]] = {
 }
 
 
+@PAGES.add("GET /queue/{digest}", "GET /queue/{digest}/send")
 async def show_queued_payment_page(page_request: PageRequest) -> web.StreamResponse:
     """Render a queued payment with its actions, or redirect to its final outcome."""
     as_of, payment = await _load_queued_payment(page_request)
@@ -76,6 +81,7 @@ async def show_queued_payment_page(page_request: PageRequest) -> web.StreamRespo
     )
 
 
+@PAGES.add("POST /queue/{digest}", signs=True)
 async def prepare_queue_action(page_request: PageRequest) -> web.StreamResponse:
     """Build the transaction for the chosen action, and render the page on which it is signed."""
     form = await read_bank_form(page_request)
@@ -108,7 +114,7 @@ def _build_queue_transaction(
     page_request: PageRequest, payment: QueuedPayment, action: _QueueActionOption, signer: AccountId
 ) -> ManageQueue | Resolve:
     """Build the unsigned transaction that reorders a queued payment or removes it."""
-    terms = Terms.of(page_request.pages.books.genesis)
+    terms = page_request.terms
     payment_id = PaymentId(token_bytes(32))
     envelope = build_envelope(terms, signer, payment_id, page_request.now_ms, VALID_MS)
     payment_key = AccountId(payment.payer.account), PaymentId(payment.id), TxDigest(payment.digest)
@@ -125,10 +131,7 @@ async def _load_queued_payment(
     page_request: PageRequest,
 ) -> tuple[AsOf, QueuedPayment | LedgerPosition]:
     """Return the payment in the URL, or the position of its outcome if it has left the queue."""
-    try:
-        digest = bytes.fromhex(page_request.request.match_info["digest"])
-    except ValueError:
-        digest = b""
+    digest = decode_digest(page_request.request.match_info["digest"])
 
     def read_payment(snapshot: ReadSnapshot) -> tuple[AsOf, QueuedPayment | LedgerPosition]:
         result: QueuedPayment | LedgerPosition | None
@@ -146,4 +149,4 @@ def _redirect_to_outcome(page_request: PageRequest, position: LedgerPosition) ->
     url = f"/payments/{position}"
     if "HX-Request" in page_request.request.headers:
         return web.Response(headers={"HX-Redirect": url})
-    return web.Response(status=303, headers={hdrs.LOCATION: url})
+    return redirect(url)

@@ -34,10 +34,13 @@ from tallystick.services.books.treasury.queues.queries import (
     require_readable_bank,
 )
 from tallystick.services.books.web.formatting import HOUR_MS
+from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 
 PAGE_SIZE: Final = 100
 """The number of queued payments on one page."""
+
+PAGES: Final = PageTable()
 
 
 class DayStatus(NamedTuple):
@@ -70,6 +73,7 @@ class QueuePageData:
     status: DayStatus | None
 
 
+@PAGES.add("GET /queue")
 async def show_queue_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the queue page for the user's bank, or for the bank that a supervisor names."""
     bank_param = page_request.query_parameter("bank")

@@ -12,17 +12,19 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.queues import date_from_number
 from tallystick.server.auth.tokens import Scope
-from tallystick.server.http.middleware import Handler
-from tallystick.server.http.route import Route
-from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
-from tallystick.services.books.api.etag_responses import etag_response
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, read_as_viewer, run_query
 from tallystick.services.books.api.query_parameters import (
-    MIN_HEIGHT,
     parse_int_param,
-    read_query_params,
+)
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_terms import (
+    INSTITUTIONS,
+    MIN_HEIGHT_PARAM,
+    READERS,
+    SEARCH_REFUSALS,
 )
 from tallystick.services.books.api.serializers import serialize_party
-from tallystick.services.books.api.struct_models import derive_model
+from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.business_dates import (
     business_days,
@@ -32,68 +34,21 @@ from tallystick.services.books.queries.business_dates import (
 from tallystick.services.books.treasury.queues import liquidity, schemas
 from tallystick.services.books.treasury.queues import queries as queues
 
-_INSTITUTION_SCOPES: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
-_ASSET_PARAM: Final = ("asset", "An asset code, such as USD. Required.")
-_BANK_PARAM: Final = ("bank", "The bank's number. Required for a supervisor.")
-_MIN_HEIGHT_PARAM: Final = (MIN_HEIGHT, "Respond with 503 unless this block has been indexed.")
-_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.BAD_FIELD, RejectReason.NOT_READY)
+_ASSET_PARAM: Final = {"asset": "An asset code, such as USD. Required."}
+_BANK_PARAM: Final = {"bank": "The bank's number. Required for a supervisor."}
 
-QUEUE_ROUTES: Final = (
-    Route(
-        "queue",
-        "GET",
-        "/v1/queue",
-        _INSTITUTION_SCOPES,
-        "List a bank's queued payments in one asset, front first.",
-        derive_model(schemas.PaymentQueue),
-        query=(_ASSET_PARAM, _BANK_PARAM, _MIN_HEIGHT_PARAM),
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "liquidity",
-        "GET",
-        "/v1/liquidity",
-        _INSTITUTION_SCOPES,
-        "Get a bank's position, its liquidity curve and the funds that would release its queue.",
-        derive_model(schemas.Liquidity),
-        query=(
-            _ASSET_PARAM,
-            _BANK_PARAM,
-            ("date", "A business date. Default: the current one."),
-            _MIN_HEIGHT_PARAM,
-        ),
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "gridlock",
-        "GET",
-        "/v1/gridlock",
-        frozenset({Scope.READ_ALL}),
-        "List the queued value that netting cannot settle, and each bank's shortfall.",
-        derive_model(schemas.Gridlocks),
-        query=(_MIN_HEIGHT_PARAM,),
-        refusals=_REFUSALS,
-    ),
-    Route(
-        "calendar",
-        "GET",
-        "/v1/calendar",
-        _INSTITUTION_SCOPES | {Scope.READ_ACCOUNTS},
-        "Get an asset's business date and phase, and its past or planned business days.",
-        derive_model(schemas.BusinessCalendar),
-        query=(
-            _ASSET_PARAM,
-            ("period", "A year, month or day. Default: the current and all planned days."),
-            _MIN_HEIGHT_PARAM,
-        ),
-        refusals=_REFUSALS,
-    ),
+ROUTES: Final = BooksRouteTable(has_etags=True, refusals=SEARCH_REFUSALS)
+
+
+@ROUTES.add(
+    "queue", "GET /v1/queue", INSTITUTIONS, query=_ASSET_PARAM | _BANK_PARAM | MIN_HEIGHT_PARAM
 )
+async def get_queue(request: web.Request) -> schemas.PaymentQueue:
+    """List a bank's queued payments in one asset, front first.
 
-
-async def get_queue(request: web.Request) -> web.Response:
-    """Return a bank's whole queue, which the ledger limits to 1,000 payments."""
-    query = read_query_params(request, frozenset({"asset", "bank", MIN_HEIGHT}))
+    The ledger limits a queue to 1,000 payments, so there is no paging.
+    """
+    query = request[QUERY]
     viewer = get_viewer(request)
 
     def read_queue(snapshot: ReadSnapshot) -> schemas.PaymentQueue:
@@ -106,13 +61,23 @@ async def get_queue(request: web.Request) -> web.Response:
             asset=asset.code, exponent=asset.exponent, payments=payments, as_of=snapshot.as_of
         )
 
-    document = await run_query(request, read_queue)
-    return etag_response(request, document, document.as_of)
+    return await run_query(request, read_queue)
 
 
-async def get_liquidity(request: web.Request) -> web.Response:
-    """Return the positions of a bank's settlement accounts on a business date."""
-    query = read_query_params(request, frozenset({"asset", "bank", "date", MIN_HEIGHT}))
+@ROUTES.add(
+    "liquidity",
+    "GET /v1/liquidity",
+    INSTITUTIONS,
+    query={
+        **_ASSET_PARAM,
+        **_BANK_PARAM,
+        "date": "A business date. Default: the current one.",
+        **MIN_HEIGHT_PARAM,
+    },
+)
+async def get_liquidity(request: web.Request) -> schemas.Liquidity:
+    """Get a bank's position, its liquidity curve and the funds that would release its queue."""
+    query = request[QUERY]
     viewer = get_viewer(request)
     zone = request.app[BOOKS].zone
 
@@ -132,28 +97,30 @@ async def get_liquidity(request: web.Request) -> web.Response:
             as_of=snapshot.as_of,
         )
 
-    document = await run_query(request, read_liquidity)
-    return etag_response(request, document, document.as_of)
+    return await run_query(request, read_liquidity)
 
 
-async def get_gridlocks(request: web.Request) -> web.Response:
-    """Return the gridlock of each asset."""
-    read_query_params(request, frozenset({MIN_HEIGHT}))
-    viewer = get_viewer(request)
-
-    def read_gridlocks(snapshot: ReadSnapshot) -> schemas.Gridlocks:
-        gridlocks = liquidity.list_gridlocks(snapshot, viewer)
-        return schemas.Gridlocks(
-            assets=list(map(_serialize_gridlock, gridlocks)), as_of=snapshot.as_of
-        )
-
-    document = await run_query(request, read_gridlocks)
-    return etag_response(request, document, document.as_of)
+@ROUTES.add("gridlock", "GET /v1/gridlock", frozenset({Scope.READ_ALL}), query=MIN_HEIGHT_PARAM)
+async def get_gridlocks(request: web.Request) -> schemas.Gridlocks:
+    """List the queued value that netting cannot settle, and each bank's shortfall."""
+    gridlocks, as_of = await read_as_viewer(request, liquidity.list_gridlocks)
+    return schemas.Gridlocks(assets=list(map(_serialize_gridlock, gridlocks)), as_of=as_of)
 
 
-async def get_calendar(request: web.Request) -> web.Response:
-    """Return an asset's business date, phase and business days."""
-    query = read_query_params(request, frozenset({"asset", "period", MIN_HEIGHT}))
+@ROUTES.add(
+    "calendar",
+    "GET /v1/calendar",
+    READERS,
+    query={
+        **_ASSET_PARAM,
+        "period": "A year, month or day. Default: the current and all planned days.",
+        **MIN_HEIGHT_PARAM,
+    },
+    shard=ShardScope.NETWORK,
+)
+async def get_calendar(request: web.Request) -> schemas.BusinessCalendar:
+    """Get an asset's business date and phase, and its past or planned business days."""
+    query = request[QUERY]
     zone = request.app[BOOKS].zone
 
     def read_calendar(snapshot: ReadSnapshot) -> schemas.BusinessCalendar:
@@ -175,16 +142,7 @@ async def get_calendar(request: web.Request) -> web.Response:
             as_of=snapshot.as_of,
         )
 
-    document = await run_query(request, read_calendar)
-    return etag_response(request, document, document.as_of)
-
-
-QUEUE_HANDLERS: Final[Mapping[str, Handler]] = {
-    "queue": get_queue,
-    "liquidity": get_liquidity,
-    "gridlock": get_gridlocks,
-    "calendar": get_calendar,
-}
+    return await run_query(request, read_calendar)
 
 
 def _require_asset_param(query: Mapping[str, str]) -> str:

@@ -14,7 +14,6 @@ from prometheus_client import CollectorRegistry, generate_latest
 from tallystick.cli.alerts.alert_rule import AlertRule
 from tallystick.cli.alerts.prometheus_config import ALERTS
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
-from tallystick.node.api.app import HANDLERS
 from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.node.api.metrics import NodeRequestMetrics
 from tallystick.node.api.routes import ROUTES
@@ -75,7 +74,7 @@ def test_counters_used_in_alerts_start_at_zero() -> None:
     middleware_parts = MiddlewareDependencies(
         AccessControl(None, {}), Quotas(1, 1, 1, time.monotonic), meters
     )
-    make_application(middleware_parts, ROUTES, HANDLERS)
+    make_application(middleware_parts, ROUTES)
     exposition = generate_latest(registry).decode()
     for series in (
         'tallystick_http_requests_total{route="submit",status="500"}',

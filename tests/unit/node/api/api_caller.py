@@ -8,13 +8,15 @@ from urllib.parse import urlencode
 from yarl import URL
 
 from tallystick.network.wire.errors import Refused
-from tallystick.node.api.app import HANDLERS
 from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, Network
+from tallystick.node.api.routes import ROUTES
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.middleware import PRINCIPAL
 from tests.unit.node.core.controls_network import SHOP, ControlsNetwork
 from tests.unit.node.core.review_network import BANK
+
+HANDLERS = {route.name: route.handler for route in ROUTES}
 
 FOREIGN = "FOREIGN_ACCOUNT"
 

@@ -11,10 +11,10 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transfer
 from tallystick.node.api import status_handlers
-from tallystick.node.api.app import HANDLERS
 from tallystick.node.api.block_feed import LONG_POLLS
 from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, Network
+from tallystick.node.api.routes import ROUTES
 from tallystick.node.core.sync import recent_writes
 from tallystick.node.core.sync.recent_writes import RECENT_MS, RecentWrites
 from tallystick.server.auth.tokens import Principal, Scope
@@ -22,6 +22,8 @@ from tallystick.server.http.middleware import PRINCIPAL
 from tests.unit.node.api.api_caller import FakeRequest
 from tests.unit.node.core.controls_network import SHOP, ControlsNetwork
 from tests.unit.node.core.review_network import BANK, KEY
+
+HANDLERS = {route.name: route.handler for route in ROUTES}
 
 STRANGER = 0
 SIGNATURE = Cosignature(0, 0, bytes(32), bytes(64), bytes(64))

@@ -9,8 +9,9 @@ from tallystick.network.proofs.incoming_findings import INCOMING_HEAD, INCOMING_
 from tallystick.network.wire.errors import Refused
 from tallystick.node.core.sync import block_ranges
 from tallystick.node.core.sync.ledger_reader import LedgerReader
+from tallystick.services.books.api.struct_models import derive_model
+from tallystick.services.books.compliance.controls import documents as control_documents
 from tallystick.services.books.compliance.controls.incoming_findings import list_incoming_findings
-from tallystick.services.books.compliance.controls.schemas import IncomingFindings
 from tallystick.services.books.database.shard import record_shard
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.versions import ControlQuery
@@ -19,6 +20,8 @@ from tallystick.services.books.sync.node_client import NodeRequestError
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, load_books
 from tests.books.page_client import PageClient, PagesHarness
 from tests.unit.services.books.reported_payments import AT_BIRCH, AT_CEDAR, ledger_with_reports
+
+IncomingFindings = derive_model(control_documents.IncomingFindings)
 
 SUPERVISOR = Viewer("supervisor", everything=True)
 

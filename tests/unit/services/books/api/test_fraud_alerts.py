@@ -6,15 +6,16 @@ import json
 
 import pytest
 
-from tallystick.services.books.compliance.fraud_alerts.routes import (
-    OneNotice,
-    PageOfNotices,
-    Verdict,
-)
+from tallystick.services.books.api.struct_models import derive_model
+from tallystick.services.books.compliance.fraud_alerts import documents, views
 from tallystick.services.books.database.store.fraud_tables import DriftedFeature
 from tests.books.fraud_alert_scenario import MODEL, NEW_PAYEES, build_fraud_alert_scenario
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, BIRCH
+
+OneNotice = derive_model(documents.OneNotice)
+PageOfNotices = derive_model(documents.PageOfNotices)
+Verdict = derive_model(views.Verdict)
 
 SCENARIO = build_fraud_alert_scenario()
 ABROAD = str(SCENARIO.get_position("abroad"))

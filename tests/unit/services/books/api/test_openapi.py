@@ -7,7 +7,6 @@ from typing import Any
 
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES, KIND_BY_NUMBER
 from tallystick.server.http.openapi import build_openapi_document
-from tallystick.services.books.app.api import HANDLERS
 from tallystick.services.books.app.routes import ABOUT, ROUTES
 
 DOCUMENT = build_openapi_document(ROUTES, "1", ABOUT)
@@ -19,8 +18,8 @@ def get_operation(name: str) -> dict[str, Any]:
     return spec
 
 
-def test_every_route_has_handler_and_description() -> None:
-    assert {route.name for route in ROUTES} == set(HANDLERS)
+def test_every_route_has_unique_name_and_description() -> None:
+    assert len({route.name for route in ROUTES if route.summary}) == len(ROUTES)
     described = {
         (method.upper(), path) for path, item in DOCUMENT["paths"].items() for method in item
     }

@@ -9,10 +9,10 @@ import pytest
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.controls import LimitSet
-from tallystick.services.books.api import schemas
+from tallystick.services.books.api import documents
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
 from tallystick.services.books.api.struct_models import derive_model
-from tallystick.services.books.compliance.controls import schemas as control_schemas
+from tallystick.services.books.compliance.controls import documents as control_documents
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.pending import routes as pending
@@ -29,6 +29,13 @@ from tests.books.settlement import (
     SCREENING_ROW,
     shared_settlement_scenario,
 )
+
+OnePayment = derive_model(documents.OnePayment)
+PageOfLines = derive_model(documents.PageOfLines)
+Cases = derive_model(documents.Cases)
+LimitSets = derive_model(control_documents.LimitSets)
+Restrictions = derive_model(control_documents.Restrictions)
+LimitReplay = derive_model(control_documents.LimitReplay)
 
 CONFIDENTIAL = ("77777", "screening", "restriction", '"restrict"', "link_customer", CUSTOMER.hex())
 CONTROL_OUTCOMES = ("rows", "linked", "assessed", "ordered", "unendorsed", "flagged")
@@ -122,7 +129,7 @@ def test_kafka_topics_hide_confidential_data(harness):
 
 def test_customer_sees_only_visible_limits_and_generic_reason(harness, scenario):
     token = harness.customer(scenario.alice)
-    (limit_set,) = control_schemas.LimitSets(**harness.get("/v1/limits", token).document).sets
+    (limit_set,) = LimitSets(**harness.get("/v1/limits", token).document).sets
     assert ([row.threshold for row in limit_set.rows], limit_set.change) == (["444444"], None)
     declined = [
         harness.get(f"/v1/payments/{scenario.places[name]}", token).document
@@ -145,9 +152,7 @@ def test_bank_hosting_authority_cannot_read_order_against_other_bank(harness, sc
 
 def test_payee_sees_own_legs_and_authorizations(harness, scenario):
     token, shop = harness.customer(scenario.shop), scenario.shop.account.hex()
-    split = schemas.OnePayment(
-        **harness.get(f"/v1/payments/{scenario.places['split']}", token).document
-    )
+    split = OnePayment(**harness.get(f"/v1/payments/{scenario.places['split']}", token).document)
     assert [(leg.leg, leg.amount_minor) for leg in split.legs] == [(1, "1000"), (2, "500")]
     request = harness.get(f"/v1/accounts/{shop}/requests/{REQUEST.hex()}", token).document
     assert (request["lines"], request["processing"], len(request["authorized"])) == ([], [], 1)
@@ -166,12 +171,12 @@ def test_payee_sees_own_legs_and_authorizations(harness, scenario):
 
 def test_documents_match_schemas(harness, scenario):
     token = harness.bank(scenario.alice)
-    schemas.PageOfLines(
+    PageOfLines(
         **harness.get(f"/v1/accounts/{scenario.alice.account.hex()}/history", token).document
     )
-    schemas.Cases(**harness.get("/v1/waiting", token).document)
-    control_schemas.Restrictions(**harness.get("/v1/restrictions/changes", token).document)
-    control_schemas.LimitSets(**harness.get("/v1/limits/changes", token).document)
+    Cases(**harness.get("/v1/waiting", token).document)
+    Restrictions(**harness.get("/v1/restrictions/changes", token).document)
+    LimitSets(**harness.get("/v1/limits/changes", token).document)
     rows = (msgspec.structs.replace(HIDDEN_ROW, threshold=110_00), SCREENING_ROW)
     change = scenario.make_policy_change(ALDER, LimitSet("USD", 2, NO_ACCOUNT, rows, ZERO)).hex()
     replies = [
@@ -183,7 +188,7 @@ def test_documents_match_schemas(harness, scenario):
         )
         for change_hex in (change, "zz")
     ]
-    (total,) = control_schemas.LimitReplay(**replies[0].document).totals
+    (total,) = LimitReplay(**replies[0].document).totals
     assert (total.after, total.payments, total.amount_minor, replies[1].status) == (
         "HOLD",
         1,

@@ -27,8 +27,7 @@ from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.node.core.sync import feed_builder
 from tallystick.server.http.route import Route
 from tallystick.services.books.api.events import read_events_after
-from tallystick.services.books.api.shard_routing import SHARD_INDEPENDENT_PATHS
-from tallystick.services.books.app.pages import _AUTHENTICATED_PAGES
+from tallystick.services.books.app.pages import PAGES
 from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.network_check import WrongShard
@@ -55,6 +54,12 @@ Harnesses = dict[str, PagesHarness]
 Pairs = dict[int, tuple[PagesHarness, PagesHarness]]
 STAFF_SCOPES: Final = "read:own submit compliance"
 SHARD_BY_BANK: Final = {bank: name for name, banks in SHARD_BANKS.items() for bank in banks}
+SHARD_INDEPENDENT_PATHS: Final = frozenset(
+    {"/v1/status", "/v1/clients", "/v1/genesis", "/metrics", "/v1/changes", "/v1/calendar"}
+)
+PAGE_PATHS: Final = [
+    page.path for page in PAGES if page.method == "GET" and not (page.is_public or page.signs)
+]
 GUARDED_ROUTES: Final = [
     r for r in ROUTES if r.scopes is not None and r.path not in SHARD_INDEPENDENT_PATHS
 ]
@@ -271,7 +276,7 @@ def test_shard_pages_match_unsharded_service(pairs: Pairs, bank: int) -> None:
     ]
     paths = [
         template.format(**values)
-        for template, _ in _AUTHENTICATED_PAGES
+        for template in PAGE_PATHS
         for values in _list_path_values(template)[:7]
     ]
     for path in (
@@ -323,7 +328,7 @@ def test_every_route_refuses_bank_of_other_shard_and_names_that_shard(harnesses:
         reply = harness.get(f"/v1/receipts/{shop.account.hex()}/{'7' * 64}", token)
         assert (reply.status, reply.document["url"]) == (421, "https://east.invalid")
     page_client = PageClient(harness).sign_in(harness.token(STAFF_SCOPES, BIRCH))
-    for path, _ in _AUTHENTICATED_PAGES:
+    for path in PAGE_PATHS:
         page = page_client.open(path.format(**_list_path_values(path)[0]))
         assert (page.status, "https://east.invalid" in page.text) == (421, True), path
 

@@ -13,8 +13,9 @@ from typer.testing import CliRunner
 from tallystick.cli.cases.commands import cases_app
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_to_json
+from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.compliance.alerts.store import raise_alerts
-from tallystick.services.books.compliance.cases import schemas as case_schemas
+from tallystick.services.books.compliance.cases import documents as case_documents
 from tallystick.services.books.compliance.cases import sheets as case_sheets
 from tallystick.services.books.compliance.cases.export_verification import (
     read_export,
@@ -23,6 +24,9 @@ from tallystick.services.books.compliance.cases.export_verification import (
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.mule_scenario import LISTED_NAME, THRESHOLD, build_mule_scenario
 from tests.books.page_client import PageClient, PagesHarness
+
+CaseFile = derive_model(case_documents.CaseFile)
+PageOfCaseSummaries = derive_model(case_documents.PageOfCaseSummaries)
 
 SCENARIO = build_mule_scenario()
 MARKUP = "=1+1 <script>alert(1)</script>"
@@ -82,10 +86,10 @@ def test_page_and_api_show_case_history(harness, token, officer):
     assert "Deadline changed : 1 Jun 2026" in page.text
     assert MARKUP in page.text
     assert MARKUP not in page.html
-    case = case_schemas.CaseFile.model_validate_json(harness.get("/v1/cases/1", token).body)
+    case = CaseFile.model_validate_json(harness.get("/v1/cases/1", token).body)
     assert (case.owner, case.outcome, case.history[-1].text) == ("anna.keller", "reported", MARKUP)
     body = harness.get("/v1/cases?outcome=reported", token).body
-    assert case_schemas.PageOfCaseSummaries.model_validate_json(body).total == 1
+    assert PageOfCaseSummaries.model_validate_json(body).total == 1
     assert "1: Account" in officer.open("/cases?state=closed").text
 
 

@@ -7,16 +7,19 @@ from msgspec import json
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.compliance.cases.export_verification import (
     read_export,
     verify_export,
 )
+from tallystick.services.books.compliance.controls import documents as control_documents
 from tallystick.services.books.compliance.controls.pages import USAGE
-from tallystick.services.books.compliance.controls.schemas import BankRoleChanges
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.page_client import PageClient, PagesHarness
 from tests.books.settlement import ORDER
 from tests.unit.services.books.web.fake_bank import FakeBank, controls_path
+
+BankRoleChanges = derive_model(control_documents.BankRoleChanges)
 
 SECRETS = ("777.77", "creening", "nder review", "Restriction", "Controls", "/controls")
 

@@ -15,7 +15,8 @@ from tallystick.cli.account import history as history_command
 from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books import queries
-from tallystick.services.books.api import schemas
+from tallystick.services.books.api import documents
+from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.people.erasure import erase_subject
@@ -46,6 +47,8 @@ from tests.books.ledgers import ALDER, START_MS
 from tests.books.page_client import PageClient, PagesHarness
 from tests.books.queues import QueueScenario
 from tests.unit.network.iso20022.samples import IBAN
+
+PageOfPayments = derive_model(documents.PageOfPayments)
 
 PAYMENTS = {
     "settled": (SETTLED, "1,250.75"),
@@ -84,7 +87,7 @@ def search_page(page_client: PageClient, query: str):
 
 def search_api(harness: PagesHarness, token: str, query: str) -> list[Any]:
     body = harness.get(f"/v1/payments?order=oldest&id={quote(query)}", token).body
-    return schemas.PageOfPayments.model_validate_json(body).payments
+    return PageOfPayments.model_validate_json(body).payments
 
 
 def fetch_history_entries(harness: PagesHarness, ledger: QueueScenario) -> list[Entry]:

@@ -8,13 +8,16 @@ from dataclasses import dataclass, field
 import pytest
 
 from tallystick.network.wire.transactions import Ruling
-from tallystick.services.books.api import schemas
+from tallystick.services.books.api import documents
+from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.compliance import overview as compliance
 from tallystick.services.books.payments import form as payment_form
 from tallystick.wallet.errors import Unreachable
 from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import ALDER, CAP_MINOR
 from tests.books.page_client import PageClient, PagesHarness
+
+Cases = derive_model(documents.Cases)
 
 REVIEWER_ACCOUNT = bytes([7]) * 20
 
@@ -73,7 +76,7 @@ def test_api_pages_through_every_case(harness, scenario, query, total):
     token, digests, after = harness.bank(scenario.alice), [], ""
     while True:
         page = harness.get(f"/v1/waiting?limit=2{query}{after}", token).document
-        schemas.Cases.model_validate(page)
+        Cases.model_validate(page)
         assert (page["total"], bool(page["cases"])) == (total, True)
         digests += [entry["digest"] for entry in page["cases"]]
         if page["next"] is None:
