@@ -22,7 +22,7 @@ class _Model(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True)
 
 
-class SigningKeys(_Model):
+class NodeSigningKeys(_Model):
     """Public keys whose private keys a node has opened. `checkpoint_key` is empty in a network
     without checkpoints.
     """
@@ -38,7 +38,7 @@ class NodeReport(_Model):
     height: int
     block_time_ms: int
     halted: bool
-    keys: list[SigningKeys]
+    keys: list[NodeSigningKeys]
     peers_up: list[int]
 
 

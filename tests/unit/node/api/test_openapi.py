@@ -94,3 +94,8 @@ def test_reference_page_lists_every_route() -> None:
         "utf-8"
     )
     assert [route.path for route in ROUTES if f"{route.path}`" not in page] == []
+
+
+def test_models_have_distinct_names() -> None:
+    """Pydantic qualifies both of two equal names, which would rename a released schema."""
+    assert [name for name in DOCUMENT["components"]["schemas"] if "__" in name] == []
