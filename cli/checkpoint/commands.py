@@ -205,16 +205,19 @@ def _verify_checkpoint_signatures(
     from tallystick.network.wire.errors import Refused
     from tallystick.network.wire.reason_codes import RejectReason
 
-    def check_signatures(members: "MemberSet") -> str:
+    verifier = Verifier(genesis)
+    height = note.head.size - 1
+
+    def check_signatures(proven_members: "MemberSet") -> str:
+        # A note names no epoch, so its height selects the keys that may sign it.
+        members = verifier.trust.find_later_members(proven_members, height) or proven_members
         signers = ", ".join(map(str, verify_signed_note(note, genesis, members)))
         return (
             f"validators {signers} signed tree size {note.head.size}; {members.quorum} of "
             f"{len(members)} are needed"
         )
 
-    result = Verifier(genesis).verify_signed_statement(
-        epochs, note.head.size - 1, check_signatures, "note"
-    )
+    result = verifier.verify_signed_statement(epochs, height, check_signatures, "note")
     checks = list(result.checks)
     if not result.ok:
         return checks

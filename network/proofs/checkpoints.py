@@ -22,8 +22,9 @@ from tallystick.network.proofs.signed_notes import (
     build_ed25519_line,
     verify_note_signatures,
 )
+from tallystick.network.proofs.trust import FILE_NAME
 from tallystick.network.proofs.validator_set import MemberSet
-from tallystick.network.proofs.verification_result import Verdict
+from tallystick.network.proofs.verification_result import Verdict, require_proof
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire import bls, bounds, json_codec
 from tallystick.network.wire.blocks import U64, Hash
@@ -203,19 +204,28 @@ def checkpoint_from_bytes(data: bytes) -> CheckpointDocument:
 
 
 def verify_checkpoint(document: CheckpointDocument, genesis: Genesis) -> Verdict:
-    """Verify a checkpoint offline, trusting only the genesis document."""
+    """Verify a checkpoint offline, trusting only the genesis document.
+
+    If the `trust.json` beside that document has the end of the checkpoint's epoch, a checkpoint for
+    a later height is refused.
+    """
     verifier = Verifier(genesis)
+    statement = document.checkpoint.statement
 
     def check_signatures(members: MemberSet) -> str:
         _check_key_possession(genesis, members)
         signers = check_checkpoint(document.checkpoint, verifier.chain, genesis.lane, members)
+        require_proof(
+            verifier.trust.find_later_members(members, statement.height) is None,
+            f"the checkpoint is later than the end of epoch {members.epoch} in {FILE_NAME}, so the "
+            "keys of that epoch's validators may be compromised",
+        )
         names = ", ".join(map(str, signers))
         return (
             f"validators {names} signed with one aggregate signature; {members.quorum} of "
             f"{len(members)} are needed"
         )
 
-    statement = document.checkpoint.statement
     return verifier.verify_signed_statement(document.epochs, statement.height, check_signatures)
 
 

@@ -126,6 +126,15 @@ class Trust:
                 "keys of that epoch's validators may be compromised",
             )
 
+    def find_later_members(self, members: MemberSet, height: int) -> MemberSet | None:
+        """Return the validator set at `height` if the epoch of `members` is known to have ended
+        below it, and otherwise None.
+        """
+        step, epoch = None, members.epoch + 1
+        while epoch <= self.epoch and height > self.get_step(epoch).header.height:
+            step, epoch = self.get_step(epoch), epoch + 1
+        return None if step is None else self.get_members(step)
+
     def get_members(self, step: EpochStep | None) -> MemberSet:
         """Return the validator set that a step opens, or that of genesis for None."""
         if step is None:

@@ -5,7 +5,19 @@ each checkpoint uses the keys of its epoch.
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.checkpoints import CheckpointDocument, verify_checkpoint
+from tallystick.cli.checkpoint.commands import _verify_checkpoint_signatures
+from tallystick.network.proofs.checkpoints import (
+    Checkpoint,
+    CheckpointDocument,
+    StoredCheckpoint,
+    encode_signer_bitmap,
+    to_signed_note,
+    verify_checkpoint,
+)
+from tallystick.network.proofs.quorum_certificates import CertVote
+from tallystick.network.proofs.trust import get_shared_trust
+from tallystick.network.proofs.validator_set import MemberSet
+from tallystick.network.wire import bls
 from tallystick.network.wire.errors import Refused
 from tests.unit.node.core.epoch_network import NEW_NODE, SPARE, EpochNetwork, settle_transaction
 from tests.unit.node.core.replica_network import STEADY
@@ -86,3 +98,35 @@ def test_restart_in_later_epoch_uses_that_epochs_keys(node: int) -> None:
     newest, _ = cluster.get_replica(node).reader.checkpoint(None)
     assert newest.checkpoint.statement.height > old_height
     assert verify_checkpoint(newest, cluster.genesis).ok
+
+
+def test_retired_keys_cannot_sign_a_checkpoint_beyond_their_epoch() -> None:
+    cluster = make_cluster()
+    genesis, retired = cluster.genesis, MemberSet.from_genesis(cluster.genesis)
+    earlier = wait_for_checkpoint(cluster, 0, 0)
+    settle_transaction(cluster, 0, cluster.build_spare_activation())
+    later = wait_for_checkpoint(cluster, 0, 1)
+    get_shared_trust(genesis).extend(later.epochs)
+    signers = {0, 1, 2}
+
+    def verify_retired_signatures(height: int) -> tuple[bool, bool]:
+        """Return whether a checkpoint and a note that the genesis keys sign are accepted."""
+        statement = replace(earlier.checkpoint.statement, height=height)
+        message = statement.message(cluster.purse.chain, genesis.lane)
+        signature = bls.aggregate([KEYS[node].sign(message) for node in signers])
+        checkpoint = Checkpoint(statement, encode_signer_bitmap(retired, signers), signature)
+        text = statement.head(genesis).text().encode()
+        lines = tuple(CertVote(node, cluster.keys.sign(node, text)) for node in signers)
+        note = to_signed_note(StoredCheckpoint(checkpoint, lines), genesis, retired)
+        return (
+            verify_checkpoint(replace(earlier, checkpoint=checkpoint), genesis).ok,
+            _verify_checkpoint_signatures(note, genesis, [], ())[-1].ok,
+        )
+
+    closing_height = later.epochs[0].header.height
+    assert verify_retired_signatures(closing_height) == (True, True)
+    assert verify_retired_signatures(closing_height + 1) == (False, False)
+    assert verify_checkpoint(earlier, genesis).ok
+    assert verify_checkpoint(later, genesis).ok
+    _, later_note = cluster.get_replica(0).reader.checkpoint(later.checkpoint.statement.height)
+    assert _verify_checkpoint_signatures(later_note, genesis, [], ())[-1].ok
