@@ -60,10 +60,47 @@ PAUSE_MS_MIN = 10
 """Minimum delay before retrying, whatever delay the validator requested."""
 
 
+SLOW_RESPONSE_S = 0.25
+"""A validator that takes longer to respond is asked less often."""
+
+
+REST_FACTOR = 10
+"""A slow validator is skipped for this multiple of its response time, if another can be asked."""
+
+
+MINORITY_RANGES_MAX = 8
+"""Ranges after which the validators that had no more blocks are considered again. A faulty one
+could otherwise prolong the download forever, by serving each new block as it appears.
+"""
+
+
+STATE_SECONDS_MAX = 900.0
+"""Time in which the first source must supply the state. An honest one sends about 900 MB in it.
+
+The state is verified only as a whole, so a faulty source could send rows almost without end.
+"""
+
+
+STATE_SECONDS_GROWTH = 4
+"""Factor by which that time grows for each further source, so that a state of any size arrives."""
+
+
+RESTARTS_MAX = 3
+"""How often one run starts again because the validators have pruned its next block."""
+
+
 HEIGHT_MAX = 2**63 - 1
 
 
 _log = structlog.get_logger("join")
+
+
+class _NextBlockPruned(CorruptRowError):
+    """The download cannot continue from its last block."""
+
+
+def _read_loop_clock_s() -> float:
+    return asyncio.get_running_loop().time()
 
 
 class SnapshotSources(Protocol):
@@ -94,14 +131,27 @@ class SnapshotFetcher:
     """What remains of this node's ledger. The new ledger starts at the same height and uses it for
     blocks that the validators have pruned.
     """
+    clock_s: Callable[[], float] = _read_loop_clock_s
     dropped_peers: dict[NodeId, str] = field(default_factory=dict)
     """Validators that sent invalid data, with the reason. They are not contacted again."""
     _unresponsive: set[NodeId] = field(default_factory=set)
     """Validators whose last request timed out. They are retried only when no others remain."""
     _boundary_source: NodeId | None = None
     """The validator that supplied the target's pruning boundary during this run, if any."""
+    _resting_until_s: dict[NodeId, float] = field(default_factory=dict)
+    """When each slow validator returns to the rotation."""
+    _first_heights: dict[NodeId, int] = field(default_factory=dict)
+    """The first block that each validator claims to have, if it has refused an earlier one."""
+    _tried_state_sources: set[NodeId] = field(default_factory=set)
+    """Validators that were asked for the state. Each gets one attempt before any gets another."""
+    _state_seconds_max: float = STATE_SECONDS_MAX
+    _restarts: int = 0
     _turn: int = 0
     _failures: int = 0
+    _genesis_faults: int = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._genesis_faults = MemberSet.from_genesis(self.genesis).faults
 
     async def run(self) -> int:
         """Download the snapshot and return its height, or 0 if no validator has a block. Raises
@@ -118,6 +168,9 @@ class SnapshotFetcher:
                     source = await self._start_state_download(builder)
             except BoundaryTooRecent as error:
                 self._discard_download_and_source(builder, error)
+                continue
+            except _NextBlockPruned as error:
+                await self._restart_at_pruning_boundary(builder, error)
                 continue
             if source is None:
                 return 0
@@ -224,8 +277,7 @@ class SnapshotFetcher:
                     first_height = 1 if response.horizon is None else response.horizon.first
                     candidates.append((first_height, peer, response))
         candidates.sort(key=lambda candidate: candidate[:2], reverse=True)
-        faulty_max = max(MemberSet.from_genesis(self.genesis).faults, (len(candidates) - 1) // 3)
-        start_index = min(faulty_max, len(candidates) - 1)
+        start_index = min(self._estimate_faults(len(candidates)), len(candidates) - 1)
         # The most recent boundaries may come from faulty validators, so they are tried last.
         fallbacks = candidates[:start_index][::-1]
         for first_height, peer, response in candidates[start_index:] + fallbacks:
@@ -243,6 +295,20 @@ class SnapshotFetcher:
                 self._drop_source(peer, error)
             builder.set_starting_point(None)
         return False
+
+    async def _restart_at_pruning_boundary(
+        self, builder: SnapshotBuilder, error: _NextBlockPruned
+    ) -> None:
+        """Discard a download that began below the blocks that the honest validators still have."""
+        if self._restarts == RESTARTS_MAX:
+            raise error
+        _log.warning("begins where members do", why=str(error))
+        self._restarts += 1
+        self._failures = 0
+        self._first_heights.clear()
+        self.local_blocks = self._boundary_source = None
+        builder.reset()
+        await self._begin_at_pruning_boundary(builder)
 
     def _discard_download_and_source(
         self, builder: SnapshotBuilder, error: BoundaryTooRecent
@@ -265,31 +331,33 @@ class SnapshotFetcher:
         self, builder: SnapshotBuilder, anchor: Certificate | None
     ) -> None:
         """Download the block history, without transactions, up to the height of the given quorum
-        certificate. If there is no certificate, continue until no validator has more blocks.
+        certificate. If there is no certificate, continue to an honest validator's last block.
         """
         last_height = HEIGHT_MAX if anchor is None else anchor.height
         # Validators whose last response contained no blocks.
         exhausted_peers = set(self._unresponsive) if builder.height else set()
-        # Validators that have pruned the next blocks.
-        pruned_peers: set[NodeId] = set()
+        minority_ranges = 0
         if self.local_blocks is not None and not builder.height:
             await self._begin_from_local_blocks(builder, self.local_blocks)
         while builder.height < last_height:
             peer = await self._pick_next_peer(exhausted_peers)
-            if peer is not None:
-                if not await self._fetch_outlines(peer, builder, anchor, pruned_peers):
-                    exhausted_peers.add(peer)
-            elif anchor is not None:
+            faults = self._estimate_faults(len(await self.sources.list_validators()))
+            if peer is None:
+                if anchor is None:
+                    return
                 exhausted_peers.clear()
-            else:
-                return
+            elif not await self._fetch_outlines(peer, builder, anchor):
+                exhausted_peers.add(peer)
+            elif len(exhausted_peers) > faults:
+                minority_ranges += 1
+                if minority_ranges % MINORITY_RANGES_MAX == 0:
+                    reached_peers = exhausted_peers - self._unresponsive - set(self._first_heights)
+                    if anchor is None and len(reached_peers) > faults:
+                        return
+                    exhausted_peers.clear()
 
     async def _fetch_outlines(
-        self,
-        peer: NodeId,
-        builder: SnapshotBuilder,
-        anchor: Certificate | None,
-        pruned_peers: set[NodeId],
+        self, peer: NodeId, builder: SnapshotBuilder, anchor: Certificate | None
     ) -> bool:
         """Download the next blocks, without their transactions, from one validator. Return False if
         it supplied no valid blocks.
@@ -298,12 +366,11 @@ class SnapshotFetcher:
         request = OutlinesRequest(builder.height + 1, last_height)
         response = await self._request_with_retry(peer, request)
         if isinstance(response, BelowSnapshot):
-            return await self._handle_pruned_blocks(
-                peer, builder, response.whole_from, pruned_peers
-            )
+            return await self._handle_pruned_blocks(peer, builder, response.whole_from)
         if not isinstance(response, Outlines) or response.height != request.height:
             self._record_failure()
             return False
+        self._first_heights.pop(peer, None)
         try:
             count = builder.import_outlines(response, anchor)
         except Refused as error:
@@ -317,17 +384,13 @@ class SnapshotFetcher:
         return count > 0
 
     async def _handle_pruned_blocks(
-        self,
-        peer: NodeId,
-        builder: SnapshotBuilder,
-        first_available: int,
-        pruned_peers: set[NodeId],
+        self, peer: NodeId, builder: SnapshotBuilder, first_available: int
     ) -> bool:
         """Continue the download after a validator reports that it has pruned the requested blocks.
 
         The blocks are loaded from local storage if possible. A download that has no blocks yet
         starts at the validators' pruning boundary instead. Returns False if neither works. Raises
-        if no validator has the next block.
+        `_NextBlockPruned` if the download must start again.
         """
         if self._load_local_blocks(builder, first_available):
             self._failures = 0
@@ -336,16 +399,30 @@ class SnapshotFetcher:
             if await self._begin_at_pruning_boundary(builder):
                 return True
         else:
-            pruned_peers.add(peer)
-            usable_peers = set(await self.sources.list_validators()) - set(self.dropped_peers)
-            if usable_peers <= pruned_peers:
-                if self.local_blocks is not None:
-                    raise BoundaryTooRecent(f"no validator has block {builder.height + 1}")
-                raise CorruptRowError(
-                    f"the validators no longer have blocks below {first_available}"
-                )
+            await self._check_next_block_is_available(peer, builder.height + 1, first_available)
         self._record_failure()
         return False
+
+    async def _check_next_block_is_available(
+        self, peer: NodeId, height: int, first_available: int
+    ) -> None:
+        """Record that `peer` has pruned the block at `height`. Raise `_NextBlockPruned` if all
+        validators have, or if an honest one has and the others did not bridge the gap.
+
+        A faulty validator could otherwise serve a few old blocks and withhold the rest. A download
+        that continues local blocks waits longer, because a restart leaves a gap in the archive.
+        """
+        is_repeated = peer in self._first_heights
+        self._first_heights[peer] = first_available
+        validators = await self.sources.list_validators()
+        pruned_peers = {node for node, first in self._first_heights.items() if first > height}
+        has_waited = is_repeated and (
+            self.local_blocks is None or self._failures >= FAILURES_MAX // 2
+        )
+        if set(validators) - set(self.dropped_peers) <= pruned_peers or (
+            has_waited and len(pruned_peers) > self._estimate_faults(len(validators))
+        ):
+            raise _NextBlockPruned(f"the validators no longer have blocks below {first_available}")
 
     async def _pick_next_peer(self, excluded_peers: set[NodeId]) -> NodeId | None:
         """Pick the next validator to download from, in rotation, or return None if all have been
@@ -364,7 +441,14 @@ class SnapshotFetcher:
             if not candidates:
                 return None
             self._turn += 1
-            return candidates[self._turn % len(candidates)]
+            now_s, resting_until_s = self.clock_s(), self._resting_until_s
+            if ready := [peer for peer in candidates if resting_until_s.get(peer, now_s) <= now_s]:
+                return ready[self._turn % len(ready)]
+            return min(candidates, key=resting_until_s.__getitem__)
+
+    def _estimate_faults(self, validator_count: int) -> int:
+        """Return how many validators may be faulty. The current set is not known yet."""
+        return max(self._genesis_faults, (validator_count - 1) // 3)
 
     # State
 
@@ -389,9 +473,10 @@ class SnapshotFetcher:
         while True:
             await self._download_outlines(builder, anchor=None)
             if builder.height:
-                peer = await self._pick_next_peer(self._unresponsive)
+                peer = await self._pick_next_peer(self._unresponsive | self._tried_state_sources)
                 if peer is None:
                     self._unresponsive.clear()
+                    self._tried_state_sources.clear()
                 elif await self._request_state(peer, builder):
                     return peer
             elif not self._unresponsive:  # an unresponsive validator may have blocks
@@ -401,6 +486,7 @@ class SnapshotFetcher:
         """Start downloading the ledger state from one validator, first fetching any missing blocks
         up to that state's height. Return False if the validator offers no valid state.
         """
+        self._tried_state_sources.add(peer)
         response = await self._request_with_retry(peer, StateRequest(0, 0))
         certificate = response.certificate if isinstance(response, StateChunk) else None
         if not isinstance(response, StateChunk) or certificate is None:
@@ -428,8 +514,15 @@ class SnapshotFetcher:
         restarted.
         """
         has_failed_once = False
+        self._tried_state_sources.add(source)
+        deadline_s = self.clock_s() + self._state_seconds_max
         while (download := builder.state_download_progress) is not None:
             _, height, chunk_number = download
+            if self.clock_s() > deadline_s:
+                _log.warning("state too slow", source=source, seconds=self._state_seconds_max)
+                self._state_seconds_max *= STATE_SECONDS_GROWTH
+                builder.discard_state()
+                break
             response = await self._request_with_retry(source, StateRequest(height, chunk_number))
             if not isinstance(response, StateChunk):
                 self._record_failure()
@@ -459,19 +552,24 @@ class SnapshotFetcher:
         """Send a request and return the response, or None on timeout. Waits and retries if the
         validator is rate limiting.
         """
-        waited_ms = 0
-        self._unresponsive.add(peer)
-        while waited_ms <= RETRY_WAIT_MS_MAX:
-            response = await self.sources.ask(peer, request)
-            if response is None:
-                return None
-            if not isinstance(response, RetryLater):
-                self._unresponsive.remove(peer)
-                return response
-            wait_ms = min(max(PAUSE_MS_MIN, response.wait_ms), RETRY_WAIT_MS_MAX)
-            waited_ms += wait_ms
+        start_s = self.clock_s()
+        waited_ms = 0.0
+        response = await self.sources.ask(peer, request)
+        while isinstance(response, RetryLater):
+            wait_ms = max(PAUSE_MS_MIN, response.wait_ms)
+            waited_ms = max(waited_ms, 1_000 * (self.clock_s() - start_s)) + wait_ms
+            if waited_ms > RETRY_WAIT_MS_MAX:
+                response = None
+                break
             await self.sleep(wait_ms / 1_000)
-        return None
+            response = await self.sources.ask(peer, request)
+        if response is None:
+            self._unresponsive.add(peer)
+        else:
+            self._unresponsive.discard(peer)
+        if (elapsed_s := self.clock_s() - start_s) > SLOW_RESPONSE_S:
+            self._resting_until_s[peer] = self.clock_s() + REST_FACTOR * elapsed_s
+        return response
 
     def _record_failure(self) -> None:
         """Count a failed request, and give up after too many in a row."""

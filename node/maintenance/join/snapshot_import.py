@@ -24,6 +24,7 @@ from tallystick.contracts import id_reuse_cutoff_ms
 from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK
 from tallystick.network.proofs.quorum_certificates import Certificate, Verify
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
+from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.network.wire import bounds
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.blocks import NO_CHANGE, compute_link
@@ -100,6 +101,11 @@ class _DownloadProgress(Struct, array_like=True, frozen=True, forbid_unknown_fie
 
 _NO_SOURCE = 2**16
 """A sentinel that is not a valid node id."""
+
+_ACCOUNT_AS_RECORD = schema.RECORD + ACCOUNT_KEY_PREFIX
+"""A record with this prefix would share its state key with an account, which could hide it from the
+state root.
+"""
 
 _PROGRESS = Codec(_DownloadProgress, bytes_max=64 * 1024)
 
@@ -197,7 +203,8 @@ class SnapshotBuilder:
         for step in epochs:
             self._epochs.apply_epoch_step(step)
             pairs[schema.height_key(schema.EPOCH, step.members.epoch)] = EPOCH_STEP.encode(step)
-        if len(epochs) != boundary.epoch or len(pairs) != 1 + boundary.epoch:
+        opened_epochs = [step.members.epoch for step in epochs]
+        if len(epochs) != boundary.epoch or opened_epochs != list(range(1, len(epochs) + 1)):
             raise _bad_proof_error(
                 f"the validator sets up to block {boundary.header.height} are missing or "
                 "inconsistent"
@@ -343,6 +350,9 @@ class SnapshotBuilder:
                 f"the state snapshot that the peer offered is not for block {self.height}, the "
                 "last downloaded block"
             )
+        if not certificate.commits:
+            raise _bad_proof_error("the state snapshot has no commit certificate")
+        self._epochs.verify_certificate(certificate)
         if any(key != schema.WINDOWS_FROM or len(value) != 16 for key, value in rows):
             raise _bad_proof_error(
                 "the first chunk of the downloaded state snapshot contains unexpected database rows"
@@ -393,7 +403,7 @@ class SnapshotBuilder:
                 "makes the snapshot exceed its row limit"
             )
         for key, value in rows.items():
-            if key[:1] not in STATE_TABLES:
+            if key[:1] not in STATE_TABLES or key.startswith(_ACCOUNT_AS_RECORD):
                 raise _bad_proof_error(f"row {key.hex()} does not belong to a state table")
             if (error := find_row_error(key, value, self._genesis.engine)) is not None:
                 raise _bad_proof_error(f"row {key.hex()} {error}")
@@ -435,8 +445,7 @@ class SnapshotBuilder:
                 findings.add(
                     Depth.MERKLE, schema.WINDOWS_FROM, "omits expiry windows that are still open"
                 )
-            entry_count = sum(1 for _ in self._target.scan(schema.CONSUMED))
-            check_expiry_windows(self._target, entry_count, findings)
+            self._check_window_rows(findings)
         if findings.items:
             self.discard_state()
             raise _bad_proof_error(findings.items[0].describe())
@@ -447,6 +456,27 @@ class SnapshotBuilder:
             schema.JOINING: None,
         }
         self._target.write([pairs])
+
+    def _check_window_rows(self, findings: Findings) -> None:
+        """Verify the rows of every complete expiry window, and that no other row follows them.
+
+        Rows that the source claims to have pruned are deleted. The rest of a partly pruned window
+        cannot be verified, and is kept only for the pruner.
+        """
+        first_row = first_stored_window_row(self._target)
+        first_start_ms, pruned_count = first_row
+        pruned_rows: Pairs = {}
+        row_count = 0
+        for key, _ in self._target.scan(schema.CONSUMED):
+            start_ms, number = schema.unpack_window_row(key[1:])
+            if (start_ms, number) < first_row:
+                pruned_rows[key] = None
+            elif start_ms > first_start_ms or not pruned_count:
+                row_count += 1
+        if check_expiry_windows(self._target, 0, findings) < row_count and not findings.items:
+            findings.add(Depth.MERKLE, schema.CONSUMED, "has rows that belong to no expiry window")
+        if pruned_rows:
+            self._target.write([pruned_rows])
 
 
 def _bad_proof_error(message: str) -> Refused:

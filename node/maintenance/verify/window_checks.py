@@ -25,11 +25,11 @@ from tallystick.node.maintenance.verify.findings import Depth, Findings
 _RECORDS = schema.RECORD + b"window/"
 
 
-def check_expiry_windows(store: Store, row_count: int, findings: Findings) -> None:
+def check_expiry_windows(store: Store, row_count: int, findings: Findings) -> int:
     """Verify all stored replay protection entries against their hashes in the ledger state.
 
     Pruned expiry windows are skipped. If none has been pruned, rows that belong to no window are
-    also reported. `row_count` is the table's row count.
+    also reported. `row_count` is the table's row count. Returns the number of rows verified.
     """
     checked_rows = 0
     try:
@@ -41,10 +41,11 @@ def check_expiry_windows(store: Store, row_count: int, findings: Findings) -> No
             if is_window_key and key[1:] >= oldest_key:
                 checked_rows += _check_window(store, key, value, findings)
     except OperationalError:
-        return  # reported by the full scan
+        return checked_rows  # reported by the full scan
     if row_count > checked_rows and not start_ms and not findings.items:
         message = f"has {row_count - checked_rows} rows that belong to no expiry window"
         findings.add(Depth.MERKLE, schema.CONSUMED, message)
+    return checked_rows
 
 
 def _check_window(store: Store, key: bytes, value: bytes, findings: Findings) -> int:

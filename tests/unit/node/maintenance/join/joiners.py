@@ -85,7 +85,12 @@ def build_fetcher(
     replicas: ReplicaNetwork, store: MemoryStore, sources: FakeSnapshotSources
 ) -> SnapshotFetcher:
     return SnapshotFetcher(
-        replicas.genesis, store, sources, verify=replicas.keys.verify, sleep=sources.sleep
+        replicas.genesis,
+        store,
+        sources,
+        verify=replicas.keys.verify,
+        sleep=sources.sleep,
+        clock_s=lambda: sources.now_ms / 1_000,
     )
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from tallystick.network.proofs.expiry_windows import ENTRY_BYTES
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.ledger import schema
@@ -18,8 +19,8 @@ from tallystick.node.core.messages import (
     CatchUpMessage,
     HorizonResponse,
     OutlinesRequest,
+    StateChunk,
 )
-from tallystick.node.maintenance.verify.checked_reads import CorruptRowError
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
 from tests.unit.node.core.epoch_network import EpochNetwork, settle_transaction
@@ -237,11 +238,46 @@ def test_join_restarts_when_sources_prune_needed_blocks(
                 prune_node(network, node, tmp_path)
         return response
 
-    with pytest.raises(CorruptRowError, match="no longer have blocks below"):
-        run_join(
-            network,
-            FakeSnapshotSources(
-                network, (0, 1, 2), _0=prune_during_join, _1=prune_during_join, _2=prune_during_join
-            ),
-        )
-    run_join(network, FakeSnapshotSources(network))
+    tamperers = {f"_{node}": prune_during_join for node in range(3)}
+    store, _ = run_join(network, FakeSnapshotSources(network, **tamperers))
+    assert first_stored_height(store) == network.get_replica(0).ledger.first > 3
+
+
+@pytest.mark.parametrize("then", ["silent", "claims to have pruned", "serves slowly"])
+def test_source_cannot_strand_a_join_below_the_pruning_boundary(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, then: str
+) -> None:
+    monkeypatch.setattr("tallystick.node.core.sync.block_outlines.RANGE_BLOCKS_MAX", 1)
+    monkeypatch.setattr("tallystick.node.maintenance.join.snapshot_download.MINORITY_RANGES_MAX", 2)
+    network = build_populated_cluster(SHORT_VALIDITY)
+    network.advance_time(430_000)
+    for node in (0, 2, 3):
+        prune_node(network, node, tmp_path)
+
+    def serve_old_blocks(
+        request: CatchUpMessage, response: CatchUpMessage
+    ) -> CatchUpMessage | None:
+        if not isinstance(request, OutlinesRequest) or request.height == 1:
+            return response
+        if then == "claims to have pruned":
+            return BelowSnapshot(request.height, 2**40)
+        return None if then == "silent" else response
+
+    sources = FakeSnapshotSources(network, (0, 1, 2, 3), _1=serve_old_blocks)
+    store, _ = run_join(network, sources)
+    assert sources.requests[0][0] == 1
+    assert first_stored_height(store) == network.get_replica(0).ledger.first
+
+
+def test_source_cannot_add_rows_to_expiry_windows_after_pruning(replicas: ReplicaNetwork) -> None:
+    def add_rows(request: CatchUpMessage, response: CatchUpMessage) -> CatchUpMessage:
+        if not isinstance(response, StateChunk) or not response.last:
+            return response
+        return replace(response, rows=(*response.rows, (key, bytes(ENTRY_BYTES))))
+
+    key = schema.window_row_key(2**60, 0)
+    with pytest.raises(OperationalError, match="belong to no expiry window"):
+        run_join(replicas, FakeSnapshotSources(replicas, (1,), _1=add_rows))
+    key = schema.window_row_key(0, 0)
+    store, _ = run_join(replicas, FakeSnapshotSources(replicas, (1,), _1=add_rows))
+    assert store.get(key) is None

@@ -98,6 +98,14 @@ TAMPERERS: dict[str, ResponseTamperer] = {
     "a row of exactly-once": _tamper_state(
         lambda chunk: replace(chunk, rows=((b"t" + bytes(52), bytes(44)), *chunk.rows))
     ),
+    "an account as a record": _tamper_state(
+        lambda chunk: replace(
+            chunk, rows=(*chunk.rows, (schema.RECORD + b"account/" + chunk.rows[0][0][1:], b"x"))
+        )
+    ),
+    "the state's certificate has one vote": lambda _, answer: (
+        _keep_one_vote(answer) if isinstance(answer, StateChunk) and not answer.number else answer
+    ),
     "two rows are swapped": _tamper_state(
         lambda chunk: replace(
             chunk,
