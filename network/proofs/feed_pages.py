@@ -178,6 +178,7 @@ def check_feed_block(block: FeedBlock) -> None:
         and transaction_count <= outcome_count,
         f"the entries of block {height} are missing, out of order or outside the block",
     )
+    require_proof(bool(indexes) or not outcome_count, f"block {height} has sizes but no entries")
     rows = dict(zip(indexes, block.rows, strict=True))
     bodies = {index: row.transaction for index, row in rows.items() if index < transaction_count}
     outcomes = {index: row.outcome for index, row in rows.items()}
@@ -192,6 +193,11 @@ def check_feed_block(block: FeedBlock) -> None:
         require_proof(
             outcome.body_id == body_id(row.transaction),
             f"outcome {outcome.index} of block {height} is about another transaction",
+        )
+        # With the true index, the Merkle proof also limits the sizes, which decide memory use.
+        require_proof(
+            outcome.index == entry >> 1,
+            f"outcome {outcome.index} of block {height} is listed at another index",
         )
         hosts_sender = entry & 1
         expected_hash = outcome.findings_hash if hosts_sender and type(outcome) is Outcome2 else b""

@@ -41,7 +41,11 @@ from tallystick.services.books.sync.alerts import (
     raise_alert,
     resolve_alert,
 )
-from tallystick.services.books.sync.block_verifier import BlockRangeVerifier, DivergentHistory
+from tallystick.services.books.sync.block_verifier import (
+    BlockRangeVerifier,
+    DivergentHistory,
+    MissingFindings,
+)
 from tallystick.services.books.sync.feed_source import BankFeed
 from tallystick.services.books.sync.incoming_collector import IncomingCollector
 from tallystick.services.books.sync.node_client import (
@@ -67,6 +71,8 @@ second.
 """
 BEHIND_MS: Final = 5_000
 """A node whose latest block is older than this may be lagging behind other nodes."""
+CATCH_UP_SPEED_MIN: Final = 2
+"""A node must serve old blocks this many times faster than they were made, or another is tried."""
 QUEUED_RANGES_MAX: Final = 8
 """Maximum number of verified ranges queued for writing. Each is about 1 MB or 2,500 payments."""
 BATCH_PAYMENTS: Final = 16_384
@@ -263,6 +269,7 @@ class BlockFollower:
         self, verifier: BlockRangeVerifier, queue: asyncio.Queue[FetchedRange]
     ) -> None:
         """Fetch and verify block ranges, and queue the valid ones for writing."""
+        previous_time_ms = None
         while True:
             response = await self._source.fetch_blocks(verifier.height + 1, WAIT_MS)
             received_s = time.monotonic()
@@ -279,6 +286,9 @@ class BlockFollower:
             except NodeRequestError as error:
                 self._source.report_unconfirmed(node, str(error))
                 continue
+            except MissingFindings as error:
+                self._source.report_incomplete(node, str(error))
+                continue
             except DivergentHistory as divergence:
                 await queue.join()
                 await self._check_for_fork(verifier, response)
@@ -289,8 +299,12 @@ class BlockFollower:
                 continue
             last_header = block_range.blocks[-1].header
             age_ms = self._now_ms() - last_header.time_ms
-            may_lag = last_header.height == response.height or self._range_source.rotates_nodes
-            if may_lag and age_ms > BEHIND_MS:
+            gained_ms = last_header.time_ms - (previous_time_ms or last_header.time_ms)
+            previous_time_ms = last_header.time_ms
+            # The reported height is unverified, so a node must also gain on the ledger.
+            is_slow = gained_ms < CATCH_UP_SPEED_MIN * 1_000 * node.response_s
+            may_lag = last_header.height >= response.height or self._range_source.rotates_nodes
+            if (may_lag or is_slow) and age_ms > BEHIND_MS:
                 self._source.mark_lagging(node, f"its last block is {age_ms} ms old")
             await queue.put(FetchedRange(block_range, node.name, response.height))
             pause_s = received_s + self._range_source.poll_interval_s - time.monotonic()

@@ -47,6 +47,12 @@ class DivergentHistory(Refused):
         )
 
 
+class MissingFindings(Exception):
+    """A valid block lacks the AML findings that its outcomes commit to. An honest node can lose
+    them in a repair.
+    """
+
+
 class BlockRangeVerifier:
     """Verifies consecutive block ranges, tracking the last verified block and the validator set."""
 
@@ -71,16 +77,19 @@ class BlockRangeVerifier:
         for step in steps:
             self._epochs.apply_epoch_step(step)
 
-    def verify_next_range(self, data: bytes) -> VerifiedRange:
+    def verify_next_range(self, data: bytes, *, needs_findings: bool = False) -> VerifiedRange:
         """Verify an encoded block range that follows the last verified block, and advance to its
         end.
 
-        Raises `Refused` if it is invalid, in which case the state is unchanged.
+        Raises `Refused` if it is invalid, and with `needs_findings` also `MissingFindings`. The
+        state is then unchanged.
         """
         block_range = BLOCK_RUN.decode(data)
         links, step = self.check_headers(block_range)
         for block in block_range.blocks:
             _check_block_contents(block)
+        if needs_findings and any(map(_lacks_findings, block_range.blocks)):
+            raise MissingFindings(f"the blocks after block {self.height} lack their AML findings")
         verified_range = VerifiedRange(data, blocks_from_range(block_range, links), step)
         self.advance(verified_range)
         return verified_range
@@ -263,6 +272,13 @@ def _check_block_contents(block: RangeBlock) -> None:
             "commitments in its outcomes (the hashes recorded in the block's transaction "
             "results)"
         )
+
+
+def _lacks_findings(block: RangeBlock) -> bool:
+    return not block.findings and any(
+        findings_hash != _EMPTY_FINDINGS_COMMITMENT
+        for findings_hash in _expected_findings_hashes(block)
+    )
 
 
 def _expected_findings_hashes(block: RangeBlock) -> list[bytes]:

@@ -10,7 +10,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.index.certified_block import VerifiedRange
-from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier, MissingFindings
 from tallystick.services.books.sync.node_client import (
     NodeConnections,
     NodeRequestError,
@@ -65,6 +65,8 @@ class NodeHistory:
                     )
             except NodeRequestError as error:
                 self._nodes.report_unconfirmed(response.sender, str(error))
+            except MissingFindings as error:
+                self._nodes.report_incomplete(response.sender, str(error))
             except Refused as error:
                 self._nodes.report_invalid(response.sender, error.detail)
 

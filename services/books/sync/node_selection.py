@@ -26,6 +26,12 @@ UNCONFIRMED_BACKOFF_S: Final = 1.0
 """Backoff after a feed page that too few validators signed. Any of them may be the cause."""
 LAGGING_PENALTY_S: Final = 30.0
 """How long a lagging node is ranked below the other nodes."""
+SLOW_RESPONSE_S: Final = 0.5
+"""A response that takes this long counts as slow."""
+SLOWNESS_PENALTY_FACTOR: Final = 10
+"""A lagging node's penalty grows by this multiple of a slow response. Lagging nodes take turns,
+and a deliberately slow one would otherwise use most of the time.
+"""
 HEDGE_S: Final = 2.0
 """How long to wait for the newest block before a further node is queried in parallel. An idle
 network makes one a second, and clients wait only five seconds for the books service to index it."""
@@ -46,6 +52,8 @@ class Candidate:
     """Number of consecutive failures."""
     backoff_until_s: float = 0.0
     lagging_until_s: float = 0.0
+    response_s: float = 0.0
+    """How long the last response took, or 0 if it was not slow."""
     first_available_height: int = 1
     """The first block for which the node still has the transactions."""
 
@@ -166,11 +174,20 @@ class NodeSelector:
         self.mark_lagging(node, reason)
         self._back_off(node, UNCONFIRMED_BACKOFF_S)
 
+    def report_incomplete(self, node: Candidate, reason: str) -> None:
+        """Log that a node's blocks lack their findings, and prefer another node."""
+        log.warning("a node's blocks lack findings", node=node.name, why=reason)
+        self.mark_lagging(node, reason)
+        # Rank it last, also behind nodes whose penalty is longer.
+        node.lagging_until_s = 1 + max(other.lagging_until_s for other in self._candidates)
+        self._back_off(node, UNCONFIRMED_BACKOFF_S)
+
     def mark_lagging(self, node: Candidate, reason: str) -> None:
         """Mark a node as lagging, so that other nodes are preferred for a while."""
         if len(self._candidates) > 1:
             log.debug("a node is lagging", node=node.name, why=reason)
-        node.lagging_until_s = self._clock_s() + LAGGING_PENALTY_S
+        penalty_s = LAGGING_PENALTY_S + SLOWNESS_PENALTY_FACTOR * node.response_s
+        node.lagging_until_s = self._clock_s() + penalty_s
 
     async def _choose_candidate(self, first_height: int) -> Candidate:
         """Return the best node that has block `first_height`, waiting if all such nodes are backing
@@ -210,6 +227,7 @@ class NodeSelector:
         self, candidate: Candidate, first_height: int, wait_ms: int
     ) -> BlockResponse | None:
         """Request blocks from one node. Return None if it fails or no longer has them."""
+        start_s = self._clock_s()
         try:
             response: BlockRangeResponse = await candidate.node.blocks(first_height, wait_ms)
         except NodeRequestError as error:
@@ -224,6 +242,8 @@ class NodeSelector:
             candidate.first_available_height = max(first_height + 1, reported_height)
             return None
         candidate.failures = 0
+        elapsed_s = self._clock_s() - start_s
+        candidate.response_s = elapsed_s if elapsed_s >= SLOW_RESPONSE_S else 0.0
         encoded_range = bytes(response.run)
         is_empty = encoded_range == b"\xc0"  # MessagePack nil
         return BlockResponse(candidate, response.height, None if is_empty else encoded_range)

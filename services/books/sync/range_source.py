@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 from sqlalchemy import Connection
 
@@ -10,8 +10,11 @@ from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.index.block_store.block_ranges import is_following_feed
 from tallystick.services.books.index.certified_block import VerifiedRange
-from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier, MissingFindings
 from tallystick.services.db.connections import Database
+
+RANGES_WITHOUT_FINDINGS: Final = 32
+"""Ranges that are accepted without findings once no node had them. Each search takes a second."""
 
 
 class RangeSource(Protocol):
@@ -38,8 +41,8 @@ class RangeSource(Protocol):
     ) -> VerifiedRange:
         """Verify what the named node served, and advance `verifier` to its end.
 
-        Raises `Refused` if the node is faulty, and `NodeRequestError` if the range must be
-        requested again.
+        Raises `Refused` if the node is faulty, and `NodeRequestError` or `MissingFindings` if the
+        range must be requested again.
         """
         ...
 
@@ -55,10 +58,19 @@ class RangeSource(Protocol):
 
 
 class FullBlockSource:
-    """The `RangeSource` for whole blocks, which prove their own completeness."""
+    """The `RangeSource` for whole blocks, which prove their own completeness.
+
+    Only the AML findings can be left out. A range without them is accepted when a node serves it a
+    second time, by when every other available node has had its turn.
+    """
 
     poll_interval_s = 0.0
     rotates_nodes = False
+
+    def __init__(self) -> None:
+        self._nodes_without_findings: set[str] = set()
+        """The nodes that served the next range without findings."""
+        self._unchecked_ranges = 0
 
     async def prepare(self, database: Database) -> None:
         if await database.write(is_following_feed):
@@ -70,7 +82,20 @@ class FullBlockSource:
     async def verify_range(
         self, verifier: BlockRangeVerifier, data: bytes, node: str
     ) -> VerifiedRange:
-        return await asyncio.to_thread(verifier.verify_next_range, data)
+        is_last_resort = node in self._nodes_without_findings
+        needs_findings = not is_last_resort and not self._unchecked_ranges
+        try:
+            block_range = await asyncio.to_thread(
+                verifier.verify_next_range, data, needs_findings=needs_findings
+            )
+        except MissingFindings:
+            self._nodes_without_findings.add(node)
+            raise
+        self._nodes_without_findings.clear()
+        self._unchecked_ranges = (
+            RANGES_WITHOUT_FINDINGS if is_last_resort else max(0, self._unchecked_ranges - 1)
+        )
+        return block_range
 
     def decode_range(self, data: bytes) -> BlockRange:
         return BLOCK_RUN.decode(data)

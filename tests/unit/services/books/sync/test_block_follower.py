@@ -1,15 +1,24 @@
 """The block follower makes progress with any honest node and loses nothing to dishonest ones."""
 
+import asyncio
+
 import pytest
+from msgspec import Raw
 from msgspec.structs import replace
 from sqlalchemy import func, select
 
-from tallystick.network.proofs.block_range import BlockRangeResponse
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRangeResponse
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.core.sync import block_ranges
 from tallystick.services.books.database.tables import RECORDS
+from tallystick.services.books.index.block_store.block_ranges import load_blocks_from
+from tallystick.services.books.index.projection.table_generations import initialize_books
+from tallystick.services.books.sync import node_selection
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
+from tallystick.services.books.sync.block_follower import BlockFollower
 from tallystick.services.books.sync.node_client import NodeRequestError
+from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.books.sync.progress import read_follower_progress
 from tallystick.services.db.connections import Database
 from tests.books.ledgers import ALDER, FakeLedger, build_random_ledger, make_test_genesis
@@ -91,6 +100,58 @@ async def test_follower_progresses_despite_one_bad_node(
         await wait_for_height(database, fake_ledger.ledger.height)
     assert bad_node.asked
     await assert_all_blocks_stored(database, fake_ledger)
+
+
+class NodeWithoutFindings(HonestNode):
+    async def blocks(self, first: int, wait_ms: int) -> BlockRangeResponse:
+        response = await super().blocks(first, wait_ms)
+        block_range = BLOCK_RUN.decode(bytes(response.run))
+        blocks = tuple(replace(block, findings=()) for block in block_range.blocks)
+        return replace(response, run=Raw(BLOCK_RUN.encode(replace(block_range, blocks=blocks))))
+
+
+@pytest.mark.parametrize("other_kind", [HonestNode, NodeWithoutFindings])
+async def test_blocks_without_findings_are_accepted_only_if_no_node_has_them(
+    database: Database, monkeypatch: pytest.MonkeyPatch, other_kind: type[HonestNode]
+) -> None:
+    monkeypatch.setattr(node_selection, "UNCONFIRMED_BACKOFF_S", 0)
+    fake_ledger = FakeLedger()
+    fake_ledger.raise_level(2)
+    payer, payee = fake_ledger.open(ALDER), fake_ledger.open(ALDER)
+    fake_ledger.seal(fake_ledger.make_issue(payer, 10_00))
+    fake_ledger.seal(fake_ledger.make_transfer(payer, payee, 1_00))
+    assert fake_ledger.blocks[-1].findings
+    nodes = [NodeWithoutFindings(fake_ledger, "first"), other_kind(fake_ledger, "second")]
+    async with running_follower(database, fake_ledger, nodes):
+        await wait_for_height(database, fake_ledger.ledger.height)
+    assert nodes[1].asked[0] == 1
+    (stored,) = await database.read(load_blocks_from, fake_ledger.ledger.height)
+    assert stored.findings == (fake_ledger.blocks[-1].findings if other_kind is HonestNode else ())
+
+
+async def test_slow_node_is_replaced_whatever_height_it_reports(
+    database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(block_ranges, "RANGE_BLOCKS_MAX", 1)
+    fake_ledger = build_random_ledger(2, blocks=4, payments=3, customer_count=2)
+    clock_s = [0.0]
+
+    class SlowNode(HonestNode):
+        async def blocks(self, first: int, wait_ms: int) -> BlockRangeResponse:
+            clock_s[0] += 19
+            return replace(await super().blocks(first, wait_ms), height=2**40)
+
+    slow_node = SlowNode(fake_ledger, "slow")
+    await database.write(initialize_books, fake_ledger.genesis)
+    selector = NodeSelector([slow_node, HonestNode(fake_ledger)], lambda: clock_s[0])
+    follower = BlockFollower(
+        fake_ledger.genesis, selector, database, lambda: fake_ledger.now_ms + 60_000
+    )
+    task = asyncio.create_task(follower.run())
+    await wait_for_height(database, fake_ledger.ledger.height)
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+    assert slow_node.asked == [1]
 
 
 async def test_node_of_other_network_is_skipped(database: Database) -> None:

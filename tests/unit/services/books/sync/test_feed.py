@@ -8,7 +8,15 @@ from msgspec.structs import replace
 from sqlalchemy import select
 
 from tallystick.network.proofs.cosignatures import check_cosignatures
-from tallystick.network.proofs.feed_pages import ANNOUNCED_SERIALS, Announcement, summarize_blocks
+from tallystick.network.proofs.feed_pages import (
+    ANNOUNCED_SERIALS,
+    Announcement,
+    FeedBlock,
+    FeedRow,
+    check_feed_block,
+    summarize_blocks,
+)
+from tallystick.network.proofs.merkle import leaf_hash
 from tallystick.network.proofs.pruned_tree import PrunedTree
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.proofs.verifier import Verifier
@@ -187,6 +195,9 @@ INVALID_PAGES = {
     "swapped": lambda block: replace(block, rows=block.rows[::-1]),
     "invented": invent_outcome,
     "resized": lambda block: replace(block, sizes=tuple(2 * size for size in block.sizes)),
+    "huge and empty": lambda block: replace(
+        block, sizes=(2**20, 2**20), entries=(), rows=(), gaps=(b"", b"")
+    ),
     "no findings": lambda block: replace(
         block, rows=tuple(replace(row, findings=b"") for row in block.rows)
     ),
@@ -206,6 +217,21 @@ async def test_validator_that_falsifies_feed_page_is_identified(database, lie):
     evidence = await database.read(lambda connection: connection.scalars(query).all())
     signers = [[entry["cosignature"]["signer"] for entry in json.loads(row)] for row in evidence]
     assert [(row[0], len(row) >= 3) for row in signers] == [(0, True)] * (lie in SIGNED_LIES)
+
+
+def test_row_cannot_move_to_an_index_that_inflates_the_sizes():
+    """The last leaf of a tree has the same Merkle path under many sizes."""
+    fake_ledger = FakeLedger()
+    fake_ledger.seal(
+        fake_ledger.make_open_account(ALDER, 500), fake_ledger.make_open_account(ALDER, 501)
+    )
+    block = fake_ledger.blocks[-1]
+    rows = (FeedRow(block.bodies[1], block.outcomes[1], b""),)
+    gaps = leaf_hash(block.bodies[0]), leaf_hash(block.outcomes[0])
+    genuine = FeedBlock(block.header, block.result, (2, 2), (2,), (), (), rows, gaps)
+    check_feed_block(genuine)
+    with pytest.raises(Refused, match="listed at another index"):
+        check_feed_block(replace(genuine, sizes=(2**19 + 1, 2**19 + 1), entries=(2**20,)))
 
 
 async def test_withheld_incoming_findings_are_detected_and_stored(database):
