@@ -80,13 +80,18 @@ def plan(
     plan. Needs no keys, and refuses if a final payment could be lost.
     """
     from tallystick.cli.ledger.ledger_source import read_genesis
-    from tallystick.cli.recover.files import plan_to_json, read_report, write_plan
-    from tallystick.node.maintenance.disaster.plan import build_plan, describe_plan
+    from tallystick.cli.recover.files import (
+        build_plan_from_files,
+        check_output_is_not_an_input,
+        plan_to_json,
+        write_plan,
+    )
+    from tallystick.node.maintenance.disaster.plan import describe_plan
 
     try:
-        reports = [read_report(path) for path in report_files]
-        recovery_plan = build_plan(read_genesis(genesis), reports)
-        write_plan(out, reports)
+        check_output_is_not_an_input(out, [*report_files, genesis])
+        recovery_plan = build_plan_from_files(read_genesis(genesis), report_files)
+        write_plan(out, recovery_plan)
     except (OSError, OperationalError) as error:
         fail(format_error(error))
     print_result(

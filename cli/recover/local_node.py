@@ -16,8 +16,8 @@ from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.disaster.apply import ApplyResult, apply_plan
 from tallystick.node.maintenance.disaster.freeze import freeze_validator
 from tallystick.node.maintenance.disaster.plan import Plan
-from tallystick.node.maintenance.disaster.report import Report
-from tallystick.node.node_keys import KeyFiles, ValidatorKeys
+from tallystick.node.maintenance.disaster.report import Report, sign_report
+from tallystick.node.node_keys import KeyFiles, ValidatorKeys, open_staged_keys
 from tallystick.node.preflight import load_genesis
 from tallystick.node.storage.folder_lock import FolderInUse, FolderLock
 from tallystick.node.storage.guard_file import GuardFile
@@ -39,7 +39,9 @@ def freeze_node(
         )
     check_writable(out)
     genesis = load_genesis(settings)
-    signer = ValidatorKeys(settings, KeyFiles.from_config(settings), None)
+    key_files = KeyFiles.from_config(settings)
+    signer = ValidatorKeys(settings, key_files, None)
+    staged_signer, _ = open_staged_keys(settings, key_files) or (None, None)
     _check_node_is_stopped(settings)
     with open_node_ledger(settings) as store, closing(GuardFile(guard_path)) as guard:
         try:
@@ -54,8 +56,13 @@ def freeze_node(
             )
         except Refused as error:
             raise _build_corrupt_record_error(error) from None
-    write_report(out, signed_report)
-    return signed_report.report
+    report = signed_report.report
+    # The lost validators may have completed a rotation that this ledger does not show.
+    staged_key_signature = None
+    if staged_signer is not None and staged_signer.public_key != signer.vote.public_key:
+        staged_key_signature = sign_report(report, staged_signer).signature
+    write_report(out, signed_report, staged_key_signature)
+    return report
 
 
 def apply_recovery_plan(settings: NodeConfig, plan: Plan, as_json: bool) -> ApplyResult:

@@ -25,9 +25,11 @@ from localnet.releases import (
 )
 from tallystick import Settled
 from tallystick.cli.recover.commands import recover_app
+from tallystick.cli.recover.files import read_report
 from tallystick.consensus.accountability.double_sign_guard import generation_for_view
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Receipt
+from tallystick.node.runtime.vote_signer import write_vote_key
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -74,9 +76,12 @@ def lose_and_recover(network: LocalNetwork) -> None:
         back_up_keys(network, name)
         network.kill(name)
         destroy_disk(network, name)
+    # One survivor is at the start of a key rotation that never reaches the ledger.
+    write_vote_key(network.node_folder(SURVIVORS[0]) / "keys" / "vote.key.next")
     for name in SURVIVORS:
         network.signal(name, signal.SIGTERM)
         recover(network, "freeze", "--config", get_config(network, name), "--out", name, "--yes")
+    assert [len(read_report(network.folder / name)) for name in SURVIVORS] == [2, 1]
     plan = recover(network, "plan", *SURVIVORS, "--genesis", "genesis.json", "--out", "plan.json")
     for group in (SURVIVORS, LOST):
         for name in group:

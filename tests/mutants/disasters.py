@@ -12,7 +12,7 @@ from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD, 
 from tallystick.consensus.pbft import read_index
 from tallystick.network.proofs.quorum_certificates import max_byzantine_faults
 from tallystick.node.core import recovery
-from tallystick.node.maintenance.disaster import freeze, plan
+from tallystick.node.maintenance.disaster import freeze, plan, report_checks
 from tallystick.node.maintenance.disaster.report import Report
 from tests.mutants.planted import MUTANTS, Killer, mutant
 from tests.sim import disaster_scenarios as scenarios
@@ -102,6 +102,12 @@ def report_skips_the_freeze(patch: pytest.MonkeyPatch) -> None:
 def plan_ignores_the_next_validator_set(patch: pytest.MonkeyPatch) -> None:
     """Resume from a closing block without proof that the next epoch has decided nothing."""
     patch.setattr(plan, "check_next_epoch_reports", lambda *_: None)
+
+
+@mutant(make_disaster_killer(scenarios.falsify_reports, "pbft"))
+def report_hides_a_validator_set_change(patch: pytest.MonkeyPatch) -> None:
+    """Accept a report whose last block closes the epoch, although it omits the next set."""
+    patch.setattr(report_checks, "_check_no_change_is_hidden", lambda *_: None)
 
 
 @mutant(make_disaster_killer(scenarios.return_lost_machines, "pbft", invariant=STALE_READ))

@@ -90,6 +90,8 @@ class Disaster(Simulation):
         self.required_reports = plan.members - plan.quorum + 1
         self.machines = self.world.hosts[: plan.members]
         """The machines that the honest operators use now."""
+        self.falsified_fields: set[str] = set()
+        """The fields, as `Struct.field`, that liars have altered in their reports."""
         self.world.start_all()
         self._generate_load()
         self._repeat_randomly(plan.fault_every_ms, self.nemesis.inject_fault)

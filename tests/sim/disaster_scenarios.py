@@ -4,24 +4,33 @@ Each scenario arranges the worst case, so that a weakened rule forks the ledger:
 voted for the last final blocks, its report arrives last, and the network resumes without it.
 """
 
+from contextlib import suppress
+from itertools import zip_longest
+
 import pytest
 from msgspec.structs import replace
 
 from tallystick.consensus.pbft import messages as pbft
 from tallystick.consensus.raft import messages as raft
-from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import Height
 from tallystick.network.wire.vote_signing import Phase
 from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.disaster.plan import Plan as RecoveryPlan
-from tallystick.node.maintenance.disaster.report import SignedReport, sign_report
+from tallystick.node.maintenance.disaster.report import REPORT, Report, SignedReport, sign_report
+from tallystick.node.maintenance.disaster.report_checks import InvalidReport
+from tests.sim.checkers import require
 from tests.sim.checkers.generations import decode_consensus_frame
 from tests.sim.crypto import Signer
 from tests.sim.disaster import STALL_MS, Disaster, build_disaster_plan
 from tests.sim.disaster_world import select_ledger_rows
 from tests.sim.disk import DiskBackup
+from tests.sim.forgery import Falsifier, iter_sites
 from tests.sim.hosts import Host
 from tests.sim.plan import Engine
+
+LIES_PER_FIELD = 5
+"""How many false values a malicious reporter draws for each field."""
 
 
 def lose_hidden_block(engine: Engine, validators: int, seed: int) -> Disaster:
@@ -97,6 +106,110 @@ def hide_certificate(engine: Engine, validators: int, seed: int, margin: int = 1
     disaster.resume(plan, survivors, lost)
     disaster.finish()
     return disaster
+
+
+def falsify_reports(engine: Engine, validators: int, seed: int) -> Disaster:
+    """As many survivors lie as there are reports above the minimum. They alter each field in turn,
+    never freeze, and go silent afterwards. With an odd seed, the hidden block closes an epoch.
+
+    A false report must be refused by name, or yield a plan that keeps the hidden block. The network
+    then resumes from one such plan.
+    """
+    disaster = Disaster(build_disaster_plan(engine, validators, seed))
+    disaster.change_validators(via=disaster.machines[0])
+    disaster.wait_for_blocks(disaster.machines)
+    old_report = disaster.freeze_copy(disaster.machines[0]).report
+    liar_count = (validators - 1) // 3
+    survivors, lost = disaster.choose_survivors(disaster.required_reports + liar_count)
+    hidden_height = disaster.hide_payment(survivors, lost, witnesses=1 + liar_count)
+    if seed % 2:
+        disaster.change_validators(via=lost[0])
+    survivors, liars = survivors[:-liar_count], survivors[-liar_count:]
+    truths = [disaster.freeze_copy(liar).report for liar in liars]
+    disaster.isolate_lost([*lost, *liars])
+    reports = [disaster.freeze(host) for host in survivors]
+    disaster.run(20)
+    others = [old_report, disaster.freeze_copy(lost[0]).report, reports[0].report]
+
+    honest_plan = disaster.build_plan(reports)
+    assert honest_plan.final_height < hidden_height <= honest_plan.tip_height
+    lies = [_sign_lies(disaster, *pair, others) for pair in zip(liars, truths, strict=True)]
+    plans = _build_plans_with_lies(disaster, reports, lies)
+    for plan in plans:
+        _check_plan_extends(plan, honest_plan)
+    for liar in liars:
+        disaster.world.lose_host(liar)
+        disaster.machines.remove(liar)
+    plan = max(disaster.choices.sample(plans, len(plans)), key=_find_highest_claim)
+    if plan.epoch > honest_plan.epoch:
+        # Only a liar has the new epoch's ledger, so the operators plan again without its report.
+        disaster.apply(plan, survivors)
+        plan = honest_plan
+    disaster.resume(plan, survivors, lost)
+    disaster.finish()
+    return disaster
+
+
+def _sign_lies(
+    disaster: Disaster, liar: Host, truth: Report, others: list[Report]
+) -> list[SignedReport]:
+    """Return a liar's reports in random order. One tells what it has learned since `truth`, and the
+    others differ from `truth` in one field. `others` supply genuine certificates and blocks.
+    """
+    falsifier = Falsifier(disaster.choices, others)
+    labels = sorted({site.label for site in iter_sites(truth)})
+    lies = [(label, falsifier.alter_field(truth, label)) for label in labels * LIES_PER_FIELD]
+    lies += [
+        (f"Report.{name}", replace(truth, **{name: getattr(other, name)}))
+        for other in (*others, replace(truth, log=None))
+        for name in Report.__struct_fields__
+    ]
+    reports = [disaster.freeze_copy(liar).report]
+    for label, report in lies:
+        # Raft tolerates a withheld log, but not an invented one.
+        is_tolerated = disaster.plan.engine == "pbft" or report.log in (None, truth.log)
+        with suppress(Refused):  # no report file can hold it
+            if is_tolerated and REPORT.decode(REPORT.encode(report)) != truth:
+                disaster.falsified_fields.add(label)
+                reports.append(report)
+    disaster.choices.shuffle(reports)
+    return [sign_report(report, Signer(liar.node, disaster.world.keys)) for report in reports]
+
+
+def _build_plans_with_lies(
+    disaster: Disaster, reports: list[SignedReport], lies_by_liar: list[list[SignedReport]]
+) -> list[RecoveryPlan]:
+    """Return the plan for each set of false reports that is not refused."""
+    plans = []
+    for combination in zip_longest(*lies_by_liar):
+        lies = [lie for lie in combination if lie is not None]
+        while lies:
+            signed_reports = disaster.choices.choice((reports + lies, lies + reports))
+            try:
+                plans.append(disaster.build_plan(signed_reports))
+                break
+            except InvalidReport as error:
+                remaining_lies = [lie for lie in lies if lie.report not in error.reports]
+                require(remaining_lies != lies, "I14", f"an honest report was refused: {error}")
+                lies = remaining_lies
+    return plans
+
+
+def _find_highest_claim(plan: RecoveryPlan) -> int:
+    """Return the highest block that a report calls final. Only a liar may have that block."""
+    return max(signed.report.final.height for signed in plan.signed_reports if signed.report.final)
+
+
+def _check_plan_extends(plan: RecoveryPlan, honest_plan: RecoveryPlan) -> None:
+    """Check that a plan keeps all that the honest reports alone would keep."""
+    for block in honest_plan.blocks:
+        is_kept = block in plan.blocks or block.data.header.height <= plan.final_height
+        require(is_kept, "I2", f"a false report removed block {block.data.header.height}")
+    is_same_set = (plan.next_members or plan.members) == (
+        honest_plan.next_members or honest_plan.members
+    )
+    is_longer = plan.tip_height > honest_plan.tip_height
+    require(is_same_set or is_longer, "I2", "a false report hid a change of the validator set")
 
 
 def lose_closing_block(engine: Engine, validators: int, seed: int) -> Disaster:

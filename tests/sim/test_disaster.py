@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from tallystick.network.wire.errors import OperationalError
+from tallystick.node.maintenance.disaster.report import Report
 from tests.sim import disaster_scenarios as scenarios
 from tests.sim.checkers import Violation
 from tests.sim.disaster import Disaster, build_disaster_plan
@@ -59,6 +60,28 @@ def test_recovery_withstands_attack(scenario: Scenario, engine: Engine, validato
     world = scenario(engine, validators, 1).world
     assert world.history.answered, "no client received a receipt"
     assert world.history.confirmed, "no quorum read completed"
+
+
+@pytest.mark.parametrize(
+    ("engine", "validators", "seed"),
+    [
+        pytest.param(
+            engine,
+            size,
+            seed,
+            marks=[pytest.mark.rotating(one_in=10)] if size > 4 or seed > 2 else [],
+        )
+        for engine in ENGINES
+        for size in SIZES
+        for seed in range(1, 5)
+    ],
+)
+def test_recovery_withstands_a_lie_in_each_field_of_a_report(
+    engine: Engine, validators: int, seed: int
+) -> None:
+    falsified_fields = scenarios.falsify_reports(engine, validators, seed).falsified_fields
+    assert falsified_fields >= {f"Report.{name}" for name in Report.__struct_fields__}
+    assert falsified_fields >= {"BlockData.ids", "CertVote.signature", "MemberEntry.vote_key"}
 
 
 @pytest.mark.rotating(one_in=24)

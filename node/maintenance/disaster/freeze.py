@@ -17,7 +17,7 @@ from tallystick.network.wire.membership import EpochMembers
 from tallystick.network.wire.transactions.codec import body_ids
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_data import BLOCK_DATA
+from tallystick.node.core.ledger.block_data import BLOCK_DATA, has_matching_ids
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.ports import Pairs, SelectKeys, VoteSigner
@@ -152,7 +152,12 @@ def _build_report(ledger: Ledger, node_id: NodeId, generation: int) -> Report:
 
 
 def _read_pending_blocks(ledger: Ledger) -> tuple[PendingBlock, ...]:
-    """Return the stored blocks above the last final one, lowest first, with their transactions."""
+    """Return the stored blocks above the last final one, lowest first, with their transactions.
+
+    Releases before 0.4.0 may have stored a block with a false list of transaction ids. Such a block
+    is still reported, because its result shows whether it closes the epoch. The plan takes the list
+    from another report.
+    """
     bodies: dict[BodyId, bytes] = {}
     for _, row in ledger.store.scan(schema.BATCH):
         batch = _decode_batch(row)
@@ -181,7 +186,8 @@ def _compute_next_members(
         bodies = [
             body for body in map(checker.check, block.bodies) if isinstance(body, CheckedBody)
         ]
-        if ledger.has_block(parent_hash) and len(bodies) == len(block.data.body_ids()):
+        is_complete = has_matching_ids(block.data) and len(bodies) == len(block.data.body_ids())
+        if is_complete and ledger.has_block(parent_hash):
             layer = ledger.execute(parent_hash, header.time_ms, NodeId(header.proposer), bodies)
             if layer.changes.next_members is not None:
                 validator_sets.append(layer.changes.next_members)

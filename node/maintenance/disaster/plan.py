@@ -1,4 +1,4 @@
-"""The second step of a recovery: verifies the survivors' reports and selects the block from which
+"""The second step of a recovery: counts the survivors' reports and selects the block from which
 the network resumes, called the tip.
 
 Every final block has q of the n validators' votes, so any n − q + 1 reports include one of its
@@ -9,29 +9,28 @@ depends only on the genesis document and the reports, so every operator recomput
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from tallystick.consensus.raft.state import EngineRecord as RaftRecord
-from tallystick.network.proofs.merkle import merkle_root
+from tallystick.consensus.raft.state import LogRow
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.blocks import NO_CHANGE, compute_link
-from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import BodyId, Height, Link, NodeId, View
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.membership import EpochMembers, members_digest
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_ids
-from tallystick.node.core.ledger.block_data import BlockData
+from tallystick.node.core.ledger.block_data import BlockData, has_matching_ids
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ports import VerifyVote
-from tallystick.node.core.signing_history import is_same_validator
-from tallystick.node.maintenance.disaster.report import (
-    PendingBlock,
-    Report,
-    SignedReport,
-    build_report_message,
+from tallystick.node.maintenance.disaster.report import PendingBlock, Report, SignedReport
+from tallystick.node.maintenance.disaster.report_checks import (
+    InvalidReport,
+    is_signed_by_member,
+    verify_reports,
 )
-from tallystick.node.maintenance.verify.validator_sets import Epochs
 from tallystick.node.storage.memory_store import MemoryStore
 
 
@@ -48,16 +47,18 @@ class Plan:
     reporters: tuple[NodeId, ...]
     """The validators of `members` that have reported."""
     final_height: Height
-    """The height of the last block that is final in a reporter's ledger."""
+    """The height below `blocks`. That block is final in a reporter's ledger."""
     final_link: Link
     blocks: tuple[PendingBlock, ...]
     """The chain from above `final_height` to the tip, with all transactions. Any of these blocks
-    may have been final on a lost validator.
+    may have been final on a lost validator, or be final only on a reporter that does not return.
     """
     certificate: Certificate | None
     """PBFT: the tip's certificate."""
     log: RaftRecord | None
     """Raft: the log that ends with the tip."""
+    signed_reports: tuple[SignedReport, ...]
+    """The verified reports, which are the content of a plan file."""
 
     @property
     def epoch(self) -> int:
@@ -77,17 +78,17 @@ def build_plan(
 ) -> Plan:
     """Verify the reports and return the plan that they determine.
 
-    Raises `OperationalError` if a report is invalid, or if the reports do not prove that the plan
-    keeps every final block.
+    Raises `InvalidReport` if a report is invalid, and `OperationalError` if the reports do not
+    prove that the plan keeps every final block.
     """
-    reports = [signed.report for signed in signed_reports]
-    _check_same_recovery(genesis, reports)
-    validator_sets = _verify_certificates(genesis, reports, verify)
-    members = validator_sets[-1]
-    member_reports = _select_member_reports(signed_reports, members, validator_sets, verify)
+    if not signed_reports:
+        raise OperationalError("a recovery plan needs the survivors' reports, but none was given")
+    verified = verify_reports(genesis, signed_reports, verify)
+    members = verified.members
+    reports = [signed.report for signed in verified.signed_reports]
+    member_reports = _select_member_reports(verified.signed_reports, members, verify)
     reporters = _list_signers(member_reports)
-    _check_signatures(signed_reports, validator_sets, verify)
-    _check_report_count(genesis, members, reporters, "the network has")
+    _check_report_count(genesis, members, reporters, verified.signed_reports, "the network has")
 
     final_certificate = max(
         (report.final for report in reports if report.final is not None),
@@ -111,12 +112,15 @@ def build_plan(
     if certificate is not None:
         tip_hash = certificate.link
     elif log is not None:
-        tip_hash = Link(log.rows[-1].link if log.rows else log.final_link)
+        tip_hash = _get_last_link(log)
+        log = _prepend_earlier_entries(log, log_reports)
     blocks = _collect_blocks(current_reports, tip_hash, final_height, final_hash)
+    if blocks:
+        first_header = blocks[0].data.header
+        final_height, final_hash = Height(first_header.height - 1), Link(first_header.parent_link)
     next_members = _find_next_members(current_reports, blocks)
     if next_members is not None:
-        next_reports = _select_member_reports(signed_reports, next_members, validator_sets, verify)
-        check_next_epoch_reports(genesis, next_members, _list_signers(next_reports))
+        check_next_epoch_reports(genesis, next_members, verified.signed_reports, verify)
     return Plan(
         genesis,
         reports[0].generation,
@@ -128,6 +132,7 @@ def build_plan(
         blocks,
         certificate,
         log,
+        verified.signed_reports,
     )
 
 
@@ -183,43 +188,71 @@ def _list_signers(reports: Sequence[Report]) -> tuple[NodeId, ...]:
     return tuple(sorted({report.signer for report in reports}))
 
 
+def _get_last_link(log: RaftRecord) -> Link:
+    return Link(log.rows[-1].link if log.rows else log.final_link)
+
+
+def _prepend_earlier_entries(log: RaftRecord, reports: Sequence[Report]) -> RaftRecord:
+    """Return `log` with its final entries as ordinary ones, as far as other logs contain them. The
+    network then does not depend on the one validator that knows them to be final.
+    """
+    other_logs = [report.log for report in reports if report.log is not None]
+    for other in sorted(other_logs, key=lambda other: other.final_height, reverse=True):
+        count = log.final_height - other.final_height
+        if count > 0 and other.rows[count - 1 : count] == (LogRow(log.final_term, log.final_link),):
+            log = replace(other, rows=other.rows[:count] + log.rows)
+    return log
+
+
 def _collect_blocks(
     reports: Sequence[Report], tip_hash: Link, final_height: Height, final_hash: Link
 ) -> tuple[PendingBlock, ...]:
-    """Return the blocks between the last final one and the tip. Any report may supply a block or a
-    transaction, because both are identified by their hashes.
+    """Return the chain that ends with the tip. Any report may supply a block or a transaction,
+    because both are identified by their hashes.
+
+    The chain must reach the last final block. It continues below that as far as the reports allow,
+    because a liar may prove that a block is final and then never serve it.
     """
     reported_blocks = [block for report in reports for block in report.blocks]
     bodies: dict[BodyId, bytes] = {}
     for block in reported_blocks:
         bodies.update(zip(body_ids(block.bodies), block.bodies, strict=True))
+    complete_blocks = {
+        compute_pending_block_hash(block): block.data
+        for report in reports
+        for block in report.blocks
+        if block.data.header.epoch == report.epoch and _has_all_transactions(block.data, bodies)
+    }
     chain: list[PendingBlock] = []
     block_hash = tip_hash
-    while block_hash != final_hash:
-        candidates = [
-            block.data
-            for block in reported_blocks
-            if compute_pending_block_hash(block) == block_hash
-        ]
-        data = next((data for data in candidates if _has_all_transactions(data, bodies)), None)
-        if data is None or data.header.height <= final_height:
-            raise OperationalError(
-                f"block {block_hash.hex()} may be final, but no report contains it with all its "
-                "transactions. Add the report of another survivor"
-            )
+    has_reached_final = block_hash == final_hash
+    while (data := complete_blocks.get(block_hash)) is not None:
+        if data.header.height <= final_height and not has_reached_final:
+            break
         chain.append(PendingBlock(data, tuple(bodies[body_id] for body_id in data.body_ids())))
         block_hash = Link(data.header.parent_link)
+        has_reached_final |= block_hash == final_hash
+    if not has_reached_final:
+        raise InvalidReport(
+            f"block {block_hash.hex()} may be final, but no report contains it with all its "
+            "transactions. Add the report of another survivor. If enough others remain, you can "
+            "instead leave out the reports that depend on this block",
+            *(report for report in reports if tip_hash in _list_tip_links(report)),
+        )
     return tuple(reversed(chain))
+
+
+def _list_tip_links(report: Report) -> list[Link]:
+    """Return the hashes of the blocks that a report can make the tip."""
+    links = [certificate.link for certificate in (report.high, report.final) if certificate]
+    return links if report.log is None else [*links, _get_last_link(report.log)]
 
 
 def _has_all_transactions(data: BlockData, bodies: dict[BodyId, bytes]) -> bool:
     """Return True if a block lists the transactions that its header commits to, and all of them are
     available. The block hash does not cover the list itself.
     """
-    if len(data.ids) % 32:
-        return False
-    ids = data.body_ids()
-    return merkle_root(ids) == data.header.tx_root and all(body_id in bodies for body_id in ids)
+    return has_matching_ids(data) and all(body_id in bodies for body_id in data.body_ids())
 
 
 def _find_next_members(
@@ -241,146 +274,71 @@ def _find_next_members(
     )
 
 
-# -- Verifying reports -----------------------------------------------------------------------------
+# -- Counting reports ------------------------------------------------------------------------------
 
 
 def check_next_epoch_reports(
-    genesis: Genesis, next_members: EpochMembers, reporters: tuple[NodeId, ...]
+    genesis: Genesis,
+    next_members: EpochMembers,
+    signed_reports: Sequence[SignedReport],
+    verify: VerifyVote,
 ) -> None:
     """Raise `OperationalError` unless the reports also prove that the next epoch decided nothing.
     The lost validators may have finalized the tip and continued without the survivors.
     """
+    reporters = _list_signers(_select_member_reports(signed_reports, next_members, verify))
     subject = "the last block changes the validator set, and the new set has"
-    _check_report_count(genesis, next_members, reporters, subject)
+    _check_report_count(genesis, next_members, reporters, signed_reports, subject)
 
 
 def _check_report_count(
-    genesis: Genesis, members: EpochMembers, reporters: tuple[NodeId, ...], subject: str
+    genesis: Genesis,
+    members: EpochMembers,
+    reporters: tuple[NodeId, ...],
+    signed_reports: Sequence[SignedReport],
+    subject: str,
 ) -> None:
     member_set = MemberSet.of(members, genesis.engine)
     required = count_required_reports(member_set)
     if len(reporters) < required:
         absent = ", ".join(member.name for member in members.members if member.id not in reporters)
+        warnings = _describe_retired_keys(members, reporters, signed_reports)
         raise OperationalError(
             f"too few reports: {subject} {len(member_set)} validators and a quorum of "
             f"{member_set.quorum}, so a recovery needs reports from {required} of them, but has "
             f"{len(reporters)}. The others ({absent}) form a quorum, and may have finalized "
-            "payments that no report contains. Add the report of another survivor"
+            "payments that no report contains. "
+            + " ".join([*warnings, "Add the report of another survivor"])
         )
 
 
-def _check_same_recovery(genesis: Genesis, reports: Sequence[Report]) -> None:
-    """Raise `OperationalError` unless all reports are for this network and for one generation."""
-    if not reports:
-        raise OperationalError("a recovery plan needs the survivors' reports, but none was given")
-    network = chain_of(genesis_hash(genesis)), genesis.lane
-    generation = max(report.generation for report in reports)
-    for report in reports:
-        if (report.chain, report.lane) != network:
-            raise OperationalError(
-                f"the report of validator {report.signer} is for another network"
-            )
-        if report.generation != generation:
-            raise OperationalError(
-                f"the report of validator {report.signer} is for generation {report.generation}, "
-                f"but another is for generation {generation}. Leave it out, or ask its operator "
-                f"to run `tallystick recover freeze --generation {report.generation + 1}`"
-            )
-
-
-def _verify_certificates(
-    genesis: Genesis, reports: Sequence[Report], verify: VerifyVote
-) -> list[EpochMembers]:
-    """Verify the reports' epoch changes and certificates, and return each epoch's validator set."""
-    epochs = Epochs(genesis, verify)
-    validator_sets = [EpochMembers(0, genesis.members)]
-    for report in reports:
-        try:
-            for step in report.epochs[len(validator_sets) - 1 :]:
-                if step.members.epoch != len(validator_sets):
-                    raise Refused(RejectReason.BAD_CERTIFICATE, "its epochs are out of order")
-                epochs.apply_epoch_step(step)
-                validator_sets.append(step.members)
-            for certificate in (report.final, report.high):
-                if certificate is not None:
-                    epochs.verify_certificate(certificate)
-            if report.final is not None and not report.final.commits:
-                raise Refused(RejectReason.BAD_CERTIFICATE, "its last block is not final")
-            if report.epochs and (
-                report.final is None or report.final.height < report.epochs[-1].header.height
-            ):
-                raise Refused(RejectReason.BAD_CERTIFICATE, "its last block precedes its epoch")
-        except Refused as error:
-            raise OperationalError(
-                f"the report of validator {report.signer} is invalid: {error.detail}. Leave it out"
-            ) from None
-    return validator_sets
-
-
 def _select_member_reports(
-    signed_reports: Sequence[SignedReport],
-    members: EpochMembers,
-    validator_sets: Sequence[EpochMembers],
-    verify: VerifyVote,
+    signed_reports: Sequence[SignedReport], members: EpochMembers, verify: VerifyVote
 ) -> list[Report]:
-    """Return the reports that a validator of `members` signed.
+    """Return the reports that are signed with a vote key of `members`.
 
-    A report from an earlier epoch counts, because a freeze also binds later epochs. It may be
-    signed with the key that the validator replaced in the last change.
+    A report from an earlier epoch counts, because a freeze also binds later epochs. A retired key
+    does not, because it may be stolen. A validator that stopped during its key rotation therefore
+    also signs with the staged key.
     """
-    previous_members = validator_sets[members.epoch - 1].members if members.epoch else ()
-    reports = []
-    for signed_report in signed_reports:
-        message = build_report_message(signed_report.report)
-        for member in members.members:
-            if member.id != signed_report.report.signer:
-                continue
-            keys = {member.vote_key}
-            if signed_report.report.epoch < members.epoch:
-                keys |= {
-                    entry.vote_key for entry in previous_members if is_same_validator(entry, member)
-                }
-            if any(verify(key, message, signed_report.signature) for key in keys):
-                reports.append(signed_report.report)
-    return reports
+    return [
+        signed.report for signed in signed_reports if is_signed_by_member(signed, [members], verify)
+    ]
 
 
-def _check_signatures(
-    signed_reports: Sequence[SignedReport],
-    validator_sets: Sequence[EpochMembers],
-    verify: VerifyVote,
-) -> None:
-    """Raise `OperationalError` unless a past, present or future validator signed each report.
-
-    Only a past or present validator can announce a future one.
-    """
-    announced_sets: list[EpochMembers] = []
-    unverified_reports: list[SignedReport] = []
-    for signed in signed_reports:
-        if _is_signed_by_member(signed, validator_sets[signed.report.epoch :], verify):
-            announced_sets += signed.report.next_members
-        else:
-            unverified_reports.append(signed)
-    for signed in unverified_reports:
-        if not _is_signed_by_member(signed, announced_sets, verify):
-            raise OperationalError(
-                f"the report of validator {signed.report.signer} was changed, or was not signed "
-                "with the vote key of a validator. Leave it out, or ask its operator to send it "
-                "again"
-            )
-
-
-def _is_signed_by_member(
-    signed: SignedReport, validator_sets: Sequence[EpochMembers], verify: VerifyVote
-) -> bool:
-    message = build_report_message(signed.report)
-    keys = {
-        member.vote_key
-        for members in validator_sets
+def _describe_retired_keys(
+    members: EpochMembers, reporters: Sequence[NodeId], signed_reports: Sequence[SignedReport]
+) -> list[str]:
+    """Return a warning for each validator whose report is not signed with its key in `members`."""
+    uncounted = {signed.report.signer for signed in signed_reports} - set(reporters)
+    return [
+        f"The report of {member.name} does not count for epoch {members.epoch}, because it is "
+        "signed with a retired vote key. If that validator stopped during a key rotation, it must "
+        "freeze again with release 0.4.0 or later and its .next key files. Otherwise the key may "
+        "be stolen."
         for member in members.members
-        if member.id == signed.report.signer
-    }
-    return any(verify(key, message, signed.signature) for key in keys)
+        if member.id in uncounted
+    ]
 
 
 # -- Describing ------------------------------------------------------------------------------------
@@ -412,6 +370,7 @@ def describe_plan(plan: Plan) -> list[str]:
     )
     if plan.genesis.engine == "raft":
         lines.append("Under Raft, that also requires that no reporter invented a log.")
+    lines += _describe_retired_keys(plan.members, plan.reporters, plan.signed_reports)
     if non_reporters:
         lines.append(f"No report: {', '.join(non_reporters)}.")
     return lines

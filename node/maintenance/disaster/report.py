@@ -1,6 +1,6 @@
 """A survivor's signed statement that it has frozen, and of what it knew at that moment.
 
-`freeze` creates reports, and `plan` verifies them.
+`freeze` creates reports, and `report_checks` verifies them.
 """
 
 from typing import Annotated, Final

@@ -59,13 +59,14 @@ from tallystick.network.proofs.pending_records import (
 )
 from tallystick.network.proofs.queue_records import NETTING, QUEUE, QUEUE_RECORD, netting_codec
 from tallystick.network.proofs.receipts import EPOCH_STEP
+from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import EngineName
 from tallystick.network.wire.transactions.codec import body_id, decode
 from tallystick.network.wire.vote_signing import batch_digest
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import decode_row
-from tallystick.node.core.ledger.block_data import decode_block
+from tallystick.node.core.ledger.block_data import BLOCK_DATA
 from tallystick.node.core.ledger.pruning_boundary import HORIZON
 from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.checkpoints import SHARE
@@ -203,10 +204,15 @@ def _check_epoch_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
 
 
 def _check_pending_block_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
-    block = decode_block(value)
-    if block is None:
+    """A false list of transaction ids is not damage. Releases before 0.4.0 stored such lists, and
+    a node replaces them when it starts.
+    """
+    try:
+        data = BLOCK_DATA.decode(value)
+    except Refused:
         return "is not a block"
-    return None if block.link == key[1:] else "is stored under the wrong block hash"
+    block_hash = compute_link(data.header, data.result)
+    return None if block_hash == key[1:] else "is stored under the wrong block hash"
 
 
 def _check_batch_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
