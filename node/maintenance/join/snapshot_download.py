@@ -148,10 +148,6 @@ class SnapshotFetcher:
     _restarts: int = 0
     _turn: int = 0
     _failures: int = 0
-    _genesis_faults: int = field(init=False)
-
-    def __post_init__(self) -> None:
-        self._genesis_faults = MemberSet.from_genesis(self.genesis).faults
 
     async def run(self) -> int:
         """Download the snapshot and return its height, or 0 if no validator has a block. Raises
@@ -448,7 +444,7 @@ class SnapshotFetcher:
 
     def _estimate_faults(self, validator_count: int) -> int:
         """Return how many validators may be faulty. The current set is not known yet."""
-        return max(self._genesis_faults, (validator_count - 1) // 3)
+        return max(MemberSet.from_genesis(self.genesis).faults, (validator_count - 1) // 3)
 
     # State
 
