@@ -77,8 +77,8 @@ from tallystick.node.runtime.signature_workers import (
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.token_vote_signer import TokenVoteSigner
 from tallystick.node.runtime.upgrade_readiness import ReadinessSigner
-from tallystick.node.runtime.validator_survey import Surveyor
 from tallystick.node.storage.guard_file import GuardFile
+from tallystick.node.surveyor import Surveyor
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.expiry_monitor import install_expiry_monitor
 from tallystick.server.http.https_server import ApiServer

@@ -1,6 +1,6 @@
 """What nodes report about their ability to vote, for the check before a validator set change.
 
-A node collects the reports of its peers (`node.runtime.validator_survey`), and the command line
+A node collects the reports of its peers (`node.surveyor`), and the command line
 evaluates them (`wallet.core.quorum_forecast`). Reports are JSON with keys in lowercase hex, and
 readers ignore unknown fields. They are not signed and never affect consensus: a node that lies
 about being able to vote does no more harm than one that withholds its votes.
