@@ -106,7 +106,14 @@ def plan_ignores_the_next_validator_set(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(make_disaster_killer(scenarios.falsify_reports, "pbft"))
 def report_hides_a_validator_set_change(patch: pytest.MonkeyPatch) -> None:
-    """Accept a report whose last block closes the epoch, although it omits the next set."""
+    """Resume from the highest block that a report calls final, even if it closes the epoch."""
+    collect_blocks = plan._collect_blocks
+
+    def collect_later_blocks(reports, tip_hash, final_height, final_hash):
+        blocks = collect_blocks(reports, tip_hash, final_height, final_hash)
+        return tuple(block for block in blocks if block.data.header.height > final_height)
+
+    patch.setattr(plan, "_collect_blocks", collect_later_blocks)
     patch.setattr(report_checks, "_check_no_change_is_hidden", lambda *_: None)
 
 

@@ -160,7 +160,7 @@ def _select_authentic_reports(
 def _check_no_change_is_hidden(reports: Sequence[Report], steps: Sequence[EpochStep]) -> None:
     """Raise `InvalidReport` if a report's last block closes an epoch whose successor it omits.
 
-    The plan would otherwise resume from that block without reports from the next validator set. A
+    The plan could otherwise resume from that block without reports from the next validator set. A
     certificate does not show that its block closes an epoch, but an honest voter reports the block.
     """
     closing_hashes = {step.certificate.link for step in steps} | {

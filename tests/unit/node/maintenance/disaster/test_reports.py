@@ -73,6 +73,13 @@ def test_plan_warns_about_a_retired_key_and_does_not_count_it():
     assert "signed with a retired vote key" in " ".join(describe_plan(plan))
 
 
+def test_report_cannot_call_a_closing_block_final_and_omit_the_next_set():
+    network = stop_during_rotation("pbft", {0, 1})
+    lie = replace(network.freeze(2).report, epochs=())
+    with pytest.raises(OperationalError, match=r"validator 2 is invalid.*omits that change"):
+        network.plan(network.freeze(0), sign_report(lie, Signer(2, network.keys)))
+
+
 def test_report_file_carries_the_signature_of_the_staged_key(tmp_path):
     network = stop_during_rotation("pbft", {1}, real_keys=True)
     paths = [tmp_path / "0.json", tmp_path / "1.json"]
