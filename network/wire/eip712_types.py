@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 from msgspec import inspect
 
 from tallystick.network.wire.errors import fail_invariant
+from tallystick.network.wire.text_checks import ascii_upper
 from tallystick.network.wire.transactions import Transaction
 
 Field: TypeAlias = tuple[str, str]
@@ -60,4 +61,4 @@ def _derive_type(info: inspect.Type, structs: dict[str, tuple[Field, ...]]) -> s
 
 
 def _to_camel_case(name: str) -> str:
-    return re.sub(r"_([a-z])", lambda match: match[1].upper(), name)
+    return re.sub(r"_([a-z])", lambda match: ascii_upper(match[1]), name)

@@ -100,6 +100,13 @@ def strip_whitespace(text: str) -> str:
     return text.strip(_WHITE_SPACE_CHARS)
 
 
+def ascii_upper(text: str) -> str:
+    """Return `text` with ASCII letters converted to uppercase and all other characters
+    unchanged.
+    """
+    return text.encode().upper().decode()
+
+
 def ascii_lower(text: str) -> str:
     """Return `text` with ASCII letters converted to lowercase and all other characters
     unchanged.

@@ -14,6 +14,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.ids import BodyId
+from tallystick.network.wire.text_checks import ascii_upper
 from tallystick.network.wire.transactions import KINDS, Transaction
 
 TRANSACTION: Final[Codec[Transaction]] = Codec(
@@ -33,7 +34,7 @@ NUMBER_BY_KIND: Final = {kind: cast("int", kind.__struct_config__.tag) for kind 
 """The type number of each transaction class."""
 
 ALL_KIND_NAMES: Final = {
-    number: re.sub(r"\B(?=[A-Z])", "_", kind.__name__).upper()
+    number: ascii_upper(re.sub("(?<=[a-z])(?=[A-Z])", "_", kind.__name__))
     for kind, number in NUMBER_BY_KIND.items()
 }
 """The name of every transaction type that this release knows, such as OPEN_ACCOUNT, by number."""
