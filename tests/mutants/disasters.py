@@ -12,7 +12,7 @@ from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD, 
 from tallystick.consensus.pbft import read_index
 from tallystick.network.proofs.quorum_certificates import max_byzantine_faults
 from tallystick.node.core import recovery
-from tallystick.node.maintenance.disaster import freeze, plan
+from tallystick.node.maintenance.disaster import freeze, plan, report_checks
 from tallystick.node.maintenance.disaster.report import Report
 from tests.mutants.planted import MUTANTS, Killer, mutant
 from tests.sim import disaster_scenarios as scenarios
@@ -102,6 +102,19 @@ def report_skips_the_freeze(patch: pytest.MonkeyPatch) -> None:
 def plan_ignores_the_next_validator_set(patch: pytest.MonkeyPatch) -> None:
     """Resume from a closing block without proof that the next epoch has decided nothing."""
     patch.setattr(plan, "check_next_epoch_reports", lambda *_: None)
+
+
+@mutant(make_disaster_killer(scenarios.falsify_reports, "pbft"))
+def report_hides_a_validator_set_change(patch: pytest.MonkeyPatch) -> None:
+    """Resume from the highest block that a report calls final, even if it closes the epoch."""
+    collect_blocks = plan._collect_blocks
+
+    def collect_later_blocks(reports, tip_hash, final_height, final_hash):
+        blocks = collect_blocks(reports, tip_hash, final_height, final_hash)
+        return tuple(block for block in blocks if block.data.header.height > final_height)
+
+    patch.setattr(plan, "_collect_blocks", collect_later_blocks)
+    patch.setattr(report_checks, "_check_no_change_is_hidden", lambda *_: None)
 
 
 @mutant(make_disaster_killer(scenarios.return_lost_machines, "pbft", invariant=STALE_READ))
