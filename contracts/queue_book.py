@@ -10,6 +10,7 @@ from functools import cached_property, lru_cache
 from itertools import chain
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from tallystick.network.proofs.business_calendar import (
@@ -270,3 +271,13 @@ def _decode_ordered_debtors(schedule: bytes) -> frozenset[bytes]:
 @lru_cache(maxsize=2 * bounds.ASSETS_MAX)
 def _decode_calendar(value: bytes | None) -> CalendarRecord:
     return NO_CALENDAR if value is None else CALENDAR_RECORD.decode_trusted(value)
+
+
+class PassReport(Struct, frozen=True, gc=False):
+    """What one netting pass did. It is for metrics, and not part of the state."""
+
+    asset: str
+    steps: int
+    settled: int
+    unsettled: int
+    """The number of queued payments that the pass rejected or expired."""

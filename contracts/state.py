@@ -25,7 +25,7 @@ from tallystick.contracts.aml.evaluation import AML_EVALUATORS
 from tallystick.contracts.aml.rolling_window import Window, hours_since_epoch
 from tallystick.contracts.deadlines import id_reservation_ms, id_reuse_cutoff_ms
 from tallystick.contracts.protocol_levels import LEVEL_KEY, Level, decode_level
-from tallystick.contracts.queue_book import QueueBook
+from tallystick.contracts.queue_book import PassReport, QueueBook
 from tallystick.contracts.work_meter import QUEUE_BYTES_PER_UNIT, WorkMeter
 from tallystick.network.proofs.bank_records import BANKS_KEY
 from tallystick.network.proofs.hold_records import WaitingRecord
@@ -397,16 +397,6 @@ class PendingResolution(Struct, frozen=True, gc=False):
     """The `Cause` that resolved the payment, as a number."""
     is_blocked: bool = False
     """Whether the reserved funds are blocked as they return."""
-
-
-class PassReport(Struct, frozen=True, gc=False):
-    """What one netting pass did. It is for metrics, and not part of the state."""
-
-    asset: str
-    steps: int
-    settled: int
-    unsettled: int
-    """The number of queued payments that the pass rejected or expired."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,6 +57,7 @@ from tallystick.contracts.pause_control import attest_or_pause
 from tallystick.contracts.pending import read_pending_record
 from tallystick.contracts.policy import change_policy, link_customer
 from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, Level, decode_level
+from tallystick.contracts.queue_book import PassReport
 from tallystick.contracts.queues.calendars import extend_day, set_calendar
 from tallystick.contracts.queues.checks import check_queues
 from tallystick.contracts.queues.management import manage_queue
@@ -81,7 +82,6 @@ from tallystick.contracts.state import (
     BlockInput,
     BlockResult,
     CheckedTransaction,
-    PassReport,
     ResolvedPayment,
     StateReader,
     WorkingSet,

@@ -11,11 +11,11 @@ from typing import Final
 
 from msgspec.structs import astuple, replace
 
-from tallystick.contracts.queue_book import decode_netting_record
+from tallystick.contracts.queue_book import PassReport, decode_netting_record
 from tallystick.contracts.queues.group_pass import GroupPass
 from tallystick.contracts.queues.pass_budget import PassBudget
 from tallystick.contracts.queues.triggers import has_debtor_changed
-from tallystick.contracts.state import BlockInput, PassReport, WorkingSet
+from tallystick.contracts.state import BlockInput, WorkingSet
 from tallystick.network.proofs.business_calendar import Phase, find_shortened_dates
 from tallystick.network.proofs.queue_records import (
     NettingRecord,

@@ -11,12 +11,12 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from tallystick.contracts.queue_book import decode_netting_record
+from tallystick.contracts.queue_book import PassReport, decode_netting_record
 from tallystick.contracts.queues.candidates import ceil_div
 from tallystick.contracts.queues.netting_pass import NettingPass
 from tallystick.contracts.queues.rotation import run_due_netting_passes
 from tallystick.contracts.queues.triggers import has_debtor_changed, may_change_controls
-from tallystick.contracts.state import BlockInput, PassReport, WorkingSet
+from tallystick.contracts.state import BlockInput, WorkingSet
 from tallystick.network.proofs.business_calendar import Phase
 from tallystick.network.proofs.queue_records import (
     NETTING_RECORD,

@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from tallystick.contracts import execute_block
-from tallystick.contracts.state import PassReport
+from tallystick.contracts.queue_book import PassReport
 from tallystick.network.proofs.business_calendar import (
     CALENDAR_RECORD,
     NO_CALENDAR,

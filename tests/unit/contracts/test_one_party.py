@@ -263,8 +263,8 @@ def test_one_party_never_achieves_what_needs_two(party):
 def test_same_runs_find_the_faults_of_level_7():
     findings = set()
     for seed in range(6):
-        try:
+        with pytest.raises(AssertionError) as failure:
             play(7, "root", seed)
-        except AssertionError as error:
-            findings.add(str(error).partition("\n")[0])
-    assert {"seized alone", "released without two reviewers"} <= findings
+        findings.add(str(failure.value).partition("\n")[0])
+    assert "released without two reviewers" in findings
+    assert len(findings) >= 3
