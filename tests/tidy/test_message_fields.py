@@ -14,6 +14,7 @@ from tallystick.network.proofs.epoch_steps import EpochPage
 from tallystick.network.proofs.feed_pages import FeedPage, SignedFeedSummary
 from tallystick.network.proofs.incoming_findings import IncomingBatch
 from tallystick.network.wire.frames import Channel
+from tallystick.network.wire.validator_survey import SurveyedNode
 from tallystick.node.core import messages
 from tallystick.node.core.ledger.block_data import BlockData
 from tallystick.node.core.sync.checkpoints import Share
@@ -29,6 +30,7 @@ TYPES_BY_CHANNEL = {
 }
 FEED_TYPES = (BlockRangeResponse, BlockRange, FeedPage, SignedFeedSummary, IncomingBatch, EpochPage)
 FILE_TYPES = (SignedReport,)
+REPORT_TYPES = (SurveyedNode,)
 ROW = re.compile(r"^\| `([\w.]+)` \| (.+?) \| \S.* \|$", re.MULTILINE)
 
 
@@ -71,7 +73,7 @@ def find_mismatches(root_types, text):
 
 def test_every_message_field_has_one_row():
     peer_types = [kind for channel in Channel for kind in TYPES_BY_CHANNEL[channel]]
-    root_types = (*peer_types, *FEED_TYPES, *FILE_TYPES)
+    root_types = (*peer_types, *FEED_TYPES, *FILE_TYPES, *REPORT_TYPES)
     assert find_mismatches(root_types, DESIGN.read_text("utf-8")) == []
 
 
