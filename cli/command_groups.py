@@ -14,7 +14,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from tallystick.cli.command_table import COMMANDS, SECTIONS, Entry
 from tallystick.cli.earlier_names import CommandWithEarlierFlags
-from tallystick.cli.error_boundary import error_boundary
+from tallystick.cli.error_boundary import error_boundary, guard_wallet_command
 from tallystick.cli.extras import Extra
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 
@@ -63,14 +63,14 @@ class RootGroup(CommandGroup):
 
 
 class _Registry(typer.Typer):
-    """Registers commands that may have option groups and earlier spellings of their flags."""
+    """Registers commands with option groups, earlier flag spellings and wallet error reports."""
 
     def command(self, name: str | None = None, **settings: Any) -> Callable[[Function], Function]:
         settings.setdefault("cls", CommandWithEarlierFlags)
         register = super().command(name, **settings)
 
         def decorate(function: Function) -> Function:
-            register(expand_option_groups(function))
+            register(guard_wallet_command(expand_option_groups(function)))
             return function
 
         return decorate

@@ -1,14 +1,15 @@
 """The error boundary around every command, which turns an error into a message and an exit code.
 
 With `--json`, a command that fails before it has printed a result prints an error document to
-standard output. Wallet commands report their expected errors earlier, in
-`wallet_support.output.report_errors`, which also handles signals and has more exit codes.
+standard output. Wallet commands also run inside `wallet_support.output.report_errors`, which
+handles signals and reports expected errors with the wallet's exit codes.
 """
 
 import json
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, redirect_stdout
+from functools import wraps
 from typing import Any, Final, NoReturn, TextIO
 
 import typer
@@ -21,7 +22,7 @@ from tallystick.cli.operator_support.output import (
     CommandError,
     format_error,
 )
-from tallystick.cli.wallet_support.output import exit_after_sending
+from tallystick.cli.wallet_support.output import WALLET_COMMAND, exit_after_sending, report_errors
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.common.terminal_output import safe_output
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -54,6 +55,21 @@ def error_boundary(as_json: bool) -> Iterator[None]:
                 if isinstance(error, BrokenPipeError) and output.is_broken_pipe:
                     raise typer.Exit(EXIT_FAILED) from None
                 _exit_with_message(error, as_json)
+
+
+def guard_wallet_command(command: Callable[..., None]) -> Callable[..., None]:
+    """Wrap a command in `report_errors` if it has the wallet's `--json` option. Its option groups
+    must already be expanded.
+    """
+    if WALLET_COMMAND not in getattr(command.__annotations__.get("json"), "__metadata__", ()):
+        return command
+
+    @wraps(command)
+    def wrapper(**options: Any) -> None:
+        with report_errors(options["json"]):
+            command(**options)
+
+    return wrapper
 
 
 def _describe_error(error: BaseException) -> dict[str, str]:

@@ -1,5 +1,6 @@
 """Parses and formats `HOST:PORT` addresses, in which an IPv6 host is written in brackets."""
 
+import ipaddress
 import re
 from dataclasses import dataclass
 from typing import Final, Self
@@ -47,5 +48,14 @@ def _is_encodable_host(host: str) -> bool:
     try:
         host.encode("idna")
     except UnicodeError:
+        return False
+    return True
+
+
+def is_ip_address(host: str) -> bool:
+    """Return whether `host` is an IP address."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
         return False
     return True

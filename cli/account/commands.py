@@ -3,37 +3,30 @@ their keys and seeds, and issue assets.
 """
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.wallet_support.options import Amount, Holder, Json
+from tallystick.cli.wallet_support.options import AccountArgument, Amount, Asset, Holder, Json
 from tallystick.cli.wallet_support.output import (
     format_timestamp,
-    report_errors,
     show_json,
     show_pairs,
     show_table,
 )
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.reads.node_reader import Balance
+from tallystick.wallet.reads.controls import read_usage
+from tallystick.wallet.reads.node_reader import Balance
 
 app = top_level_group("account")
 
-AccountArgument = Annotated[
-    str,
-    typer.Argument(
-        metavar="[ACCOUNT]", help="Account id (40 hex digits). Defaults to your own account."
-    ),
-]
 
 Confirmed = Annotated[
     bool,
@@ -70,7 +63,7 @@ def open_(
 ) -> None:
     """Open an account at your bank. The ledger assigns the account id."""
 
-    async def open_account(wallet: "Wallet") -> "Outcome":
+    async def open_account(wallet: Wallet) -> Outcome:
         keys = [parse_public_key(text) for text in key or []]
         if not keys:
             keys = [wallet.signer.key if wallet.signer else b""]
@@ -102,7 +95,7 @@ def replace_keys(
 ) -> None:
     """Replace an account's keys. The old keys stop working immediately."""
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def call(wallet: Wallet) -> Outcome:
         keys = [parse_public_key(text) for text in key]
         return await wallet.replace_keys(
             keys, threshold, holder=holder or None, id=sender.id, timeout_s=sender.timeout_s
@@ -129,13 +122,7 @@ def replace_seed(
     Every bank runs this once for its root account, whose first seed is in the genesis file.
     Pending payments are unaffected. Keep the receipt and any approval file within your bank.
     """
-
-    async def call(wallet: "Wallet") -> "Outcome":
-        return await wallet.replace_seed(
-            holder=holder or None, id=sender.id, timeout_s=sender.timeout_s
-        )
-
-    sender.send(call)
+    sender.call(Wallet.replace_seed, holder=holder or None)
 
 
 @app.command()
@@ -151,24 +138,23 @@ def show(
     The data is verified against the genesis file.
     """
     options = replace(holder, account=account_id or holder.account)
-    with report_errors(json):
-        balance, terms = _read_balance(options, confirmed)
-        document = _build_account_document(balance, terms)
-        if json:
-            show_json(document)
-            return
-        show_pairs(
-            {
-                "account": document["account"],
-                "participant": balance.participant,
-                "serial": balance.serial,
-                "tier": balance.tier,
-                "keys": ", ".join(document["keys"]),
-                "threshold": balance.threshold,
-                "as of": f"block {balance.height}, {format_timestamp(balance.time_ms)}",
-            }
-        )
-        _show_balances(document)
+    balance, terms = _read_balance(options, confirmed)
+    document = _build_account_document(balance, terms)
+    if json:
+        show_json(document)
+        return
+    show_pairs(
+        {
+            "account": document["account"],
+            "participant": balance.participant,
+            "serial": balance.serial,
+            "tier": balance.tier,
+            "keys": ", ".join(document["keys"]),
+            "threshold": balance.threshold,
+            "as of": f"block {balance.height}, {format_timestamp(balance.time_ms)}",
+        }
+    )
+    _show_balances(document)
 
 
 @app.command()
@@ -181,36 +167,30 @@ def balance(
 ) -> None:
     """Show an account's balances, verified against the genesis file."""
     options = replace(holder, account=account_id or holder.account)
-    with report_errors(json):
-        account_balance, terms = _read_balance(options, confirmed)
-        document = _build_account_document(account_balance, terms)
-        if json:
-            fields = ("account", "height", "time_ms", "balances", "reserved")
-            show_json({field: document[field] for field in fields if field in document})
-        else:
-            _show_balances(document)
+    account_balance, terms = _read_balance(options, confirmed)
+    document = _build_account_document(account_balance, terms)
+    if json:
+        fields = ("account", "height", "time_ms", "balances", "reserved")
+        show_json({field: document[field] for field in fields if field in document})
+    else:
+        _show_balances(document)
 
 
 def issue(
     creditor: Annotated[str, typer.Argument(help="Account to credit (40 hex digits).")],
     amount: Amount,
-    asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")],
+    asset: Asset,
     *,
     sender: Sending,
 ) -> None:
     """Issue new units of an asset. Only the asset's issuer can issue new units."""
-
-    async def call(wallet: "Wallet") -> "Outcome":
-        return await wallet.issue(creditor, amount, asset, id=sender.id, timeout_s=sender.timeout_s)
-
-    sender.send(call)
+    sender.call(Wallet.issue, creditor, amount, asset)
 
 
-def _read_balance(options: WalletOptions, confirmed: bool) -> "tuple[Balance, Terms]":
+def _read_balance(options: WalletOptions, confirmed: bool) -> tuple[Balance, Terms]:
     """Return the balance, with its headroom lowered to what the visible limit rows allow."""
-    from tallystick.wallet.reads.controls import read_usage
 
-    async def call(wallet: "Wallet") -> "tuple[Balance, Terms]":
+    async def call(wallet: Wallet) -> tuple[Balance, Terms]:
         account_balance = await wallet.balance(confirmed=confirmed)
         usage = await read_usage(wallet.reader, wallet.terms, account_balance.account)
         headroom = {}
@@ -226,15 +206,13 @@ def _read_balance(options: WalletOptions, confirmed: bool) -> "tuple[Balance, Te
 
 def parse_public_key(text: str) -> bytes:
     """Decode a public key from hex. Raises `NotSent` if it is not hex."""
-    from tallystick.network.wire.reason_codes import RejectReason
-
     try:
         return bytes.fromhex(text.removeprefix("0x"))
     except ValueError:
         raise NotSent(RejectReason.BAD_KEY, f"{text!r} is not valid hex") from None
 
 
-def _build_account_document(balance: "Balance", terms: Terms) -> dict[str, Any]:
+def _build_account_document(balance: Balance, terms: Terms) -> dict[str, Any]:
     reserved = {code: str(amount) for code, amount in sorted(balance.reserved.items())}
     return {
         "account": balance.account.hex(),

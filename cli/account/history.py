@@ -2,6 +2,7 @@
 incoming payments.
 """
 
+import asyncio
 import errno
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
@@ -9,27 +10,26 @@ from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import Annotated, Any, Literal
 
+import msgspec
 import typer
 
-from tallystick.cli.account.commands import AccountArgument
-from tallystick.cli.wallet_support.options import Force, Holder, Json
+from tallystick.cli.wallet_support.options import AccountArgument, Force, Holder, Json
 from tallystick.cli.wallet_support.output import (
     escape_controls,
     format_timestamp,
-    report_errors,
     show_json,
     show_table,
 )
 from tallystick.common.atomic_files import write_output
+from tallystick.network.proofs.statement_file import ProvenStatement, statement_to_bytes
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.marker_transactions import parse_rejection_code
 from tallystick.wallet.errors import NotAccepted, NotFound
-
-if TYPE_CHECKING:
-    from tallystick.network.proofs.statement_file import ProvenStatement
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.history.entries import Entry, Statement
-    from tallystick.wallet.history.pending_events import PendingEvent
+from tallystick.wallet.history.entries import OPEN_STATUSES, Entry, Statement
+from tallystick.wallet.history.pending_events import PendingEvent
 
 Asset = Annotated[
     str | None, typer.Option("--asset", help="Asset code, such as USD. Defaults to all assets.")
@@ -87,7 +87,7 @@ def history(
     only with --json.
     """
 
-    async def fetch_entries(wallet: "Wallet") -> "list[Entry]":
+    async def fetch_entries(wallet: Wallet) -> list[Entry]:
         read_page = partial(
             wallet.history,
             asset=asset,
@@ -107,12 +107,11 @@ def history(
         return entries
 
     wallet_options = replace(holder, account=account_id or holder.account)
-    with report_errors(json):
-        entries = wallet_options.run(fetch_entries, key=not wallet_options.account)
-        if json:
-            show_json({"entries": [build_entry_document(entry) for entry in entries]})
-        else:
-            _print_history(entries)
+    entries = wallet_options.run(fetch_entries, key=not wallet_options.account)
+    if json:
+        show_json({"entries": [build_entry_document(entry) for entry in entries]})
+    else:
+        _print_history(entries)
 
 
 def statement(
@@ -159,7 +158,7 @@ def statement(
             "--decimal requires --out FILE.csv and cannot be combined with --proven"
         )
 
-    async def fetch_statement(wallet: "Wallet") -> "Statement | int":
+    async def fetch_statement(wallet: Wallet) -> Statement | int:
         if out is None:
             account_statement = await wallet.statement(period, asset=asset)
             _warn_if_lagging(wallet)
@@ -170,29 +169,28 @@ def statement(
         return await wallet.books.save(wallet.account, query, out)
 
     wallet_options = replace(holder, account=account_id or holder.account)
-    with report_errors(json):
-        if out is not None and out.exists() and not force:
-            raise FileExistsError(errno.EEXIST, "File exists", str(out))
-        result = wallet_options.run(fetch_statement, key=not wallet_options.account)
-        if isinstance(result, int):
-            if json:
-                show_json({"file": str(out), "bytes": result})
-            else:
-                typer.echo(f"{out}: {result:,} bytes")
-            return
-        has_reservations = any(total.reserved_change for total in result.totals)
-        columns = (*TOTAL_COLUMNS, "reserved_change") if has_reservations else TOTAL_COLUMNS
-        totals = [{name: str(getattr(total, name)) for name in columns} for total in result.totals]
+    if out is not None and out.exists() and not force:
+        raise FileExistsError(errno.EEXIST, "File exists", str(out))
+    result = wallet_options.run(fetch_statement, key=not wallet_options.account)
+    if isinstance(result, int):
         if json:
-            entries = [build_entry_document(entry) for entry in result.entries]
-            show_json({"account": result.account.hex(), "totals": totals, "entries": entries})
+            show_json({"file": str(out), "bytes": result})
         else:
-            show_table(columns, [tuple(row.values()) for row in totals])
+            typer.echo(f"{out}: {result:,} bytes")
+        return
+    has_reservations = any(total.reserved_change for total in result.totals)
+    columns = (*TOTAL_COLUMNS, "reserved_change") if has_reservations else TOTAL_COLUMNS
+    totals = [{name: str(getattr(total, name)) for name in columns} for total in result.totals]
+    if json:
+        entries = [build_entry_document(entry) for entry in result.entries]
+        show_json({"account": result.account.hex(), "totals": totals, "entries": entries})
+    else:
+        show_table(columns, [tuple(row.values()) for row in totals])
 
 
 async def _read_payment_entries(
-    read_page: "Callable[..., Awaitable[list[Entry]]]", limit: int, keeps_rejections: bool
-) -> "list[Entry]":
+    read_page: Callable[..., Awaitable[list[Entry]]], limit: int, keeps_rejections: bool
+) -> list[Entry]:
     """Return the newest `limit` entries that are not markers.
 
     With `keeps_rejections`, include the markers that record a payment's rejection by the gateway.
@@ -215,15 +213,13 @@ async def _read_payment_entries(
     return entries[:limit] + remaining_legs
 
 
-def _get_gateway_reason(entry: "Entry") -> str | None:
+def _get_gateway_reason(entry: Entry) -> str | None:
     """Return the ISO 20022 reason code if the entry records a rejection by the gateway."""
-    from tallystick.wallet.core.marker_transactions import parse_rejection_code
-
     has_id = entry.is_marker and entry.reason == "SAME_ACCOUNT"
     return parse_rejection_code(entry.id, entry.request) if has_id else None
 
 
-def _warn_if_lagging(wallet: "Wallet") -> None:
+def _warn_if_lagging(wallet: Wallet) -> None:
     """Warn on standard error that recent payments may be missing if the books service (the indexer)
     is behind the ledger.
     """
@@ -238,14 +234,12 @@ def _warn_if_lagging(wallet: "Wallet") -> None:
         )
 
 
-async def _save_proven_statement(wallet: "Wallet", period: str, out: Path) -> int:
+async def _save_proven_statement(wallet: Wallet, period: str, out: Path) -> int:
     """Save a statement with its proofs and return the size in bytes.
 
     If the proofs do not exist and cannot be generated, ask the books service to store proofs from
     now on and raise `NotFound`.
     """
-    from tallystick.network.proofs.statement_file import statement_to_bytes
-
     try:
         content = statement_to_bytes(await wallet.proven_statement(period))
     except NotFound:
@@ -265,14 +259,12 @@ async def _save_proven_statement(wallet: "Wallet", period: str, out: Path) -> in
     return len(content)
 
 
-async def _wait_for_proven_statement(wallet: "Wallet", period: str) -> "ProvenStatement":
+async def _wait_for_proven_statement(wallet: Wallet, period: str) -> ProvenStatement:
     """Wait until the books service has generated the proofs for an account statement, and return
     the statement.
 
     This can take a while, because the service re-executes the period's blocks.
     """
-    import asyncio
-
     typer.echo(
         "the books service is generating proofs for this period; it will continue if you press "
         "Ctrl-C",
@@ -287,7 +279,7 @@ async def _wait_for_proven_statement(wallet: "Wallet", period: str) -> "ProvenSt
             await wallet.enable_statement_proofs(period=period)
 
 
-def _print_history(entries: "Sequence[Entry]") -> None:
+def _print_history(entries: Sequence[Entry]) -> None:
     if not entries:
         typer.echo("no payments", err=True)
         return
@@ -297,7 +289,7 @@ def _print_history(entries: "Sequence[Entry]") -> None:
         typer.echo(f"hint:  {escape_controls(advice)}", err=True)
 
 
-def _format_history_row(entry: "Entry") -> tuple[object, ...]:
+def _format_history_row(entry: Entry) -> tuple[object, ...]:
     time = format_timestamp(entry.time_ms)[:16]
     if entry.is_marker:
         return time, "", "", "", "", f"rejected by the gateway {_get_gateway_reason(entry)}"
@@ -312,20 +304,16 @@ def _format_history_row(entry: "Entry") -> tuple[object, ...]:
     )
 
 
-def _format_uetr_label(entry: "Entry") -> str:
+def _format_uetr_label(entry: Entry) -> str:
     """Return the abbreviated UETR of a payment whose id was derived from one, or else ""."""
-    from tallystick.network.proofs.uetr_ids import parse_uetr_id
-
     parsed = parse_uetr_id(entry.id)
     return "" if parsed is None else f"UETR {parsed.uetr[:8]}…"
 
 
-def _collect_advice(entries: "Sequence[Entry]") -> list[str]:
+def _collect_advice(entries: Sequence[Entry]) -> list[str]:
     """Return the advice of the entries, which are newest first. Omit it for a pending payment whose
     end is also listed.
     """
-    from tallystick.wallet.history.entries import OPEN_STATUSES
-
     advice = set()
     ended_payments = set()
     for entry in entries:
@@ -338,7 +326,7 @@ def _collect_advice(entries: "Sequence[Entry]") -> list[str]:
     return sorted(advice - {""})
 
 
-def _format_counterparty(entry: "Entry") -> str:
+def _format_counterparty(entry: Entry) -> str:
     """Return the counterparty's bank and abbreviated account id. --json shows the full id."""
     if entry.counterparty is None:
         label = "redeemed" if entry.kind == "redeem" else "issued"
@@ -346,7 +334,7 @@ def _format_counterparty(entry: "Entry") -> str:
     return f"{entry.bank[:12]} {entry.counterparty.hex()[:6]}…"
 
 
-def _format_note(entry: "Entry") -> str:
+def _format_note(entry: Entry) -> str:
     """Return the text for the "note" column of the account history table: the payment's reference
     or abbreviated id, or the reason why it did not settle.
     """
@@ -394,7 +382,7 @@ def watch(
     Runs until Ctrl-C. With --json, prints one document per line.
     """
 
-    async def print_payments(wallet: "Wallet") -> None:
+    async def print_payments(wallet: Wallet) -> None:
         if sys.stderr.isatty():
             typer.echo(
                 f"waiting for payments of {wallet.account.hex()}; press Ctrl-C to stop", err=True
@@ -407,12 +395,11 @@ def watch(
                     return  # standard output was closed
 
     wallet_options = replace(holder, account=account_id or holder.account)
-    with report_errors(json):
-        wallet_options.run(print_payments, key=not wallet_options.account)
+    wallet_options.run(print_payments, key=not wallet_options.account)
 
 
 async def _stream_payment_lines(
-    wallet: "Wallet", after: str | None, pending: bool, json: bool
+    wallet: Wallet, after: str | None, pending: bool, json: bool
 ) -> AsyncGenerator[str]:
     if pending:
         async with aclosing(wallet.pending_events(after=after)) as events:
@@ -425,9 +412,7 @@ async def _stream_payment_lines(
                     yield format_entry_line(entry, json)
 
 
-def _format_pending_event(event: "PendingEvent", json: bool) -> str:
-    import msgspec
-
+def _format_pending_event(event: PendingEvent, json: bool) -> str:
     legs = [
         {
             "payer": leg.payer.hex(),
@@ -455,16 +440,14 @@ def _format_pending_event(event: "PendingEvent", json: bool) -> str:
     return msgspec.json.encode(document).decode()
 
 
-def format_entry_line(entry: "Entry", json: bool) -> str:
+def format_entry_line(entry: Entry, json: bool) -> str:
     """Format one payment as a line of `watch` output."""
-    import msgspec
-
     if json:
         return msgspec.json.encode(build_entry_document(entry)).decode()
     return f"{format_timestamp(entry.time_ms)[:19]}  {escape_controls(entry)}"
 
 
-def build_entry_document(entry: "Entry") -> dict[str, Any]:
+def build_entry_document(entry: Entry) -> dict[str, Any]:
     """Convert a history entry to a JSON object, with amounts as decimal strings."""
     return {
         "place": entry.place,

@@ -1,56 +1,47 @@
 """The `tallystick account` commands that show and set what one key can pay alone."""
 
 from dataclasses import asdict, replace
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
-from tallystick.cli.wallet_support.options import Holder, Json
-from tallystick.cli.wallet_support.output import report_errors, show_json, show_table
+from tallystick.cli.wallet_support.options import AccountArgument, Holder, Json
+from tallystick.cli.wallet_support.output import show_json, show_table
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.signing_limits import SigningAllowance
 from tallystick.wallet.errors import NotSent
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.core.signing_limits import SigningAllowance
 
 
 def show_signing_limits(
-    account_id: Annotated[
-        str,
-        typer.Argument(
-            metavar="[ACCOUNT]", help="Account id (40 hex digits). Defaults to your own account."
-        ),
-    ] = "",
+    account_id: AccountArgument = "",
     *,
     holder: Holder,
     json: Json = False,
 ) -> None:
     """Show how much one key of a multi-signature account can pay alone."""
 
-    async def fetch_limits(wallet: "Wallet") -> "tuple[int, tuple[SigningAllowance, ...]]":
+    async def fetch_limits(wallet: Wallet) -> tuple[int, tuple[SigningAllowance, ...]]:
         balance = await wallet.balance()
         return balance.threshold, await wallet.signing_limits()
 
     options = replace(holder, account=account_id or holder.account)
-    with report_errors(json):
-        threshold, allowances = options.run(fetch_limits, key=not options.account)
-        limits = [
-            {name: str(value) for name, value in asdict(allowance).items()}
-            for allowance in allowances
-        ]
-        if json:
-            show_json({"threshold": threshold, "limits": limits})
-        elif limits:
-            headings = "asset", "per payment", "per 24 hours", "used", "remaining"
-            show_table(headings, [tuple(limit.values()) for limit in limits])
-            typer.echo(f"Everything else needs {threshold} signatures.")
-        elif threshold == 1:
-            typer.echo("No signing limits: one key signs everything for this account.")
-        else:
-            typer.echo(f"No signing limits: every transaction needs {threshold} signatures.")
+    threshold, allowances = options.run(fetch_limits, key=not options.account)
+    limits = [
+        {name: str(value) for name, value in asdict(allowance).items()} for allowance in allowances
+    ]
+    if json:
+        show_json({"threshold": threshold, "limits": limits})
+    elif limits:
+        headings = "asset", "per payment", "per 24 hours", "used", "remaining"
+        show_table(headings, [tuple(limit.values()) for limit in limits])
+        typer.echo(f"Everything else needs {threshold} signatures.")
+    elif threshold == 1:
+        typer.echo("No signing limits: one key signs everything for this account.")
+    else:
+        typer.echo(f"No signing limits: every transaction needs {threshold} signatures.")
 
 
 def set_signing_limits(
@@ -74,7 +65,7 @@ def set_signing_limits(
     full number of signatures, so it awaits approval.
     """
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def call(wallet: Wallet) -> Outcome:
         transaction = await wallet.plan_signing_limits(
             _parse_limits(limits or [], remove), id=sender.id
         )

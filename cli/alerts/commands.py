@@ -8,6 +8,11 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.alerts.alert_rule import MANUAL
+from tallystick.cli.alerts.config_folder import (
+    MonitoringOptions,
+    find_metrics_token,
+    write_monitoring_config,
+)
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import print_result
 
@@ -68,12 +73,6 @@ def write_alarms(
     """Generate prometheus.yml, rules.yml and alertmanager.yml to monitor a network's nodes and
     books services. An existing alertmanager.yml is kept.
     """
-    from tallystick.cli.alerts.config_folder import (
-        MonitoringOptions,
-        find_metrics_token,
-        write_monitoring_config,
-    )
-
     folder = network if network.is_dir() else network.parent
     options = MonitoringOptions(
         token=token or find_metrics_token(folder),

@@ -16,8 +16,8 @@ import typer
 from tallystick.cli.audit.extra import require_module
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.ledger.commands import KeyOption
-from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import fail, format_error
+from tallystick.cli.operator_support.options import Json, OptionalGenesis
+from tallystick.cli.operator_support.output import fail
 
 audit_app = top_level_group("audit")
 
@@ -35,10 +35,7 @@ def replay(
         Path | None,
         typer.Option("--config", help="A stopped node's node.toml: ledger, archive and snapshots."),
     ] = None,
-    genesis: Annotated[
-        Path | None,
-        typer.Option("--genesis", help="The network's genesis file. Needed without --config."),
-    ] = None,
+    genesis: OptionalGenesis = None,
     key: KeyOption = None,
     first_height: Annotated[
         int,
@@ -92,10 +89,7 @@ def export(
         Path | None,
         typer.Option("--config", help="A node's node.toml. Add --token if the node is running."),
     ] = None,
-    genesis: Annotated[
-        Path | None,
-        typer.Option("--genesis", help="The network's genesis file. Needed without --config."),
-    ] = None,
+    genesis: OptionalGenesis = None,
     key: KeyOption = None,
     token: Annotated[
         Path | None,
@@ -166,8 +160,6 @@ def query(
             data = file.read_bytes()
             has_utf16_bom = data[:2] in (b"\xff\xfe", b"\xfe\xff")
             sql = data.decode("utf-16" if has_utf16_bom else "utf-8-sig")
-        except OSError as error:
-            fail(format_error(error))
         except UnicodeDecodeError:
             fail(f"{file} is not Unicode text; save it as UTF-8")
     run_query(folder, sql or "", as_json)

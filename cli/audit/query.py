@@ -33,7 +33,7 @@ def run_query(folder: Path, sql: str, as_json: bool) -> None:
     if "=" in str(folder.resolve()):
         fail(
             f"the path {folder.resolve()} contains '='. DuckDB reads NAME=VALUE as a partition, "
-            "which replaces the column NAME in every row. Rename or move the folder",
+            "which replaces the column NAME in every row. Rename or move the folder"
         )
     try:
         with connect_to_export(folder) as connection:
@@ -50,7 +50,7 @@ def run_query(folder: Path, sql: str, as_json: bool) -> None:
     if len(rows) > ROWS_MAX:
         fail(
             f"the result has more than {ROWS_MAX:,} rows. Add a LIMIT, or write it to a file with "
-            "COPY (SELECT …) TO 'result.csv'",
+            "COPY (SELECT …) TO 'result.csv'"
         )
     lines = () if as_json else _format_table(column_names, rows)
     print_result(as_json, {"columns": column_names, "rows": rows}, *lines)

@@ -1,7 +1,7 @@
 """The `tallystick bank` commands, which list, admit, suspend and retire member banks."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -9,20 +9,20 @@ from tallystick.cli.bank import recovery
 from tallystick.cli.bank.output import BankName, build_bank_document, show_bank, summarize_recovery
 from tallystick.cli.change.commands import confirm_signing
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.wallet_support.options import Json, Reader
+from tallystick.cli.wallet_support.options import Asset, Json, Reader
 from tallystick.cli.wallet_support.output import (
     escape_controls,
-    report_errors,
     show_json,
     show_table,
 )
 from tallystick.cli.wallet_support.submission import Sending
+from tallystick.network.wire.party_descriptor import PartyDescriptor
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.bank_changes import describe_bank_change
+from tallystick.wallet.core.change_description import NameFormatter
+from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.errors import BadFile
-
-if TYPE_CHECKING:
-    from tallystick.network.wire.party_descriptor import PartyDescriptor
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.transport.descriptor_file import read_bank_descriptor
 
 app = top_level_group("bank")
 app.add_typer(recovery.app, name="recovery")
@@ -31,27 +31,25 @@ app.add_typer(recovery.app, name="recovery")
 @app.command("list")
 def list_banks(*, reader: Reader, json: Json = False) -> None:
     """List every current and former bank with its status, verified by proofs."""
-    with report_errors(json):
-        banks = reader.run(lambda wallet: wallet.list_bank_standings(), key=False)
-        if json:
-            show_json({"banks": list(map(build_bank_document, banks))})
-            return
-        rows = [
-            (bank.id, bank.name, bank.status, bank.root_account.hex(), summarize_recovery(bank))
-            for bank in banks
-        ]
-        show_table(("id", "name", "status", "root account", "key recovery"), rows)
+    banks = reader.run(lambda wallet: wallet.list_bank_standings(), key=False)
+    if json:
+        show_json({"banks": list(map(build_bank_document, banks))})
+        return
+    rows = [
+        (bank.id, bank.name, bank.status, bank.root_account.hex(), summarize_recovery(bank))
+        for bank in banks
+    ]
+    show_table(("id", "name", "status", "root account", "key recovery"), rows)
 
 
 @app.command()
 def show(bank: BankName, *, reader: Reader, json: Json = False) -> None:
     """Show a bank's status, its endorser and any pending recovery of its root keys."""
-    with report_errors(json):
-        standing = reader.run(lambda wallet: wallet.bank_standing(bank), key=False)
-        if json:
-            show_json(build_bank_document(standing))
-        else:
-            show_bank(standing)
+    standing = reader.run(lambda wallet: wallet.bank_standing(bank), key=False)
+    if json:
+        show_json(build_bank_document(standing))
+    else:
+        show_bank(standing)
 
 
 @app.command()
@@ -75,10 +73,8 @@ def admit(
 
     Before you sign, ask the bank to read out the descriptor's fingerprint over a separate channel.
     """
-    from tallystick.wallet.core.bank_changes import describe_bank_change
-    from tallystick.wallet.core.change_description import NameFormatter
 
-    async def check_applicant(wallet: "Wallet") -> "PartyDescriptor":
+    async def check_applicant(wallet: Wallet) -> PartyDescriptor:
         applicant = _read_applicant_descriptor(descriptor, wallet, fingerprint)
         draft = await wallet.plan_admission(applicant.entry, id=sender.id)
         description = describe_bank_change(draft, wallet.terms, NameFormatter(None))
@@ -90,7 +86,7 @@ def admit(
             typer.echo(escape_controls(line), err=sender.json)
         return applicant
 
-    async def admit_applicant(wallet: "Wallet") -> "Outcome":
+    async def admit_applicant(wallet: Wallet) -> Outcome:
         applicant = await check_applicant(wallet)
         can_skip_prompt = yes or fingerprint or sender.wallet_options.approvals
         if not can_skip_prompt:
@@ -100,8 +96,7 @@ def admit(
     if not dry_run:
         sender.send(admit_applicant)
         return
-    with report_errors(sender.json):
-        sender.wallet_options.run(check_applicant, key=False)
+    sender.wallet_options.run(check_applicant, key=False)
     typer.echo("This was a dry run: nothing was signed or sent.", err=True)
 
 
@@ -111,15 +106,13 @@ def suspend(bank: BankName, *, sender: Sending) -> None:
 
     Its accounts can still be paid, and its validator keeps voting. Nothing final is undone.
     """
-    sender.send(lambda wallet: wallet.suspend_bank(bank, id=sender.id, timeout_s=sender.timeout_s))
+    sender.call(Wallet.suspend_bank, bank)
 
 
 @app.command()
 def reinstate(bank: BankName, *, sender: Sending) -> None:
     """End a bank's suspension. The governor signs."""
-    sender.send(
-        lambda wallet: wallet.reinstate_bank(bank, id=sender.id, timeout_s=sender.timeout_s)
-    )
+    sender.call(Wallet.reinstate_bank, bank)
 
 
 @app.command()
@@ -142,7 +135,7 @@ def leave(
     if final and cancel:
         raise typer.BadParameter("pass either --final or --cancel, not both")
 
-    async def change_status(wallet: "Wallet") -> "Outcome":
+    async def change_status(wallet: Wallet) -> Outcome:
         if cancel:
             return await wallet.cancel_bank_departure(
                 bank, id=sender.id, timeout_s=sender.timeout_s
@@ -154,7 +147,7 @@ def leave(
 
 @app.command("change-asset")
 def change_asset(
-    asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")],
+    asset: Asset,
     issuer: Annotated[
         str | None, typer.Option(metavar="BANK", help="Name or id of the new issuing bank.")
     ] = None,
@@ -165,19 +158,13 @@ def change_asset(
     sender: Sending,
 ) -> None:
     """Change an asset's issuer or supply cap. The governor signs."""
-    sender.send(
-        lambda wallet: wallet.change_asset(
-            asset, issuer=issuer, supply_cap=supply_cap, id=sender.id, timeout_s=sender.timeout_s
-        )
-    )
+    sender.call(Wallet.change_asset, asset, issuer=issuer, supply_cap=supply_cap)
 
 
 def _read_applicant_descriptor(
-    path: Path, wallet: "Wallet", fingerprint: str | None
-) -> "PartyDescriptor":
+    path: Path, wallet: Wallet, fingerprint: str | None
+) -> PartyDescriptor:
     """Return a verified descriptor. Raises `BadFile` if it has another fingerprint."""
-    from tallystick.wallet.transport.descriptor_file import read_bank_descriptor
-
     applicant = read_bank_descriptor(path, wallet.network.genesis)
     if fingerprint is not None and not applicant.matches_fingerprint(fingerprint):
         raise BadFile(

@@ -1,18 +1,16 @@
 """Text and JSON output of a bank's standing, and the argument that selects a bank."""
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
 from tallystick.cli.wallet_support.output import format_timestamp, show_pairs
-
-if TYPE_CHECKING:
-    from tallystick.wallet.core.bank_changes import BankStanding
+from tallystick.wallet.core.bank_changes import BankStanding, describe_root_keys
 
 BankName = Annotated[str, typer.Argument(metavar="BANK", help="The bank's name or id.")]
 
 
-def build_bank_document(bank: "BankStanding") -> dict[str, Any]:
+def build_bank_document(bank: BankStanding) -> dict[str, Any]:
     """Convert a bank's standing to a JSON object."""
     proposal = bank.proposal
     proposal_document = None
@@ -38,7 +36,7 @@ def build_bank_document(bank: "BankStanding") -> dict[str, Any]:
     }
 
 
-def summarize_recovery(bank: "BankStanding") -> str:
+def summarize_recovery(bank: BankStanding) -> str:
     """Return the state of a bank's root key recovery in a word, or "" if none is proposed."""
     if bank.proposal is None:
         return ""
@@ -47,10 +45,8 @@ def summarize_recovery(bank: "BankStanding") -> str:
     return "objected" if bank.has_objected else "PENDING"
 
 
-def show_bank(bank: "BankStanding") -> None:
+def show_bank(bank: BankStanding) -> None:
     """Print a bank's standing, and how to object if new root keys are proposed for it."""
-    from tallystick.wallet.core.bank_changes import describe_root_keys
-
     status: str = bank.status
     if bank.is_leaving and status != "leaving":
         status = "suspended and leaving"

@@ -1,6 +1,6 @@
 """The `tallystick bank recovery` commands, which replace a bank's lost root keys."""
 
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -8,13 +8,11 @@ from tallystick.cli.account.commands import parse_public_key
 from tallystick.cli.bank.output import BankName, build_bank_document, show_bank
 from tallystick.cli.command_groups import command_group
 from tallystick.cli.wallet_support.options import Json, Reader
-from tallystick.cli.wallet_support.output import report_errors, show_json
+from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.submission import Sending
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.bank_changes import BankStanding
-    from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.bank_changes import BankStanding
+from tallystick.wallet.core.outcomes import Outcome
 
 ACCOUNT_DIGITS = 40
 
@@ -37,21 +35,20 @@ def show(
 ) -> None:
     """Show the open proposals of new root keys, with their keys and deadlines."""
 
-    async def fetch_banks(wallet: "Wallet") -> "tuple[BankStanding, ...]":
+    async def fetch_banks(wallet: Wallet) -> tuple[BankStanding, ...]:
         if bank:
             return (await wallet.bank_standing(bank),)
         return await wallet.list_bank_standings()
 
-    with report_errors(json):
-        banks = [standing for standing in reader.run(fetch_banks, key=False) if standing.proposal]
-        if json:
-            show_json({"banks": list(map(build_bank_document, banks))})
-        elif not banks:
-            typer.echo("no recovery of root keys is pending")
-        else:
-            for standing in banks:
-                show_bank(standing)
-                typer.echo()
+    banks = [standing for standing in reader.run(fetch_banks, key=False) if standing.proposal]
+    if json:
+        show_json({"banks": list(map(build_bank_document, banks))})
+    elif not banks:
+        typer.echo("no recovery of root keys is pending")
+    else:
+        for standing in banks:
+            show_bank(standing)
+            typer.echo()
 
 
 @app.command()
@@ -61,7 +58,7 @@ def propose(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Send
     The bank has 7 days to object. The recovery can then be completed for another 7 days.
     """
 
-    async def propose_keys(wallet: "Wallet") -> "Outcome":
+    async def propose_keys(wallet: Wallet) -> Outcome:
         keys = list(map(parse_public_key, key))
         return await wallet.propose_root_key_recovery(
             bank, keys, threshold, id=sender.id, timeout_s=sender.timeout_s
@@ -73,11 +70,7 @@ def propose(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Send
 @app.command()
 def withdraw(bank: BankName, *, sender: Sending) -> None:
     """Withdraw the open proposal of new root keys. The governor signs."""
-    sender.send(
-        lambda wallet: wallet.withdraw_root_key_recovery(
-            bank, id=sender.id, timeout_s=sender.timeout_s
-        )
-    )
+    sender.call(Wallet.withdraw_root_key_recovery, bank)
 
 
 @app.command("object")
@@ -93,11 +86,7 @@ def object_to_recovery(
     The objection blocks the open proposal and all later ones, even if you lose your keys. Only the
     endorser that you appointed can override it, and only while your bank is suspended.
     """
-    sender.send(
-        lambda wallet: wallet.object_to_root_key_recovery(
-            withdraw=is_withdrawal, id=sender.id, timeout_s=sender.timeout_s
-        )
-    )
+    sender.call(Wallet.object_to_root_key_recovery, withdraw=is_withdrawal)
 
 
 @app.command("appoint-endorser")
@@ -121,7 +110,7 @@ def appoint_endorser(
     if bool(endorser) == remove:
         raise typer.BadParameter("pass either an endorser or --remove")
 
-    async def appoint(wallet: "Wallet") -> "Outcome":
+    async def appoint(wallet: Wallet) -> Outcome:
         account = endorser or None
         is_account_id = len(endorser.strip().removeprefix("0x")) == ACCOUNT_DIGITS
         if endorser and not is_account_id:
@@ -142,7 +131,7 @@ def endorse(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Send
     endorsement unless they are the proposed keys.
     """
 
-    async def endorse_keys(wallet: "Wallet") -> "Outcome":
+    async def endorse_keys(wallet: Wallet) -> Outcome:
         keys = list(map(parse_public_key, key))
         return await wallet.endorse_root_key_recovery(
             bank, keys, threshold, id=sender.id, timeout_s=sender.timeout_s
@@ -154,8 +143,4 @@ def endorse(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Send
 @app.command()
 def complete(bank: BankName, *, sender: Sending) -> None:
     """Install the proposed root keys, 7 to 14 days after the proposal. The governor signs."""
-    sender.send(
-        lambda wallet: wallet.complete_root_key_recovery(
-            bank, id=sender.id, timeout_s=sender.timeout_s
-        )
-    )
+    sender.call(Wallet.complete_root_key_recovery, bank)

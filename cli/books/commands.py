@@ -1,5 +1,6 @@
 """The `tallystick books` commands: run, set up, rebuild, back up and restore the indexer."""
 
+import asyncio
 import json
 import sys
 from contextlib import closing
@@ -12,9 +13,26 @@ from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.books_session import (
     read_erased_key_ids,
 )
+from tallystick.cli.operator_support.options import BooksConfigFile, ErasureCertificates, Json
 from tallystick.cli.operator_support.output import CommandError, fail, print_result
+from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.node.storage.folder_contents import is_folder_unused
+from tallystick.services.books.app.bootstrap import NAME, BooksPlan, create_books_folder
+from tallystick.services.books.app.processes import (
+    run_books,
+    run_follower,
+    run_proof_generation,
+    run_rebuild,
+)
+from tallystick.services.books.backup.creation import create_backup
+from tallystick.services.books.backup.manifest import read_manifest
+from tallystick.services.books.backup.stores import open_backup_store
+from tallystick.services.books.config import database_url, load_config
+from tallystick.services.books.database.shard import resolve_configured_shard
+from tallystick.services.personal_data.vault import open_vault
+from tallystick.wallet.transport.network_file import NetworkFile
 
 _ERASURE_LOGS_LOST = (
     "Warning: the erasure logs were lost. Repeat each erasure made after the key backup"
@@ -30,13 +48,9 @@ _SCREENING_RESTORED = (
 books_app = top_level_group("books")
 
 
-Config = Annotated[Path, typer.Option("--config", help="Path to books.toml.")]
-Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
-
-
 @books_app.command("run")
 def run(
-    config: Config,
+    config: BooksConfigFile,
     follow: Annotated[
         bool,
         typer.Option(
@@ -49,8 +63,6 @@ def run(
     """Index certified blocks and serve the API and web pages until SIGTERM. Logs JSON lines to
     standard error.
     """
-    from tallystick.services.books.app.processes import run_books
-    from tallystick.services.books.config import load_config
     from tallystick.services.iso.reports.message_source import GatewayMessages
 
     def on_ready(address: str) -> None:
@@ -64,7 +76,7 @@ def run(
 
 @books_app.command("follow")
 def follow(
-    config: Config,
+    config: BooksConfigFile,
     with_input: Annotated[
         bool,
         typer.Option(
@@ -77,15 +89,12 @@ def follow(
     """Index certified blocks without serving requests, for API servers that run elsewhere. `run`
     includes this.
     """
-    from tallystick.services.books.app.processes import run_follower
-    from tallystick.services.books.config import load_config
-
     exit_code = run_follower(load_config(config), config, with_input)
     raise typer.Exit(exit_code)
 
 
 @books_app.command("rebuild")
-def rebuild(config: Config, as_json: Json = False) -> None:
+def rebuild(config: BooksConfigFile, as_json: Json = False) -> None:
     """Rebuild the tables from the stored block records, and switch to the new tables when they are
     complete.
 
@@ -93,9 +102,6 @@ def rebuild(config: Config, as_json: Json = False) -> None:
     and notes is kept. If the setting `banks` has changed, the command applies it, and fetches the
     blocks from the nodes again if it adds a bank. Restart the services afterwards.
     """
-    from tallystick.services.books.app.processes import run_rebuild
-    from tallystick.services.books.config import load_config
-
     final_height = 0
 
     def show_progress(height: int, last_height: int) -> None:
@@ -112,7 +118,7 @@ def rebuild(config: Config, as_json: Json = False) -> None:
 
 @books_app.command("backup")
 def backup(
-    config: Config,
+    config: BooksConfigFile,
     to: Annotated[Path, typer.Option("--to", help="Directory in which to create the backup.")],
     keys_to: Annotated[
         Path | None,
@@ -124,11 +130,6 @@ def backup(
 ) -> None:
     """Back up the books database and the database of its encryption keys. The services may keep
     running."""
-    from tallystick.services.books.backup.creation import create_backup
-    from tallystick.services.books.backup.stores import open_backup_store
-    from tallystick.services.books.config import database_url, load_config
-    from tallystick.services.personal_data.vault import open_vault
-
     settings = load_config(config)
     store = open_backup_store(database_url(settings, config.parent.resolve()))
     with closing(open_vault(settings, config)) as vault:
@@ -151,7 +152,7 @@ def restore(
     folder: Annotated[
         Path, typer.Argument(metavar="BACKUP", help="A directory created by `backup`.")
     ],
-    config: Config,
+    config: BooksConfigFile,
     keys: Annotated[
         Path | None,
         typer.Option(
@@ -159,10 +160,7 @@ def restore(
             help="Path to the backup's key file if it has moved, or to any later key file.",
         ),
     ] = None,
-    certificates: Annotated[
-        list[Path] | None,
-        typer.Option("--certificate", help="Also repeat the erasure recorded in this certificate."),
-    ] = None,
+    certificates: ErasureCertificates = None,
     keys_only: Annotated[
         bool, typer.Option("--keys-only", help="Restore lost keys and keep the current store.")
     ] = False,
@@ -175,14 +173,8 @@ def restore(
     Before you restore, stop every service that uses the books database. If the command is
     interrupted, run it again.
     """
-    import asyncio
 
-    from tallystick.cli.operator_support.record_kinds import KINDS
     from tallystick.services.books.backup import restoration
-    from tallystick.services.books.backup.manifest import read_manifest
-    from tallystick.services.books.config import database_url, load_config
-    from tallystick.services.personal_data.vault import open_vault
-    from tallystick.wallet.transport.network_file import NetworkFile
 
     settings = load_config(config)
     created_at = read_manifest(folder).created_at
@@ -237,7 +229,7 @@ def restore(
 
 @books_app.command("prove")
 def prove(
-    config: Config,
+    config: BooksConfigFile,
     account: Annotated[
         str,
         typer.Argument(
@@ -255,9 +247,6 @@ def prove(
 
     `tallystick books run` also generates these proofs when a user requests a verifiable statement.
     """
-    from tallystick.network.proofs.payment_details import parse_account
-    from tallystick.services.books.app.processes import run_proof_generation
-    from tallystick.services.books.config import load_config
 
     def show_progress(height: int, last_height: int) -> None:
         if sys.stderr.isatty():
@@ -311,10 +300,6 @@ def init(
     """Set up a books service for an existing network. Creates a TLS key and books.toml, and prints
     the entry to add to network.json.
     """
-    from tallystick.services.books.app.bootstrap import NAME, BooksPlan, create_books_folder
-    from tallystick.services.books.database.shard import resolve_configured_shard
-    from tallystick.wallet.transport.network_file import NetworkFile
-
     if network.is_dir():
         network = network / "network.json"
     if missing_paths := [str(path) for path in (network, token, jwks) if not path.is_file()]:
@@ -348,7 +333,6 @@ def _check_input_files(network: Path, token: Path, jwks: Path) -> None:
 
     from tallystick.server.auth.jwks import load_jwks
     from tallystick.server.auth.tokens import verify_jws
-    from tallystick.wallet.transport.network_file import NetworkFile
 
     NetworkFile.load(network)
     try:

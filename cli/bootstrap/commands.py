@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.operator_support.options import VoteKey
+from tallystick.cli.operator_support.options import Json, VoteKey
 from tallystick.cli.operator_support.output import (
     INCOMPLETE,
     CommandError,
@@ -34,7 +34,9 @@ from tallystick.network.wire.genesis import (
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.node.storage.folder_contents import list_user_entries
+from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.wallet.errors import BadFile, WalletError
+from tallystick.wallet.transport.descriptor_file import read_bank_descriptor
 
 if TYPE_CHECKING:
     from tallystick.cli.bootstrap.network_init import CreatedNetwork, NetworkPlan
@@ -45,7 +47,6 @@ network_app = top_level_group("network")
 NAME_LENGTH_MAX = 64
 """Maximum length of a network name, in characters."""
 
-Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 Folder = Annotated[Path, typer.Argument(metavar="DIR", help="The network's directory.")]
 Operators = Annotated[
     int,
@@ -233,7 +234,7 @@ def _create_network(plan: "NetworkPlan", force: bool, latest_level: bool) -> "Cr
     if plan.base_port + port_count > 65_536:
         fail(
             f"--base-port {plan.base_port} is too high: the network needs "
-            f"{port_count} ports below 65536",
+            f"{port_count} ports below 65536"
         )
     if plan.vote_key_uri and plan.members > 1 and "{name}" not in plan.vote_key_uri:
         fail("--vote-key must contain {name}, because each validator needs its own key")
@@ -343,8 +344,6 @@ def _prepare_folder(folder: Path, force: bool) -> None:
     """Ensure that the directory is empty or absent, or exit with an error. Only files created by an
     earlier `init` are ever deleted.
     """
-    from tallystick.node.storage.folder_lock import FolderLock
-
     if not folder.exists():
         return
     if not folder.is_dir():
@@ -453,8 +452,6 @@ def _load_genesis(folder: Path) -> Genesis:
 
 def _resolve_participant(folder: Path, genesis: Genesis, name_or_id: str) -> ParticipantId:
     """Return the id of a founder, or of the later bank that owns `folder`."""
-    from tallystick.wallet.transport.descriptor_file import read_bank_descriptor
-
     banks = Banks.of(genesis)
     with suppress(BadFile):
         owner = read_bank_descriptor(folder / "descriptor.json", genesis)

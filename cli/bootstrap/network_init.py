@@ -47,6 +47,7 @@ from tallystick.node.storage.key_sources import create_key_file
 from tallystick.server.auth.tokens import BANK_SCOPES, Scope
 from tallystick.services.books.app.bootstrap import NAME as BOOKS
 from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
+from tallystick.wallet.keys import keystore
 
 BANKS_MAX: Final = 26 * 27
 """Maximum number of banks, limited by the available names: bank-a … bank-z, bank-aa … bank-zz."""
@@ -260,8 +261,6 @@ def _create_wallets(plan: NetworkPlan) -> Iterator[ParticipantEntry]:
     """Create a root key for each participant and yield its genesis entry. Each keystore's random
     password is stored in a file next to it.
     """
-    from tallystick.wallet.keys import keystore
-
     folder = plan.folder / "wallets"
     folder.mkdir()
     for number, name in enumerate((*plan.bank_names, *plan.operator_names), start=1):

@@ -10,6 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+import structlog
+
 from tallystick.cli.bootstrap import tokens
 from tallystick.cli.bootstrap.network_init import BANK_BOOKS, REGULATOR
 from tallystick.contracts.protocol_levels import LEVELS
@@ -29,11 +31,11 @@ from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.core.upgrade_readiness import SEEDS_LEVEL
 from tallystick.wallet.keys.signers import LocalSigner, Signer
 from tallystick.wallet.reads.protocol_level import CATCH_UP_TIMEOUT_S
+from tallystick.wallet.transport.connection import Connecting
 from tallystick.wallet.transport.network_file import NetworkFile
 
 if TYPE_CHECKING:
     from tallystick.services.books.app.embedded import RunningBooks
-    from tallystick.wallet.transport.connection import Connecting
 
 T = TypeVar("T")
 
@@ -83,7 +85,7 @@ class NetworkRunner:
         participant: str,
         account: AccountId | str | None = None,
         signer: Signer | None = None,
-    ) -> "Connecting[Wallet]":
+    ) -> Connecting[Wallet]:
         """Connect an asynchronous wallet for a participant or one of its customers.
 
         Args:
@@ -445,7 +447,5 @@ def limit_logging_to_errors() -> None:
     """Limit node logging to errors unless it is configured. Otherwise each node warns about
     missing peers at startup.
     """
-    import structlog
-
     if not structlog.is_configured():
         structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))

@@ -4,31 +4,30 @@ from collections.abc import Callable, Sequence
 from datetime import date
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple
+from typing import Annotated, Final, Literal, NamedTuple
+from zoneinfo import ZoneInfo
 
 import typer
 
 from tallystick.cli.change.commands import confirm_signing
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.option_groups import Group
-from tallystick.cli.wallet_support.options import Json, Reader
-from tallystick.cli.wallet_support.output import report_errors, show_json
+from tallystick.cli.wallet_support.options import Asset, Json, Reader
+from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.queue_output import build_day_document, format_day_table
 from tallystick.cli.wallet_support.submission import Sender, Sending
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.calendar_plan import OpeningHours, resolve_time_zone
 from tallystick.wallet.core.calendar_renewal import Renewal, plan_renewal
 from tallystick.wallet.core.holiday_file import HolidayFile, parse_holidays, read_holiday_file
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.payment_table import read_tables
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.tabular.typed_times import DateOrder, parse_date, parse_duration
-
-if TYPE_CHECKING:
-    from zoneinfo import ZoneInfo
-
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.transport.network_file import read_size_limited_file
 
 app = top_level_group("calendar")
 
@@ -37,7 +36,6 @@ HOLIDAYS_BYTES_MAX: Final = 1024 * 1024
 _DATES_SHOWN_MAX: Final = 8
 _REPLACE_HINT: Final = "pass --replace to remove the days outside the new period"
 
-Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Show the result, and sign nothing.")]
 Yes = Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")]
 
@@ -105,28 +103,27 @@ def show(
     json: Json = False,
 ) -> None:
     """Show the current phase and the coming business days, verified by a proof."""
-    with report_errors(json):
-        time_zone = resolve_time_zone(zone) if zone else None
-        calendar = reader.run(lambda wallet: wallet.calendar(asset), key=False)
-        today = None
-        if calendar.today is not None:
-            today = date_from_number(calendar.today.date).isoformat()
-        if json:
-            document = {
-                "asset": asset,
-                "height": calendar.height,
-                "time_ms": calendar.time_ms,
-                "phase": calendar.phase.value,
-                "business_date": today,
-                "days": [build_day_document(day) for day in calendar.days],
-            }
-            show_json(document)
-            return
-        phase = calendar.phase.value.replace("_", " ").replace("cutoff", "cut-off")
-        state_text = f"{phase}, business date {today}" if today else "settles around the clock"
-        typer.secho(f"{asset}: {state_text}, as of block {calendar.height}", bold=True)
-        if calendar.days:
-            typer.echo("\n".join(format_day_table(calendar.days, time_zone)))
+    time_zone = resolve_time_zone(zone) if zone else None
+    calendar = reader.run(lambda wallet: wallet.calendar(asset), key=False)
+    today = None
+    if calendar.today is not None:
+        today = date_from_number(calendar.today.date).isoformat()
+    if json:
+        document = {
+            "asset": asset,
+            "height": calendar.height,
+            "time_ms": calendar.time_ms,
+            "phase": calendar.phase.value,
+            "business_date": today,
+            "days": [build_day_document(day) for day in calendar.days],
+        }
+        show_json(document)
+        return
+    phase = calendar.phase.value.replace("_", " ").replace("cutoff", "cut-off")
+    state_text = f"{phase}, business date {today}" if today else "settles around the clock"
+    typer.secho(f"{asset}: {state_text}, as of block {calendar.height}", bold=True)
+    if calendar.days:
+        typer.echo("\n".join(format_day_table(calendar.days, time_zone)))
 
 
 @app.command("set")
@@ -155,7 +152,7 @@ def set_(
     governor must sign.
     """
 
-    async def renew_calendar(wallet: "Wallet") -> "Outcome":
+    async def renew_calendar(wallet: Wallet) -> Outcome:
         holiday_file = holidays()
         current_calendar = await wallet.calendar(asset)
         first_day = parse_date(first) if first else None
@@ -209,7 +206,7 @@ def extend(
     if (duration := parse_duration(by)) is None:
         raise typer.BadParameter(f"--by must be a duration such as 90m or 2h, not {by!r}")
 
-    async def prepare_extension(wallet: "Wallet") -> "Outcome":
+    async def prepare_extension(wallet: Wallet) -> Outcome:
         extension = await wallet.plan_extension(
             asset,
             duration,
@@ -229,14 +226,14 @@ def extend(
 
 
 async def _preview_and_send_change(
-    wallet: "Wallet",
+    wallet: Wallet,
     sender: Sender,
     asset: str,
     days: Sequence[BusinessDay],
     preview: _Preview,
     dry_run: bool,
     yes: bool,
-) -> "Outcome":
+) -> Outcome:
     """Preview a calendar change, then sign and send it. A dry run exits after the preview."""
     transaction = await wallet.plan_calendar(asset, days, id=sender.id)
     if dry_run and sender.json:
@@ -252,7 +249,7 @@ async def _preview_and_send_change(
 
 
 def _describe_renewal(
-    asset: str, renewal: Renewal, holidays: HolidayFile, zone: "ZoneInfo"
+    asset: str, renewal: Renewal, holidays: HolidayFile, zone: ZoneInfo
 ) -> _Preview:
     """Return the preview of a calendar renewal, as text lines and as JSON fields."""
     first_day, last_day = renewal.period
@@ -290,9 +287,6 @@ def _format_dates(dates: Sequence[date]) -> str:
 
 def _read_holidays(texts: Sequence[str], file: Path | None, order: DateOrder) -> HolidayFile:
     """Combine the holidays from the command line with those in `file`."""
-    from tallystick.wallet.core.payment_table import read_tables
-    from tallystick.wallet.transport.network_file import read_size_limited_file
-
     holidays = HolidayFile()
     if file is not None:
         content = read_size_limited_file(file, HOLIDAYS_BYTES_MAX + 1)

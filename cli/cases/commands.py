@@ -11,16 +11,23 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.books.commands import Config, Json
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.extras import BOOKS
 from tallystick.cli.operator_support.books_session import (
     run_with_books,
 )
+from tallystick.cli.operator_support.options import BooksConfigFile, Json
 from tallystick.cli.operator_support.output import CommandError, print_result
+from tallystick.cli.wallet_support.options import GenesisFile
+from tallystick.common.clock import unix_ms
+from tallystick.network.wire.bank_directory import Banks
+from tallystick.services.books.compliance.cases.export_verification import (
+    read_export,
+    verify_export,
+)
+from tallystick.wallet.transport.network_file import load_genesis
 
 if TYPE_CHECKING:
-    from tallystick.network.wire.bank_directory import Banks
     from tallystick.services.books.config import BooksConfig
     from tallystick.services.books.database.read_snapshot import Books
 
@@ -34,12 +41,7 @@ Institution = Annotated[
 @cases_app.command("verify")
 def verify(
     export: Annotated[Path, typer.Argument(help="The exported folder, or its ZIP archive.")],
-    genesis: Annotated[
-        Path,
-        typer.Option(
-            "--genesis", "-g", envvar="TALLYSTICK_GENESIS", help="The network's genesis file."
-        ),
-    ] = Path("genesis.json"),
+    genesis: GenesisFile = Path("genesis.json"),
     digest: Annotated[
         str, typer.Option(help="The digest that the bank's access log recorded for the export.")
     ] = "",
@@ -52,12 +54,6 @@ def verify(
 
     Exit codes: 0 if verified, 1 if not.
     """
-    from tallystick.services.books.compliance.cases.export_verification import (
-        read_export,
-        verify_export,
-    )
-    from tallystick.wallet.transport.network_file import load_genesis
-
     result = verify_export(read_export(export), load_genesis(genesis), digest)
     if not result.ok:
         conclusion = "NOT VERIFIED"
@@ -79,7 +75,7 @@ def verify(
 @cases_app.command("access-log")
 def access_log(
     institution: Institution,
-    config: Config,
+    config: BooksConfigFile,
     user: Annotated[str, typer.Option(help="Show only this user's entries.")] = "",
     before: Annotated[
         int | None, typer.Option(min=1, max=2**62, help="Show the entries before this number.")
@@ -89,7 +85,6 @@ def access_log(
 ) -> None:
     """Show the newest entries of an access log. Requires access to the books database."""
     BOOKS.require()
-    from tallystick.common.clock import unix_ms
     from tallystick.services.books.compliance.cases.access_log_queries import (
         AccessQuery,
         list_access_entries,
@@ -124,7 +119,7 @@ def access_log(
 @cases_app.command("verify-log")
 def verify_access_log(
     institution: Institution,
-    config: Config,
+    config: BooksConfigFile,
     head: Annotated[
         str, typer.Option(help="An earlier head (NUMBER:HASH), which the log must still contain.")
     ] = "",
@@ -152,7 +147,7 @@ def verify_access_log(
     run_with_books(config, check_log)
 
 
-def _resolve_institution(banks: "Banks", text: str) -> int:
+def _resolve_institution(banks: Banks, text: str) -> int:
     from tallystick.services.books.database.store.case_tables import OPERATOR
     from tallystick.services.books.database.store.fraud_tables import SUPERVISOR
 

@@ -8,7 +8,7 @@ The file format is defined in docs/guides/change-limits.md and `wallet.core.chan
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -18,18 +18,22 @@ from tallystick.cli.change.replay import (
     build_replay_document,
     format_replay_lines,
 )
+from tallystick.cli.wallet_support.control_output import describe_control
 from tallystick.cli.wallet_support.output import escape_controls, show_json
+from tallystick.cli.wallet_support.queue_output import describe_queue_change
 from tallystick.cli.wallet_support.submission import Sending
+from tallystick.network.wire import transactions as kinds
+from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Transaction
+from tallystick.wallet._api.governance import PlannedChange
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.bank_changes import describe_bank_change
+from tallystick.wallet.core.change_description import NameFormatter, describe_change
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.core.validator_changes import describe_validator_change
 from tallystick.wallet.errors import BadFile, Denied
-
-if TYPE_CHECKING:
-    from tallystick.network.wire.genesis import Genesis
-    from tallystick.network.wire.transactions import Transaction
-    from tallystick.wallet._api.governance import PlannedChange
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.core.tx_builder import Terms
 
 
 def change(
@@ -60,7 +64,7 @@ def change(
     signer run `approval sign FILE`. A bank's rules and roles are signed by the bank.
     """
 
-    async def apply_change(wallet: "Wallet") -> "Outcome":
+    async def apply_change(wallet: Wallet) -> Outcome:
         plan = await wallet.plan_change(file, id=sender.id)
         replay_result = await build_replay_document(wallet, plan, days) if replay else {}
         if dry_run and sender.json:
@@ -85,7 +89,7 @@ def change(
     sender.send(apply_change)
 
 
-async def _check_signer(wallet: "Wallet", plan: "PlannedChange") -> None:
+async def _check_signer(wallet: Wallet, plan: PlannedChange) -> None:
     """Raise `BadFile` unless the wallet's key alone can sign for the account that holds the
     required role.
     """
@@ -130,18 +134,11 @@ def confirm_signing() -> None:
 
 
 def describe_transaction_change(
-    transaction: "Transaction", terms: "Terms", genesis: "Genesis"
+    transaction: Transaction, terms: Terms, genesis: Genesis
 ) -> Iterator[str]:
     """Yield sentences that describe a governance change or a control. Yield nothing for other
     transaction types.
     """
-    from tallystick.cli.wallet_support.control_output import describe_control
-    from tallystick.cli.wallet_support.queue_output import describe_queue_change
-    from tallystick.network.wire import transactions as kinds
-    from tallystick.wallet.core.bank_changes import describe_bank_change
-    from tallystick.wallet.core.change_description import NameFormatter, describe_change
-    from tallystick.wallet.core.validator_changes import describe_validator_change
-
     if isinstance(transaction, kinds.Change | kinds.ChangePolicy):
         yield from describe_change(transaction, terms, NameFormatter(genesis))
     elif isinstance(transaction, kinds.ChangeBank | kinds.ChangeAsset):

@@ -1,10 +1,12 @@
 """Output of a change's replay on past payments, for its author and its approver."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import typer
 
+from tallystick.wallet._api.governance import PlannedChange
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.change_description import FRAUD_SCORE
 from tallystick.wallet.core.replay_report import (
     build_replay_fields,
@@ -13,17 +15,13 @@ from tallystick.wallet.core.replay_report import (
 )
 from tallystick.wallet.errors import WalletError
 
-if TYPE_CHECKING:
-    from tallystick.wallet._api.governance import PlannedChange
-    from tallystick.wallet.client import Wallet
-
 DEFAULT_REPLAY_DAYS: Final = 30
 
 Days = Annotated[int, typer.Option(min=1, max=92, help="Number of past days to replay.")]
 
 
 async def build_replay_document(
-    wallet: "Wallet", planned: "PlannedChange", days: int
+    wallet: Wallet, planned: PlannedChange, days: int
 ) -> dict[str, Any]:
     """Return the replay as JSON fields. If there is none, the fields say why."""
     try:

@@ -3,28 +3,47 @@ genesis file.
 """
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.options import DEFAULT_GENESIS_FILE, GenesisFile, Json
 from tallystick.cli.wallet_support.output import (
+    Finished,
     exit_with_error,
-    report_errors,
     show_json,
     show_pairs,
 )
+from tallystick.cli.wallet_support.proof_files import read_proof
 from tallystick.cli.wallet_support.verification_output import build_check_documents, show_checks
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
-
-if TYPE_CHECKING:
-    from tallystick.network.proofs.checkpoints import CheckpointDocument
-    from tallystick.network.proofs.receipts import EpochStep
-    from tallystick.network.proofs.signed_notes import NoteKey, SignedNote
-    from tallystick.network.proofs.validator_set import MemberSet
-    from tallystick.network.proofs.verification_result import Check
-    from tallystick.network.wire.genesis import Genesis
+from tallystick.network.proofs import checkpoints
+from tallystick.network.proofs.checkpoints import (
+    CheckpointDocument,
+    checkpoint_from_bytes,
+    transparency_log_origin,
+    verify_checkpoint,
+    verify_signed_note,
+)
+from tallystick.network.proofs.log_tiles import fetch_verified_block_hash, verify_log_consistency
+from tallystick.network.proofs.receipts import EpochStep
+from tallystick.network.proofs.signed_notes import (
+    COSIGNATURE_V1,
+    NoteKey,
+    SignedNote,
+    find_cosignature_time_s,
+    parse_note,
+    parse_vkey,
+    verify_note_signatures,
+)
+from tallystick.network.proofs.validator_set import MemberSet
+from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Check
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.errors import Untrusted
 
 app = top_level_group("checkpoint")
 
@@ -58,51 +77,40 @@ def verify(
 
     Exit codes: 0 if valid, 1 if invalid or unreadable.
     """
-    from tallystick.cli.wallet_support.proof_files import read_proof
-    from tallystick.network.proofs import checkpoints
-    from tallystick.network.proofs.signed_notes import parse_note, parse_vkey
-    from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
-    from tallystick.network.wire.errors import Refused
-    from tallystick.network.wire.reason_codes import RejectReason
-    from tallystick.wallet.errors import Untrusted
-
-    with report_errors(json):
-        trusted_genesis = load_genesis_file(genesis)
-        content = read_proof(file)
-        try:
-            witness_keys = [parse_vkey(vkey) for vkey in witness or ()]
-            is_json_document = content.lstrip().startswith(b"{")
-            if is_json_document:
-                if witness_keys:
-                    raise Refused(
-                        RejectReason.BAD_CERTIFICATE,
-                        "a JSON checkpoint document has no cosignatures; to check witnesses, "
-                        "verify the note (the checkpoint's signed text form) instead",
-                    )
-                document = checkpoints.checkpoint_from_bytes(content)
-                result = checkpoints.verify_checkpoint(document, trusted_genesis)
-                checks = list(result.checks)
-                summary = _summarize_checkpoint(document)
-            else:
-                note = parse_note(content)
-                epochs = (
-                    () if by is None else checkpoints.checkpoint_from_bytes(read_proof(by)).epochs
+    trusted_genesis = load_genesis_file(genesis)
+    content = read_proof(file)
+    try:
+        witness_keys = [parse_vkey(vkey) for vkey in witness or ()]
+        is_json_document = content.lstrip().startswith(b"{")
+        if is_json_document:
+            if witness_keys:
+                raise Refused(
+                    RejectReason.BAD_CERTIFICATE,
+                    "a JSON checkpoint document has no cosignatures; to check witnesses, "
+                    "verify the note (the checkpoint's signed text form) instead",
                 )
-                checks = _verify_checkpoint_signatures(note, trusted_genesis, witness_keys, epochs)
-                summary = {
-                    "height": note.head.size - 1,
-                    "link": None,
-                    "history_root": note.head.root,
-                }
-        except Refused as refusal:
-            hint = (
-                "Expected a signed note or a file written by `tallystick checkpoint show --out`. "
-                "Download it again."
-            )
-            error = Untrusted(f"{file} is not a valid checkpoint: {refusal.detail}", hint=hint)
-            exit_with_error(error, json, EXIT_NOT_VERIFIED)
-        _print_verification(checks, summary, json)
-    raise typer.Exit(0 if all(check.ok for check in checks) else EXIT_NOT_VERIFIED)
+            document = checkpoints.checkpoint_from_bytes(content)
+            result = checkpoints.verify_checkpoint(document, trusted_genesis)
+            checks = list(result.checks)
+            summary = _summarize_checkpoint(document)
+        else:
+            note = parse_note(content)
+            epochs = () if by is None else checkpoints.checkpoint_from_bytes(read_proof(by)).epochs
+            checks = _verify_checkpoint_signatures(note, trusted_genesis, witness_keys, epochs)
+            summary = {
+                "height": note.head.size - 1,
+                "link": None,
+                "history_root": note.head.root,
+            }
+    except Refused as refusal:
+        hint = (
+            "Expected a signed note or a file written by `tallystick checkpoint show --out`. "
+            "Download it again."
+        )
+        error = Untrusted(f"{file} is not a valid checkpoint: {refusal.detail}", hint=hint)
+        exit_with_error(error, json, EXIT_NOT_VERIFIED)
+    _print_verification(checks, summary, json)
+    raise Finished(0 if all(check.ok for check in checks) else EXIT_NOT_VERIFIED)
 
 
 @app.command()
@@ -126,56 +134,39 @@ def audit(
     Exit codes: 0 if valid, 1 if invalid or unreadable.
     """
     from tallystick.cli.checkpoint.tile_source import make_tile_fetcher
-    from tallystick.cli.wallet_support.proof_files import read_proof
-    from tallystick.network.proofs.checkpoints import (
-        checkpoint_from_bytes,
-        transparency_log_origin,
-        verify_checkpoint,
-    )
-    from tallystick.network.proofs.log_tiles import (
-        fetch_verified_block_hash,
-        verify_log_consistency,
-    )
-    from tallystick.network.proofs.signed_notes import parse_note
-    from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Check
-    from tallystick.network.wire.errors import Refused
-    from tallystick.wallet.errors import Untrusted
 
-    with report_errors(json):
-        trusted_genesis = load_genesis_file(genesis)
-        fetch = make_tile_fetcher(tiles)
-        try:
-            document = checkpoint_from_bytes(fetch("checkpoint.json"))
-            result = verify_checkpoint(document, trusted_genesis)
-            checks = list(result.checks)
-            if result.ok:
-                head = document.checkpoint.statement.head(trusted_genesis)
-                target_height = head.size - 1 if height is None else height
-                block_hash = fetch_verified_block_hash(fetch, head, target_height)
-                message = (
-                    f"block hash {block_hash.hex()} is included at height {target_height} "
-                    f"of {head.size - 1}"
-                )
-                checks.append(Check("tiles", True, message))
-                if since is not None:
-                    old_head = parse_note(read_proof(since)).head
-                    verify_log_consistency(fetch, old_head, head)
-                    message = (
-                        f"the earlier history of {old_head.size} blocks is a prefix of this one"
-                    )
-                    checks.append(Check("growth", True, message))
-        except Refused as refusal:
-            hint = "Do not trust these files. Try another source for the same network."
-            error = Untrusted(
-                f"{tiles} of {transparency_log_origin(trusted_genesis)} does not verify: {refusal.detail}",
-                hint=hint,
+    trusted_genesis = load_genesis_file(genesis)
+    fetch = make_tile_fetcher(tiles)
+    try:
+        document = checkpoint_from_bytes(fetch("checkpoint.json"))
+        result = verify_checkpoint(document, trusted_genesis)
+        checks = list(result.checks)
+        if result.ok:
+            head = document.checkpoint.statement.head(trusted_genesis)
+            target_height = head.size - 1 if height is None else height
+            block_hash = fetch_verified_block_hash(fetch, head, target_height)
+            message = (
+                f"block hash {block_hash.hex()} is included at height {target_height} "
+                f"of {head.size - 1}"
             )
-            exit_with_error(error, json, EXIT_NOT_VERIFIED)
-        _print_verification(checks, {}, json)
-    raise typer.Exit(0 if all(check.ok for check in checks) else EXIT_NOT_VERIFIED)
+            checks.append(Check("tiles", True, message))
+            if since is not None:
+                old_head = parse_note(read_proof(since)).head
+                verify_log_consistency(fetch, old_head, head)
+                message = f"the earlier history of {old_head.size} blocks is a prefix of this one"
+                checks.append(Check("growth", True, message))
+    except Refused as refusal:
+        hint = "Do not trust these files. Try another source for the same network."
+        error = Untrusted(
+            f"{tiles} of {transparency_log_origin(trusted_genesis)} does not verify: {refusal.detail}",
+            hint=hint,
+        )
+        exit_with_error(error, json, EXIT_NOT_VERIFIED)
+    _print_verification(checks, {}, json)
+    raise Finished(0 if all(check.ok for check in checks) else EXIT_NOT_VERIFIED)
 
 
-def _summarize_checkpoint(document: "CheckpointDocument") -> dict[str, int | bytes | None]:
+def _summarize_checkpoint(document: CheckpointDocument) -> dict[str, int | bytes | None]:
     """Extract a checkpoint's height, block hash and history root (the Merkle root of the block
     hashes) for display. This does not verify the checkpoint.
     """
@@ -188,27 +179,17 @@ def _summarize_checkpoint(document: "CheckpointDocument") -> dict[str, int | byt
 
 
 def _verify_checkpoint_signatures(
-    note: "SignedNote",
-    genesis: "Genesis",
-    witnesses: "list[NoteKey]",
-    epochs: "tuple[EpochStep, ...]",
-) -> "list[Check]":
+    note: SignedNote,
+    genesis: Genesis,
+    witnesses: list[NoteKey],
+    epochs: tuple[EpochStep, ...],
+) -> list[Check]:
     """Verify a note's validator signatures and then each witness's cosignature."""
-    from tallystick.network.proofs.checkpoints import verify_signed_note
-    from tallystick.network.proofs.signed_notes import (
-        COSIGNATURE_V1,
-        find_cosignature_time_s,
-        verify_note_signatures,
-    )
-    from tallystick.network.proofs.verification_result import Check
-    from tallystick.network.proofs.verifier import Verifier
-    from tallystick.network.wire.errors import Refused
-    from tallystick.network.wire.reason_codes import RejectReason
 
     verifier = Verifier(genesis)
     height = note.head.size - 1
 
-    def check_signatures(proven_members: "MemberSet") -> str:
+    def check_signatures(proven_members: MemberSet) -> str:
         # A note names no epoch, so its height selects the keys that may sign it.
         members = verifier.trust.find_later_members(proven_members, height) or proven_members
         signers = ", ".join(map(str, verify_signed_note(note, genesis, members)))
@@ -230,7 +211,7 @@ def _verify_checkpoint_signatures(
 
 
 def _print_verification(
-    checks: "list[Check]", summary: dict[str, int | bytes | None], json: bool
+    checks: list[Check], summary: dict[str, int | bytes | None], json: bool
 ) -> None:
     """Print whether a checkpoint passed verification. Its contents are printed only if every check
     passed.

@@ -1,5 +1,6 @@
 """The `tallystick compliance` commands, which set up one bank's controls and check them."""
 
+import asyncio
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
@@ -7,8 +8,10 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
+from tallystick.cli.compliance.setup_options import SetupOptions, parse_pairs
 from tallystick.cli.fraud.commands import check_model_library
-from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, Json
+from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config
+from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.cli.wallet_support.options import Holder
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -107,7 +110,6 @@ def init(
     interruption or after the network has added an asset.
     """
     from tallystick.cli.compliance.bank_setup import BankSetup
-    from tallystick.cli.compliance.setup_options import SetupOptions, parse_pairs
 
     steps: list[str] = []
 
@@ -152,7 +154,6 @@ def check(
     """List what is still unprotected, with the remedy for each. Exits with 1 if a listed party
     could be paid or if payments cannot be screened. Changes nothing.
     """
-    import asyncio
 
     from tallystick.cli.compliance.checks import check_bank
     from tallystick.cli.doctor.findings import Verdict

@@ -8,30 +8,29 @@ import hashlib
 import secrets
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.controls import reports as control_reports
 from tallystick.cli.wallet_support.option_groups import Group
-from tallystick.cli.wallet_support.options import Amount, Json
-from tallystick.cli.wallet_support.output import report_errors, show_json
+from tallystick.cli.wallet_support.options import Amount, Asset, Json
+from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.submission import Sender, Sending
 from tallystick.cli.wallet_support.wallet_factory import read_secret
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.wallet.argument_checks import convert_refusals
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core import control_builder
+from tallystick.wallet.core.control_builder import parse_hash
+from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.errors import BadFile, NotFound
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
 
 app = top_level_group("controls")
 
 Target = Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")]
-Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
 WholeCustomer = Annotated[
     bool, typer.Option("--customer", help="Act on the account's customer, with all its accounts.")
 ]
@@ -105,7 +104,7 @@ def _send_restriction(
 ) -> None:
     amount, asset = blocked
 
-    async def restrict_account(wallet: "Wallet") -> "Outcome":
+    async def restrict_account(wallet: Wallet) -> Outcome:
         return await wallet.restrict(
             holder,
             flag,
@@ -177,7 +176,7 @@ def lift(
     names = set(only or FLAGS_BY_COMMAND)
     flags = RestrictionFlag(sum(FLAGS_BY_COMMAND[name] for name in names))
 
-    async def lift_restriction(wallet: "Wallet") -> "Outcome":
+    async def lift_restriction(wallet: Wallet) -> Outcome:
         return await wallet.lift(
             holder,
             flags,
@@ -220,7 +219,7 @@ def seize(
     if sender.wallet_options.approvals is None:
         raise typer.BadParameter("a seizure needs two signatures: pass --approvals FILE")
 
-    async def prepare_seizure(wallet: "Wallet") -> "Outcome":
+    async def prepare_seizure(wallet: Wallet) -> Outcome:
         seizure = await wallet.plan_seizure(
             holder,
             to,
@@ -259,9 +258,8 @@ def recall(
 
     An order must stop the account's debits, or block more than the account has available.
     """
-    from tallystick.wallet.core.control_builder import parse_hash
 
-    async def recall_payment(wallet: "Wallet") -> "Outcome":
+    async def recall_payment(wallet: Wallet) -> Outcome:
         with convert_refusals():
             payment_digest = parse_hash(digest, "the digest")
         for payment in await wallet.reserved_payments(holder):
@@ -299,14 +297,12 @@ def link(
 
     A link is permanent: an account can never move to another customer.
     """
-    from tallystick.wallet.core import control_builder
-
     by_number = number is not None and customer_key is not None and same_as is None
     by_account = number is None and customer_key is None and same_as is not None
     if not (by_number or by_account):
         raise typer.BadParameter("pass either --number with --customer-key, or --same-as")
 
-    async def link_accounts(wallet: "Wallet") -> "Outcome":
+    async def link_accounts(wallet: Wallet) -> Outcome:
         if customer_key is not None:
             key = _read_customer_key(customer_key)
             customer = control_builder.customer_pseudonym(key, number or "")
@@ -328,21 +324,16 @@ def new_key(
     json: Json = False,
 ) -> None:
     """Create the bank's secret key for customer pseudonyms. Do this once, and back the key up."""
-    from tallystick.wallet.core import control_builder
-
-    with report_errors(json):
-        key = secrets.token_hex(control_builder.CUSTOMER_KEY_BYTES)
-        write_output(file, f"{key}\n".encode(), private=True, replace=False)
-        if json:
-            show_json({"file": str(file)})
-        else:
-            typer.echo(f"{file}: created. Keep it at the bank, and back it up now.")
-            typer.echo("With another key, the same customer number gives a different customer.")
+    key = secrets.token_hex(control_builder.CUSTOMER_KEY_BYTES)
+    write_output(file, f"{key}\n".encode(), private=True, replace=False)
+    if json:
+        show_json({"file": str(file)})
+    else:
+        typer.echo(f"{file}: created. Keep it at the bank, and back it up now.")
+        typer.echo("With another key, the same customer number gives a different customer.")
 
 
 def _read_customer_key(file: Path) -> bytes:
-    from tallystick.wallet.core import control_builder
-
     try:
         key = bytes.fromhex(read_secret(file))
     except ValueError:

@@ -3,31 +3,32 @@
 from collections import Counter
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
+import msgspec
 import typer
 
 from tallystick.cli.wallet_support.control_output import format_grounds
 from tallystick.cli.wallet_support.options import Force, Json, Reader
 from tallystick.cli.wallet_support.output import (
     format_timestamp,
-    report_errors,
     show_json,
     show_table,
 )
 from tallystick.common.atomic_files import write_output
+from tallystick.contracts.aml.explanations import explain_control_finding, format_restrictions
+from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD, Restriction
+from tallystick.network.proofs.governance_records import decode_limits
 from tallystick.network.wire.text_checks import is_valid_code
 from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.avoidable_rules import build_replacement_file, find_avoidable_rules
 from tallystick.wallet.core.change_description import format_grouped_amount, format_limit_row
+from tallystick.wallet.core.outcomes import Interim
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Denied
-
-if TYPE_CHECKING:
-    from tallystick.network.proofs.control_records import Restriction
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Interim
-    from tallystick.wallet.core.tx_builder import Terms
-    from tallystick.wallet.history.control_history import RestrictionChange
-    from tallystick.wallet.reads.controls import AccountControls
+from tallystick.wallet.history.control_history import RestrictionChange
+from tallystick.wallet.reads.controls import AccountControls
 
 STARTER_TEMPLATE = Path(__file__).with_name("templates") / "limits.toml"
 
@@ -44,31 +45,28 @@ def show(
     customer.
     """
 
-    async def fetch_controls(wallet: "Wallet") -> dict[str, Any]:
+    async def fetch_controls(wallet: Wallet) -> dict[str, Any]:
         return _build_controls_document(await wallet.controls(holder), wallet.terms)
 
-    with report_errors(json):
-        document = reader.run(fetch_controls, key=False)
-        if json:
-            show_json(document)
-            return
-        typer.echo(f"customer: {document['customer'] or 'not linked'}")
-        findings_title = "latest findings on incoming payments (the books service lists all)"
-        sections = {
-            "accounts of the customer": document["customer_accounts"],
-            "restrictions": [entry["description"] for entry in document["restrictions"]],
-            "rules for this account alone": document["rules"],
-            findings_title: document["incoming"],
-        }
-        for title, lines in sections.items():
-            heading = f"{title}:" if lines else f"{title}: none"
-            typer.echo("\n  ".join([heading, *lines]))
-        typer.echo(f"as of block {document['height']}")
+    document = reader.run(fetch_controls, key=False)
+    if json:
+        show_json(document)
+        return
+    typer.echo(f"customer: {document['customer'] or 'not linked'}")
+    findings_title = "latest findings on incoming payments (the books service lists all)"
+    sections = {
+        "accounts of the customer": document["customer_accounts"],
+        "restrictions": [entry["description"] for entry in document["restrictions"]],
+        "rules for this account alone": document["rules"],
+        findings_title: document["incoming"],
+    }
+    for title, lines in sections.items():
+        heading = f"{title}:" if lines else f"{title}: none"
+        typer.echo("\n  ".join([heading, *lines]))
+    typer.echo(f"as of block {document['height']}")
 
 
-def _build_controls_document(controls: "AccountControls", terms: "Terms") -> dict[str, Any]:
-    from tallystick.contracts.aml.explanations import explain_control_finding
-
+def _build_controls_document(controls: AccountControls, terms: Terms) -> dict[str, Any]:
     own_controls = controls.own
     customer_accounts = controls.customer.members if controls.customer else ()
     findings = []
@@ -97,10 +95,8 @@ def _build_controls_document(controls: "AccountControls", terms: "Terms") -> dic
 
 
 def _build_restriction_document(
-    restriction: "Restriction", on_customer: bool, terms: "Terms"
+    restriction: Restriction, on_customer: bool, terms: Terms
 ) -> dict[str, Any]:
-    from tallystick.contracts.aml.explanations import format_restrictions
-
     description = format_restrictions(restriction.flags)
     amount = None
     if restriction.asset:
@@ -135,27 +131,26 @@ def reserved(
     The books service lists them, and each is verified against its receipt.
     """
 
-    async def fetch_reservations(wallet: "Wallet") -> list[dict[str, Any]]:
+    async def fetch_reservations(wallet: Wallet) -> list[dict[str, Any]]:
         return [
             _build_reservation_document(payment, wallet.terms)
             for payment in await wallet.reserved_payments(holder)
         ]
 
-    with report_errors(json):
-        payments = reader.run(fetch_reservations, key=False)
-        if json:
-            show_json({"reserved": payments})
-        elif payments:
-            rows = [
-                (payment["digest"], payment["reason"], _format_amounts(payment["amounts"]))
-                for payment in payments
-            ]
-            show_table(("digest", "reason", "reserved"), rows)
-        else:
-            typer.echo("no reserved funds")
+    payments = reader.run(fetch_reservations, key=False)
+    if json:
+        show_json({"reserved": payments})
+    elif payments:
+        rows = [
+            (payment["digest"], payment["reason"], _format_amounts(payment["amounts"]))
+            for payment in payments
+        ]
+        show_table(("digest", "reason", "reserved"), rows)
+    else:
+        typer.echo("no reserved funds")
 
 
-def _build_reservation_document(payment: "Interim", terms: "Terms") -> dict[str, Any]:
+def _build_reservation_document(payment: Interim, terms: Terms) -> dict[str, Any]:
     totals: Counter[str] = Counter()
     for leg in payment.legs:
         if leg.payer == payment.reference.account:
@@ -182,25 +177,23 @@ def history(
     json: Json = False,
 ) -> None:
     """List changes to restrictions, newest first. The data comes from the books service."""
-    import msgspec
 
-    async def fetch_changes(wallet: "Wallet") -> "tuple[list[RestrictionChange], Terms]":
+    async def fetch_changes(wallet: Wallet) -> tuple[list[RestrictionChange], Terms]:
         filters = {"account": holder} if holder else {}
         changes = await wallet.books.control_history.fetch_restriction_changes(filters, limit)
         return changes, wallet.terms
 
-    with report_errors(json):
-        changes, terms = reader.run(fetch_changes, key=False)
-        if json:
-            show_json({"changes": msgspec.to_builtins(changes)})
-        elif changes:
-            columns = "time (UTC)", "on", "cause", "before", "after", "grounds", "signed by"
-            show_table(columns, [_format_history_row(change, terms) for change in changes])
-        else:
-            typer.echo("no restrictions have been set", err=True)
+    changes, terms = reader.run(fetch_changes, key=False)
+    if json:
+        show_json({"changes": msgspec.to_builtins(changes)})
+    elif changes:
+        columns = "time (UTC)", "on", "cause", "before", "after", "grounds", "signed by"
+        show_table(columns, [_format_history_row(change, terms) for change in changes])
+    else:
+        typer.echo("no restrictions have been set", err=True)
 
 
-def _format_history_row(change: "RestrictionChange", terms: "Terms") -> tuple[str, ...]:
+def _format_history_row(change: RestrictionChange, terms: Terms) -> tuple[str, ...]:
     before = ", ".join(change.flags_before) or "none"
     after = ", ".join(change.flags) or "none"
     if change.asset:
@@ -228,7 +221,7 @@ def rules(*, reader: Reader, json: Json = False) -> None:
     24-hour limits, which also apply.
     """
 
-    async def fetch_rules(wallet: "Wallet") -> list[dict[str, Any]]:
+    async def fetch_rules(wallet: Wallet) -> list[dict[str, Any]]:
         await wallet.learn_assets()
         rows = await _fetch_policy_rules(wallet, "network", "limits")
         for bank in await wallet.learn_banks():
@@ -238,22 +231,17 @@ def rules(*, reader: Reader, json: Json = False) -> None:
                 continue  # A bank's rules are confidential to it and to supervisors.
         return rows
 
-    with report_errors(json):
-        rule_rows = reader.run(fetch_rules, key=False)
-        if json:
-            show_json({"rules": rule_rows})
-        elif rule_rows:
-            show_table(
-                ("set by", "asset", "tier", "rule"), [list(row.values()) for row in rule_rows]
-            )
-        else:
-            typer.echo("no rules are set")
+    rule_rows = reader.run(fetch_rules, key=False)
+    if json:
+        show_json({"rules": rule_rows})
+    elif rule_rows:
+        show_table(("set by", "asset", "tier", "rule"), [list(row.values()) for row in rule_rows])
+    else:
+        typer.echo("no rules are set")
 
 
-async def _fetch_policy_rules(wallet: "Wallet", owner: str, prefix: str) -> list[dict[str, Any]]:
+async def _fetch_policy_rules(wallet: Wallet, owner: str, prefix: str) -> list[dict[str, Any]]:
     """Return one table row for each rule in the policies that are stored under `prefix`."""
-    from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD
-
     rows: list[dict[str, Any]] = []
     for asset in sorted(wallet.terms.exponents):
         record = await wallet.state_record(f"{prefix}/{asset}")
@@ -276,32 +264,27 @@ def starter(
     """Write a commented starter policy: sanctions screening, e-money tiers and a report."""
     if not is_valid_code(asset.upper()):
         raise typer.BadParameter(f"{asset!r} is not an asset code, such as EUR")
-    with report_errors(json):
-        text = STARTER_TEMPLATE.read_text("utf-8").replace('"EUR"', f'"{asset.upper()}"')
-        write_output(file, text.encode(), replace=force)
-        if json:
-            show_json({"file": str(file)})
-        else:
-            typer.echo(f"{file}: created. Edit it, then run: tallystick change {file} --dry-run")
+    text = STARTER_TEMPLATE.read_text("utf-8").replace('"EUR"', f'"{asset.upper()}"')
+    write_output(file, text.encode(), replace=force)
+    if json:
+        show_json({"file": str(file)})
+    else:
+        typer.echo(f"{file}: created. Edit it, then run: tallystick change {file} --dry-run")
 
 
 def gaps(*, reader: Reader, json: Json = False) -> None:
     """List the older rules that a plain transfer avoids, as a change file that closes the gaps."""
-    with report_errors(json):
-        text = reader.run(render_avoidable_rules_fix, key=False)
-        if json:
-            show_json({"change_file": text or None})
-        elif text:
-            typer.echo(text, nl=False)
-        else:
-            typer.echo("every rule applies to every kind of payment", err=True)
+    text = reader.run(render_avoidable_rules_fix, key=False)
+    if json:
+        show_json({"change_file": text or None})
+    elif text:
+        typer.echo(text, nl=False)
+    else:
+        typer.echo("every rule applies to every kind of payment", err=True)
 
 
-async def render_avoidable_rules_fix(wallet: "Wallet") -> str:
+async def render_avoidable_rules_fix(wallet: Wallet) -> str:
     """Return the change file that replaces all avoidable rules, or "" if there are none."""
-    from tallystick.network.proofs.governance_records import decode_limits
-    from tallystick.wallet.core.avoidable_rules import build_replacement_file, find_avoidable_rules
-
     record = await wallet.state_record("rules")
     avoidable = find_avoidable_rules(decode_limits(record.value), record.block.header.height)
     return build_replacement_file(avoidable) if avoidable else ""

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import typer
 
@@ -17,10 +17,10 @@ from tallystick.cli.wallet_support.output import (
     EXIT_OK,
     EXIT_REJECTED,
     EXIT_USAGE,
+    Finished,
     escape_controls,
     format_timestamp,
     is_interactive,
-    report_errors,
     show_json,
     show_pairs,
 )
@@ -28,15 +28,13 @@ from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.deal import Deal, LegTerms
+from tallystick.wallet.core.deal_status import DealStatus, PendingDeal
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent, WalletError
 from tallystick.wallet.tabular.date_parser import parse_datetime
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.deal import Deal, LegTerms
-    from tallystick.wallet.core.deal_status import DealStatus, PendingDeal
-    from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.core.tx_builder import Terms
 
 app = top_level_group("deal")
 
@@ -69,27 +67,23 @@ def new(
     json: Json = False,
 ) -> None:
     """Write the terms of a deal as a text for both sides. Nothing is signed or sent."""
-    from tallystick.wallet.core.deal import Deal
-
-    with report_errors(json):
-        deal = Deal(name, [_parse_leg(leg_spec) for leg_spec in leg], _parse_time(settle_by))
-        if out is not None:
-            write_output(out, f"{deal}\n".encode(), replace=force)
-        if json:
-            show_json(_build_deal_document(deal))
-        else:
-            typer.echo(str(deal))
+    deal = Deal(name, [_parse_leg(leg_spec) for leg_spec in leg], _parse_time(settle_by))
+    if out is not None:
+        write_output(out, f"{deal}\n".encode(), replace=force)
+    if json:
+        show_json(_build_deal_document(deal))
+    else:
+        typer.echo(str(deal))
 
 
 @app.command()
 def show(deal: DealText, json: Json = False) -> None:
     """Show the terms of a deal, without contacting the network."""
-    with report_errors(json):
-        terms = _read_deal(deal)
-        if json:
-            show_json(_build_deal_document(terms))
-        else:
-            typer.echo(_describe_deal(terms))
+    terms = _read_deal(deal)
+    if json:
+        show_json(_build_deal_document(terms))
+    else:
+        typer.echo(_describe_deal(terms))
 
 
 @app.command()
@@ -99,13 +93,12 @@ def compare(
     json: Json = False,
 ) -> None:
     """Show why two sets of terms do not match. Exits with 1 if they differ."""
-    with report_errors(json):
-        differences = _read_deal(ours).differences(_read_deal(theirs))
-        if json:
-            show_json({"match": not differences, "differences": differences})
-        else:
-            typer.echo("\n".join(map(escape_controls, differences)) or "the terms match")
-    raise typer.Exit(EXIT_REJECTED if differences else EXIT_OK)
+    differences = _read_deal(ours).differences(_read_deal(theirs))
+    if json:
+        show_json({"match": not differences, "differences": differences})
+    else:
+        typer.echo("\n".join(map(escape_controls, differences)) or "the terms match")
+    raise Finished(EXIT_REJECTED if differences else EXIT_OK)
 
 
 @app.command()
@@ -128,7 +121,7 @@ def commit(
     that your legs are reserved and the counterparty has yet to commit.
     """
 
-    async def commit_deal(wallet: "Wallet") -> "Outcome":
+    async def commit_deal(wallet: Wallet) -> Outcome:
         terms = _read_deal(deal)
         can_skip_prompt = json or yes or payer.approvals
         if not can_skip_prompt and is_interactive():
@@ -164,7 +157,7 @@ def cancel(
     in place unless you pass --again.
     """
 
-    async def cancel_deal(wallet: "Wallet") -> "Outcome":
+    async def cancel_deal(wallet: Wallet) -> Outcome:
         return await wallet.cancel_deal(_read_deal(deal), again=again, timeout_s=timeout)
 
     send_and_report(payer, cancel_deal, json)
@@ -183,29 +176,28 @@ def status(
       3 open, awaiting one side, or mismatched
     """
 
-    async def fetch_status(wallet: "Wallet") -> "tuple[DealStatus, Terms]":
+    async def fetch_status(wallet: Wallet) -> tuple[DealStatus, Terms]:
         return await wallet.deal_status(_read_deal(deal), timeout_s=timeout), wallet.terms
 
-    with report_errors(json):
-        deal_status, terms = holder.run(fetch_status, key=not holder.account)
-        if json:
-            outcome = deal_status.outcome
-            document = {
-                "state": deal_status.state,
-                "paid": deal_status.paid,
-                "reserved": deal_status.reserved,
-                "differences": deal_status.differences,
-                "outcome": None if outcome is None else build_outcome_document(outcome, terms),
-            }
-            show_json(document)
-        else:
-            typer.secho(deal_status.state.value, bold=True)
-            show_pairs({"paid": YES_NO[deal_status.paid], "reserved": YES_NO[deal_status.reserved]})
-            for difference in deal_status.differences:
-                typer.echo(escape_controls(difference))
-            if deal_status.outcome is not None:
-                typer.echo(f"your side: {deal_status.outcome}")
-    raise typer.Exit(EXIT_CODES.get(deal_status.state, EXIT_NOT_FINAL))
+    deal_status, terms = holder.run(fetch_status, key=not holder.account)
+    if json:
+        outcome = deal_status.outcome
+        document = {
+            "state": deal_status.state,
+            "paid": deal_status.paid,
+            "reserved": deal_status.reserved,
+            "differences": deal_status.differences,
+            "outcome": None if outcome is None else build_outcome_document(outcome, terms),
+        }
+        show_json(document)
+    else:
+        typer.secho(deal_status.state.value, bold=True)
+        show_pairs({"paid": YES_NO[deal_status.paid], "reserved": YES_NO[deal_status.reserved]})
+        for difference in deal_status.differences:
+            typer.echo(escape_controls(difference))
+        if deal_status.outcome is not None:
+            typer.echo(f"your side: {deal_status.outcome}")
+    raise Finished(EXIT_CODES.get(deal_status.state, EXIT_NOT_FINAL))
 
 
 @app.command("list")
@@ -223,33 +215,30 @@ def list_(
     terms with your own records.
     """
 
-    async def fetch_pending_deals(wallet: "Wallet") -> "list[PendingDeal]":
+    async def fetch_pending_deals(wallet: Wallet) -> list[PendingDeal]:
         return await wallet.pending_deals(awaiting_me=awaiting_me)
 
-    with report_errors(json):
-        pending_deals = holder.run(fetch_pending_deals, key=not holder.account)
-        if json:
-            deals = [
-                _build_deal_document(entry.deal)
-                | {"committed": entry.committed.hex(), "awaiting": entry.awaiting.hex()}
-                for entry in pending_deals
-            ]
-            show_json({"deals": deals})
-            return
-        if not pending_deals:
-            typer.echo("no pending deals")
-        for entry in pending_deals:
-            typer.secho(f"awaiting {entry.awaiting.hex()}", bold=True)
-            typer.echo(f"{_describe_deal(entry.deal)}\n{entry.deal}")
+    pending_deals = holder.run(fetch_pending_deals, key=not holder.account)
+    if json:
+        deals = [
+            _build_deal_document(entry.deal)
+            | {"committed": entry.committed.hex(), "awaiting": entry.awaiting.hex()}
+            for entry in pending_deals
+        ]
+        show_json({"deals": deals})
+        return
+    if not pending_deals:
+        typer.echo("no pending deals")
+    for entry in pending_deals:
+        typer.secho(f"awaiting {entry.awaiting.hex()}", bold=True)
+        typer.echo(f"{_describe_deal(entry.deal)}\n{entry.deal}")
 
 
-def _read_deal(text_or_path: str) -> "Deal":
-    from tallystick.wallet.core.deal import Deal
-
+def _read_deal(text_or_path: str) -> Deal:
     return Deal.read(read_text_or_file(text_or_path))
 
 
-def _parse_leg(text: str) -> "LegTerms":
+def _parse_leg(text: str) -> LegTerms:
     match text.split():
         case [payer, payee, amount, asset]:
             return payer, payee, amount, asset
@@ -268,7 +257,7 @@ def _parse_time(text: str) -> datetime:
     raise NotSent(RejectReason.BAD_FIELD, detail)
 
 
-def _build_deal_document(deal: "Deal") -> dict[str, Any]:
+def _build_deal_document(deal: Deal) -> dict[str, Any]:
     return {
         "deal": str(deal),
         "name": deal.name,
@@ -277,7 +266,7 @@ def _build_deal_document(deal: "Deal") -> dict[str, Any]:
     }
 
 
-def _describe_deal(deal: "Deal") -> str:
+def _describe_deal(deal: Deal) -> str:
     heading = (
         f"deal {escape_controls(deal.name)}, to settle by {format_timestamp(deal.settle_by_ms)}"
     )

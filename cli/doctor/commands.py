@@ -6,7 +6,15 @@ from typing import Annotated
 
 import typer
 
+from tallystick.cli.doctor.account_seeds import diagnose_seeds
+from tallystick.cli.doctor.books_shards import diagnose_shards
+from tallystick.cli.doctor.clock import diagnose_clock
+from tallystick.cli.doctor.confidentiality import diagnose_bank_access, diagnose_node_access
+from tallystick.cli.doctor.disk import diagnose_disk
 from tallystick.cli.doctor.findings import Finding, Verdict
+from tallystick.cli.doctor.node_files import diagnose_node, read_max_clock_skew_ms
+from tallystick.cli.doctor.system_resources import diagnose_machine
+from tallystick.cli.doctor.versions import diagnose_software
 from tallystick.cli.operator_support.options import Json, load_node_settings
 from tallystick.cli.operator_support.output import print_result
 
@@ -56,13 +64,8 @@ def doctor(
         folder = network_path if network_path.is_dir() else network_path.parent
         token_file = folder / "tokens" / f"{bank}.jwt"
     if network is not None:
-        from tallystick.cli.doctor.books_shards import diagnose_shards
-
         findings.append(diagnose_shards(network, token_file))
     if token_file is not None:
-        from tallystick.cli.doctor.account_seeds import diagnose_seeds
-        from tallystick.cli.doctor.confidentiality import diagnose_bank_access
-
         findings += diagnose_seeds(network_path, token_file)
         findings += diagnose_bank_access(network_path, token_file)
     elif network is not None or config is not None:
@@ -89,13 +92,6 @@ def doctor(
 
 
 def _collect_findings(config: Path | None) -> Iterator[Finding]:
-    from tallystick.cli.doctor.clock import diagnose_clock
-    from tallystick.cli.doctor.confidentiality import diagnose_node_access
-    from tallystick.cli.doctor.disk import diagnose_disk
-    from tallystick.cli.doctor.node_files import diagnose_node, read_max_clock_skew_ms
-    from tallystick.cli.doctor.system_resources import diagnose_machine
-    from tallystick.cli.doctor.versions import diagnose_software
-
     settings = None if config is None else load_node_settings(config, files=False)
     yield from diagnose_software()
     yield from diagnose_machine()

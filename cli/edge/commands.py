@@ -7,6 +7,10 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.command_groups import command_group
+from tallystick.cli.edge.backends import parse_address, validate_host
+from tallystick.cli.edge.haproxy_socket import HaproxyAdmin
+from tallystick.cli.edge.nginx import Site
+from tallystick.cli.edge.proxy_plan import build_haproxy_plan, build_nginx_plan
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result, print_text
 from tallystick.common.atomic_files import write_output
@@ -68,8 +72,6 @@ def haproxy(
     bank: Bank = "",
 ) -> None:
     """Generate an HAProxy configuration that passes TLS through to backends that are ready."""
-    from tallystick.cli.edge.proxy_plan import build_haproxy_plan
-
     plan = build_haproxy_plan(network, listen, web3 or [], user, socket, bank)
     if wallets is not None:
         write_output(wallets, plan.render_wallet_network_file(wallets.parent).encode())
@@ -118,10 +120,6 @@ def nginx(
     """Generate an nginx configuration for the web pages of the books service, with TLS termination
     and static file caching.
     """
-    from tallystick.cli.edge.backends import parse_address, validate_host
-    from tallystick.cli.edge.nginx import Site
-    from tallystick.cli.edge.proxy_plan import build_nginx_plan
-
     ca_bundle = out.absolute().with_name(f"{out.name}.books.pem")
     files = (path.absolute() for path in (certificate, key, cache, log))
     site = Site(parse_address(listen), validate_host(name), *files)
@@ -152,8 +150,6 @@ def drain(
     """Drain a server from the load balancer before stopping it. After the server has restarted, run
     this command with `--back` to return the server to the load balancer.
     """
-    from tallystick.cli.edge.haproxy_socket import HaproxyAdmin
-
     terminated_count = 0
     try:
         if back:

@@ -12,10 +12,19 @@ from tallystick.cli.wallet_support.options import DEFAULT_GENESIS_FILE, GenesisF
 from tallystick.cli.wallet_support.output import (
     escape_controls,
     exit_with_error,
-    report_errors,
     show_json,
 )
+from tallystick.cli.wallet_support.proof_files import read_proof
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
+from tallystick.network.proofs.equivocation import Kind
+from tallystick.network.proofs.equivocation_file import (
+    evidence_from_bytes,
+    get_signer_name,
+    verify_evidence_file,
+)
+from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
+from tallystick.network.wire.errors import Refused
+from tallystick.wallet.errors import Untrusted
 
 app = top_level_group("evidence")
 
@@ -38,51 +47,37 @@ def verify(
 
     Exit codes: 0 if the evidence is valid, 1 if it is not.
     """
-    from tallystick.cli.wallet_support.proof_files import read_proof
-    from tallystick.network.proofs.equivocation import Kind
-    from tallystick.network.proofs.equivocation_file import (
-        evidence_from_bytes,
-        get_signer_name,
-        verify_evidence_file,
-    )
-    from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
-    from tallystick.network.wire.errors import Refused
-    from tallystick.wallet.errors import Untrusted
-
-    with report_errors(json):
-        trusted_genesis = load_genesis_file(genesis)
-        content = read_proof(file)
-        problem = ""
-        try:
-            evidence_file = evidence_from_bytes(content)
-            result = verify_evidence_file(evidence_file, trusted_genesis)
-            if result.failed is not None:
-                problem = f"{result.failed.name}: {result.failed.sentence}"
-        except Refused as error:
-            problem = error.detail
-        if problem:
-            hint = "The file does not prove misbehaviour by any validator."
-            exit_with_error(
-                Untrusted(f"{file} is not valid evidence: {problem}", hint=hint),
-                json,
-                EXIT_NOT_VERIFIED,
-            )
-        evidence = evidence_file.evidence
-        name = get_signer_name(evidence_file, trusted_genesis)
-        if json:
-            show_json(
-                {
-                    "verified": True,
-                    "member": evidence.signer,
-                    "name": name,
-                    "epoch": evidence.epoch,
-                    "kind": Kind(evidence.kind).name,
-                    "view": evidence.view,
-                    "height": evidence.height,
-                    "sentence": evidence.sentence,
-                }
-            )
-        else:
-            typer.secho(
-                f"CONVICTED: {escape_controls(name)}: {evidence.sentence}", fg="red", bold=True
-            )
+    trusted_genesis = load_genesis_file(genesis)
+    content = read_proof(file)
+    problem = ""
+    try:
+        evidence_file = evidence_from_bytes(content)
+        result = verify_evidence_file(evidence_file, trusted_genesis)
+        if result.failed is not None:
+            problem = f"{result.failed.name}: {result.failed.sentence}"
+    except Refused as error:
+        problem = error.detail
+    if problem:
+        hint = "The file does not prove misbehaviour by any validator."
+        exit_with_error(
+            Untrusted(f"{file} is not valid evidence: {problem}", hint=hint),
+            json,
+            EXIT_NOT_VERIFIED,
+        )
+    evidence = evidence_file.evidence
+    name = get_signer_name(evidence_file, trusted_genesis)
+    if json:
+        show_json(
+            {
+                "verified": True,
+                "member": evidence.signer,
+                "name": name,
+                "epoch": evidence.epoch,
+                "kind": Kind(evidence.kind).name,
+                "view": evidence.view,
+                "height": evidence.height,
+                "sentence": evidence.sentence,
+            }
+        )
+    else:
+        typer.secho(f"CONVICTED: {escape_controls(name)}: {evidence.sentence}", fg="red", bold=True)

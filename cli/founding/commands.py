@@ -1,11 +1,13 @@
 """The commands `tallystick network charter`, `assemble`, `countersign` and `launch`."""
 
+import asyncio
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tallystick.cli.founding.exchange import find_files_by_format, write_document
 from tallystick.cli.founding.options import Exchange, Folder, PasswordFile, exit_on_error
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import INCOMPLETE, CommandError, fail, print_result
@@ -15,6 +17,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import EngineName, Parameters, genesis_to_json
 from tallystick.network.wire.party_descriptor import format_fingerprint, is_same_fingerprint
+from tallystick.wallet.transport.network_file import load_genesis
 
 if TYPE_CHECKING:
     from tallystick.cli.founding.assembly import Founding
@@ -109,7 +112,6 @@ def write_charter(
 ) -> None:
     """Start founding a network: write its terms and parties to EXCHANGE/charter.json."""
     from tallystick.cli.founding.charter import CharterOptions, build_charter
-    from tallystick.cli.founding.exchange import find_files_by_format, write_document
     from tallystick.cli.founding.summary import describe_charter
 
     parameters = Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000)
@@ -181,7 +183,6 @@ def countersign(
     who passed on the files could have replaced a party with their own keys.
     """
     from tallystick.cli.founding.assembly import Countersignature
-    from tallystick.cli.founding.exchange import write_document
     from tallystick.cli.founding.party_folder import PartyFolder, sign_digest
     from tallystick.cli.founding.summary import build_founding_document, describe_founding
 
@@ -219,7 +220,6 @@ def _assemble_for_party(exchange: Path, party: "PartyFolder") -> "Founding":
     """
     from tallystick.cli.founding.assembly import assemble_founding
     from tallystick.cli.onboarding.node_descriptors import read_invitation
-    from tallystick.wallet.transport.network_file import load_genesis
 
     founding = assemble_founding(exchange, unix_ms())
     own_copy = party.read_descriptor()
@@ -266,7 +266,6 @@ def launch(
     EXCHANGE. A bank that joins later waits for its admission. Repeating the command is safe, and
     continues an interrupted launch.
     """
-    import asyncio
 
     from tallystick.cli.bootstrap.network_runner import limit_logging_to_errors
     from tallystick.cli.founding.launch import Launch, Waiting

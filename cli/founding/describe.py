@@ -5,7 +5,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from msgspec.structs import replace
 
+from tallystick.cli.founding.exchange import has_format, write_document
 from tallystick.cli.founding.options import Folder, exit_on_error
 from tallystick.cli.operator_support.options import Json, VoteKey
 from tallystick.cli.operator_support.output import print_result
@@ -13,12 +15,12 @@ from tallystick.common.atomic_files import check_writable
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_hash
+from tallystick.network.wire.party_descriptor import PartyDescriptor
 
 if TYPE_CHECKING:
     from tallystick.cli.founding.charter import Party
     from tallystick.cli.founding.later_party import RunningNetwork
     from tallystick.cli.founding.party_folder import DescriptorOptions, PartyFolder
-    from tallystick.network.wire.party_descriptor import PartyDescriptor
 
 Source = Annotated[
     Path,
@@ -141,7 +143,6 @@ def _read_charter_or_network(
 ) -> _DescriptorContext:
     """Read what a new descriptor refers to: a charter, or a network that is already running."""
     from tallystick.cli.founding.assembly import read_charter
-    from tallystick.cli.founding.exchange import has_format
     from tallystick.cli.founding.later_party import build_joining_party, read_running_network
     from tallystick.cli.founding.summary import describe_charter
 
@@ -202,11 +203,9 @@ def _is_inside_exchange_folder(folder: Path, exchange: Path) -> bool:
 
 def _create_party_and_descriptor(
     folder: "PartyFolder", options: "DescriptorOptions", network: "RunningNetwork | None", out: Path
-) -> "PartyDescriptor":
+) -> PartyDescriptor:
     """Create the party's folder and keys, and write its descriptor to `out`."""
-    from msgspec.structs import replace
 
-    from tallystick.cli.founding.exchange import write_document
     from tallystick.cli.founding.party_config import configure_party
     from tallystick.cli.founding.party_folder import create_party
     from tallystick.cli.onboarding.node_descriptors import NO_JWKS

@@ -4,8 +4,9 @@ import json
 import time
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
+import msgspec
 import typer
 
 from tallystick.cli.command_groups import top_level_group
@@ -14,23 +15,34 @@ from tallystick.cli.fraud import history_options as files
 from tallystick.cli.fraud.support import (
     DEFAULT_CONFIG,
     Config,
-    Json,
     Keystore,
     PasswordFile,
     load_settings,
     load_signer,
     query_books,
 )
+from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result, print_text
 from tallystick.network.wire.errors import OperationalError
-
-if TYPE_CHECKING:
-    from tallystick.services.books.database.store.fraud_tables import Health
-    from tallystick.services.fraud.config import FraudConfig
-    from tallystick.services.fraud.history.reader import HistoryOptions
-    from tallystick.services.fraud.model_approval import ApprovalState, DecisionKind
-    from tallystick.services.fraud.training_examples import Example
-
+from tallystick.services.books.compliance.fraud_alerts.queries import (
+    UNRESPONSIVE_AFTER_MS,
+    read_last_health_report,
+)
+from tallystick.services.books.database.cursor import decode_position
+from tallystick.services.books.database.store.fraud_tables import Health
+from tallystick.services.fraud.config import FraudConfig, load_feature_settings
+from tallystick.services.fraud.history.examples import build_history_examples
+from tallystick.services.fraud.history.reader import HistoryOptions, parse_start_time, read_history
+from tallystick.services.fraud.ledger_examples import load_ledger_examples
+from tallystick.services.fraud.model_approval import (
+    ApprovalState,
+    DecisionKind,
+    check_signer,
+    read_approval_state,
+    record_decision,
+)
+from tallystick.services.fraud.settings_log import SettingsLog
+from tallystick.services.fraud.training_examples import Example
 
 fraud_app = top_level_group("fraud")
 
@@ -117,23 +129,14 @@ def train(
     as_json: Json = False,
     features: Features = None,
     history: files.History = None,
-    columns: files.Columns = None,
-    asset: files.Asset = "",
-    time_zone: files.TimeZone = "",
-    date_order: files.DateOrder = None,
-    encoding: files.Encoding = "",
-    skip_bad_rows: files.SkipBadRows = False,
+    *,
+    options: files.FileOptions,
     before: files.Before = "",
     no_synthetic: files.NoSynthetic = False,
 ) -> None:
     """Train and evaluate a model, and sign it as its author. The same data always produces the same
     model.
     """
-    from tallystick.services.fraud.model_approval import (
-        check_signer,
-        read_approval_state,
-        record_decision,
-    )
     from tallystick.services.fraud.model_builder import (
         DatasetSize,
         build_model,
@@ -141,9 +144,6 @@ def train(
     )
 
     files.require_history(history, before=before, no_synthetic=no_synthetic)
-    options = files.build_history_options(
-        columns, asset, time_zone, date_order, encoding, skip_bad_rows
-    )
     settings = load_settings(config)
     signer = load_signer(keystore, password_file)
     # Training is slow, so check first that its result can be signed and recorded.
@@ -175,18 +175,13 @@ def train(
 
 
 def _load_training_examples(
-    settings: "FraudConfig",
+    settings: FraudConfig,
     ledger: bool,
     history: Path | None,
-    options: "HistoryOptions",
+    options: HistoryOptions,
     before: str,
-) -> "tuple[list[Example] | None, list[Example] | None]":
+) -> tuple[list[Example] | None, list[Example] | None]:
     """Return the examples from the ledger and from the history file, or None if not requested."""
-    from tallystick.services.fraud.config import load_feature_settings
-    from tallystick.services.fraud.history.examples import build_history_examples
-    from tallystick.services.fraud.history.reader import parse_start_time, read_history
-    from tallystick.services.fraud.ledger_examples import load_ledger_examples
-
     ledger_examples = file_examples = None
     if history is not None:
         payments = read_history(history, options, load_feature_settings(settings))
@@ -210,21 +205,14 @@ def evaluate(
     seed: Annotated[int, typer.Option(min=1, help="Random seed for the evaluation data.")] = 1,
     as_json: Json = False,
     history: files.History = None,
-    columns: files.Columns = None,
-    asset: files.Asset = "",
-    time_zone: files.TimeZone = "",
-    date_order: files.DateOrder = None,
-    encoding: files.Encoding = "",
-    skip_bad_rows: files.SkipBadRows = False,
+    *,
+    options: files.FileOptions,
     since: files.Since = "",
     alerts: files.Alerts = 0.5,
 ) -> None:
     """Evaluate a model on a history file or, by default, on simulated payments that were used
     neither for training nor for the model card."""
-    import msgspec
 
-    from tallystick.services.fraud.config import load_feature_settings
-    from tallystick.services.fraud.history.reader import parse_start_time, read_history
     from tallystick.services.fraud.history_evaluation import (
         evaluate_history,
         format_history_evaluation,
@@ -238,9 +226,6 @@ def evaluate(
     from tallystick.services.fraud.models.model_store import load_model
 
     files.require_history(history, since=since, alerts=alerts != 0.5)
-    options = files.build_history_options(
-        columns, asset, time_zone, date_order, encoding, skip_bad_rows
-    )
     settings = load_settings(config)
     loaded_model = load_model(settings.models, _resolve_model_name(settings, model))
     if history is not None:
@@ -285,8 +270,6 @@ def rollback(
 @fraud_app.command("models")
 def models(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Show the active model and any model that is awaiting approval."""
-    from tallystick.services.fraud.model_approval import read_approval_state
-
     settings = load_settings(config)
     state = read_approval_state(settings.models, settings.keys, settings.trusted_until)
     last_decision = (
@@ -304,20 +287,13 @@ def status(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Show the fraud service's status and any model drift. Exits with 1 if there is drift or the
     service has stopped reporting.
     """
-    import msgspec
-
-    from tallystick.services.books.compliance.fraud_alerts.queries import (
-        UNRESPONSIVE_AFTER_MS,
-        read_last_health_report,
-    )
 
     report = query_books(
         load_settings(config), lambda books: books.database.read(read_last_health_report)
     )
     if report is None:
         fail(
-            "no fraud service has run on this books database; start one with `tallystick fraud "
-            "run`",
+            "no fraud service has run on this books database; start one with `tallystick fraud run`"
         )
     health, reported_ms = report
     silent_s = time.time_ns() // 1_000_000_000 - reported_ms // 1_000
@@ -335,9 +311,7 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Rescore the whole ledger, using the model that was active for each payment. Exits with 1 if
     any feature or score differs.
     """
-    from tallystick.services.books.database.cursor import decode_position
     from tallystick.services.fraud.replay import make_model_loader, replay_scores
-    from tallystick.services.fraud.settings_log import SettingsLog
 
     settings = load_settings(config)
     model_loader = make_model_loader(settings.models)
@@ -361,7 +335,7 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     raise typer.Exit(1 if mismatches else 0)
 
 
-def _format_health(health: "Health") -> list[str]:
+def _format_health(health: Health) -> list[str]:
     model = f"Model {health.model[:12]}" if health.is_approved else "The online model"
     lines = [f"{model} is active; payments are scored up to block {health.height:,}."]
     if not health.judged:
@@ -388,7 +362,7 @@ def _format_health(health: "Health") -> list[str]:
 
 
 def _record_decision(
-    kind: "DecisionKind",
+    kind: DecisionKind,
     model: str,
     name: str,
     keystore: Path,
@@ -397,7 +371,6 @@ def _record_decision(
     as_json: bool,
 ) -> None:
     """Sign and record the approval or rollback of a model, and print the new state."""
-    from tallystick.services.fraud.model_approval import record_decision
     from tallystick.services.fraud.models.model_store import load_model
 
     settings = load_settings(config)
@@ -414,12 +387,12 @@ def _record_decision(
         except OperationalError as error:
             fail(
                 f"the model was rolled back, but the previous one cannot be loaded: {error}. "
-                "Restore its directory, or roll back again",
+                "Restore its directory, or roll back again"
             )
     print_result(as_json, _approval_state_to_json(state), *_format_approval_state(state))
 
 
-def _approval_state_to_json(state: "ApprovalState") -> dict[str, object]:
+def _approval_state_to_json(state: ApprovalState) -> dict[str, object]:
     return {
         "counts": state.active,
         "shadow": state.shadow,
@@ -428,7 +401,7 @@ def _approval_state_to_json(state: "ApprovalState") -> dict[str, object]:
     }
 
 
-def _format_approval_state(state: "ApprovalState") -> list[str]:
+def _format_approval_state(state: ApprovalState) -> list[str]:
     if state.active is None:
         lines = [
             "No model is approved: the online model, which learns from live payments, is active."
@@ -440,7 +413,7 @@ def _format_approval_state(state: "ApprovalState") -> list[str]:
     return lines
 
 
-def _resolve_model_name(settings: "FraudConfig", prefix: str) -> str:
+def _resolve_model_name(settings: FraudConfig, prefix: str) -> str:
     """Return the full name of the only model that starts with `prefix`. Otherwise raise
     `OperationalError`, listing the available models.
     """

@@ -2,14 +2,13 @@
 
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import Annotated, Final, Literal
 
 import typer
 
+from tallystick.cli.wallet_support.option_groups import Group
 from tallystick.network.wire.errors import OperationalError
-
-if TYPE_CHECKING:
-    from tallystick.services.fraud.history.reader import HistoryOptions
+from tallystick.services.fraud.history.reader import HistoryOptions
 
 _PANEL: Final = "History file"
 
@@ -125,16 +124,15 @@ def parse_column_options(options: list[str] | None) -> dict[str, str]:
     return headers
 
 
-def build_history_options(
-    columns: list[str] | None,
-    asset: str,
-    time_zone: str,
-    date_order: DayOrder | None,
-    encoding: str,
-    skip_bad_rows: bool,
-) -> "HistoryOptions":
+def _build_history_options(
+    columns: Columns = None,
+    asset: Asset = "",
+    time_zone: TimeZone = "",
+    date_order: DateOrder = None,
+    encoding: Encoding = "",
+    skip_bad_rows: SkipBadRows = False,
+) -> HistoryOptions:
     """Convert the command-line options. Raise `OperationalError` if `--column` is malformed."""
-    from tallystick.services.fraud.history.reader import HistoryOptions
 
     def report_skipped_row(message: str) -> None:
         typer.echo(f"skipped {message}", err=True)
@@ -154,3 +152,7 @@ def build_history_options(
         report_skipped_row if skip_bad_rows else None,
         report_warning,
     )
+
+
+FileOptions = Annotated[HistoryOptions, Group(_build_history_options)]
+"""Option group that says how to read a history file."""

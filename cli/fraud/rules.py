@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -13,18 +13,21 @@ from tallystick.cli.fraud import history_options as fraud_history
 from tallystick.cli.fraud.support import (
     DEFAULT_CONFIG,
     Config,
-    Json,
     Keystore,
     PasswordFile,
     load_signer,
 )
+from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.errors import OperationalError
-
-if TYPE_CHECKING:
-    from tallystick.services.fraud.monitoring.rule_store import RuleStore
-    from tallystick.services.fraud.monitoring.workspace import Workspace
+from tallystick.services.fraud.config import FraudConfig, load_config
+from tallystick.services.fraud.monitoring import backtest_report as report
+from tallystick.services.fraud.monitoring.backtest import Backtest
+from tallystick.services.fraud.monitoring.rule_file import RuleFileError
+from tallystick.services.fraud.monitoring.rule_store import RuleStore
+from tallystick.services.fraud.monitoring.variables import VARIABLES
+from tallystick.services.fraud.monitoring.workspace import Workspace
 
 monitoring_app = command_group("Write, backtest and activate a bank's own monitoring rules.")
 
@@ -63,8 +66,6 @@ def init(
 @monitoring_app.command("variables")
 def variables(as_json: Json = False) -> None:
     """List the variables that a rule's conditions can test."""
-    from tallystick.services.fraud.monitoring.variables import VARIABLES
-
     document = {
         name: {
             "meaning": variable.label,
@@ -113,20 +114,13 @@ def backtest(
         str,
         typer.Option(help="Your bank's name or BIC in the file.", rich_help_panel="History file"),
     ] = "",
-    column: fraud_history.Columns = None,
-    asset: fraud_history.Asset = "",
-    time_zone: fraud_history.TimeZone = "",
-    date_order: fraud_history.DateOrder = None,
-    encoding: fraud_history.Encoding = "",
-    skip_bad_rows: fraud_history.SkipBadRows = False,
+    *,
+    options: fraud_history.FileOptions,
     as_json: Json = False,
 ) -> None:
     """Show what a draft would have flagged, on the ledger or in a history file, and how that
     differs from the active rules.
     """
-    from tallystick.services.fraud.monitoring import backtest_report as report
-    from tallystick.services.fraud.monitoring.backtest import Backtest
-
     with _list_rule_errors():
         workspace = _load_workspace(config)
         rules = workspace.find_draft(draft, bank)
@@ -143,9 +137,6 @@ def backtest(
         if history is None:
             workspace.replay_ledger(rule_backtest)
         else:
-            options = fraud_history.build_history_options(
-                column, asset, time_zone, date_order, encoding, skip_bad_rows
-            )
             workspace.replay_file(rule_backtest, history, options, own_bank)
         if not rule_backtest.total.payments:
             period = f" since {since:%Y-%m-%d}" if since else ""
@@ -223,7 +214,7 @@ def status(config: Config = DEFAULT_CONFIG, bank: Bank = None, as_json: Json = F
         _print_status(as_json, _load_workspace(config).open_store(bank))
 
 
-def _print_status(as_json: bool, store: "RuleStore", *advice: str) -> None:
+def _print_status(as_json: bool, store: RuleStore, *advice: str) -> None:
     """Print a bank's active and proposed monitoring rules, followed by `advice`."""
     approval = store.read_state()
     document: dict[str, object] = {"bank": store.bank, "last": approval.last}
@@ -242,19 +233,14 @@ def _print_status(as_json: bool, store: "RuleStore", *advice: str) -> None:
     print_result(as_json, document, *lines, *advice)
 
 
-def _load_workspace(config: Path) -> "Workspace":
+def _load_workspace(config: Path) -> Workspace:
     """Load fraud.toml. Without one, drafts can still be checked and tested on a history file."""
-    from tallystick.services.fraud.config import FraudConfig, load_config
-    from tallystick.services.fraud.monitoring.workspace import Workspace
-
     is_absent = config == DEFAULT_CONFIG and not config.exists()
     return Workspace(FraudConfig() if is_absent else load_config(config))
 
 
 @contextmanager
 def _list_rule_errors() -> Iterator[None]:
-    from tallystick.services.fraud.monitoring.rule_file import RuleFileError
-
     try:
         yield
     except RuleFileError as error:

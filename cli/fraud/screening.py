@@ -4,21 +4,31 @@ from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import Annotated, TypeVar
 
+import msgspec
 import typer
 
 from tallystick.cli.command_groups import command_group
-from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, Json, load_settings, query_books
+from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, load_settings, query_books
+from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
-
-if TYPE_CHECKING:
-    from tallystick.services.books.compliance.cases.blocked_amount_queries import BlockedAmount
-    from tallystick.services.books.compliance.screening.lists import ListVersion
-    from tallystick.services.books.database.read_snapshot import Books
-    from tallystick.services.fraud.config import FraudConfig
+from tallystick.network.wire.money import format_amount
+from tallystick.services.books.compliance.cases.blocked_amount_queries import (
+    BlockedAmount,
+    list_blocked_amounts,
+)
+from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
+from tallystick.services.books.compliance.screening.lists import ListVersion, list_versions
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
+from tallystick.services.fraud.screening.coverage import describe_coverage_gaps
+from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
+from tallystick.services.fraud.screening.list_import import READERS, import_list, remove_list
 
 T = TypeVar("T")
 
@@ -63,8 +73,6 @@ def import_(
     as_json: Json = False,
 ) -> None:
     """Put a sanctions list in force. The fraud service then screens the whole directory again."""
-    from tallystick.services.fraud.screening.list_import import READERS, import_list
-
     if list_format is ListFormat.OPENSANCTIONS and not name:
         fail("OpenSanctions publishes many lists; name this one, for example --name eu")
 
@@ -72,8 +80,8 @@ def import_(
         fail("a list's name must not contain spaces, for example --name eu")
 
     async def store_list(
-        books: "Books", bank_id: int, _: "FraudConfig"
-    ) -> "tuple[ListVersion, bool, tuple[str, ...]]":
+        books: Books, bank_id: int, _: FraudConfig
+    ) -> tuple[ListVersion, bool, tuple[str, ...]]:
         parsed_list = READERS[list_format](path)
         list_name = name.strip().lower() or list_format.value
         version, is_new = await books.database.write_durably(
@@ -105,9 +113,8 @@ def embargo(
     """Replace the bank's embargoed countries, or show them if none is given. A party of an ISO
     20022 payment that is located in one of them is a hit.
     """
-    from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
 
-    async def update_embargoes(books: "Books", bank_id: int, _: "FraudConfig") -> list[str]:
+    async def update_embargoes(books: Books, bank_id: int, _: FraudConfig) -> list[str]:
         if countries:
             await books.database.write_durably(replace_embargoes, bank_id, countries, unix_ms())
         return await books.database.read(read_embargoes, bank_id)
@@ -126,9 +133,8 @@ def remove(
     as_json: Json = False,
 ) -> None:
     """Take a list out of force. Its hits and their alerts are kept."""
-    from tallystick.services.fraud.screening.list_import import remove_list
 
-    async def deactivate_list(books: "Books", bank_id: int, _: "FraudConfig") -> None:
+    async def deactivate_list(books: Books, bank_id: int, _: FraudConfig) -> None:
         await books.database.write_durably(remove_list, bank_id, name.strip().lower(), unix_ms())
 
     _run_for_bank(config, bank, deactivate_list)
@@ -145,14 +151,11 @@ def status(
     """Show the lists in force and the hits. Exits with 1 unless the whole directory has been
     screened against these lists.
     """
-    from tallystick.services.books.compliance.screening.lists import list_versions
     from tallystick.services.fraud.screening.administration import BankStatus, read_bank_status
-    from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
     from tallystick.services.fraud.screening.composition import open_screener
-    from tallystick.services.fraud.screening.coverage import describe_coverage_gaps
 
     async def read_status(
-        books: "Books", bank_id: int, settings: "FraudConfig"
+        books: Books, bank_id: int, settings: FraudConfig
     ) -> "tuple[BankStatus, list[ListVersion], int, list[str]]":
         async with open_screener(settings, books) as screener:
             unnamed_count = await books.run_query_on_any_schema(
@@ -200,7 +203,6 @@ def check(
     as_json: Json = False,
 ) -> None:
     """Show the list entries that match a name, and why. Stores nothing. Exits with 3 on a hit."""
-    import msgspec
 
     from tallystick.services.fraud.screening.administration import search_lists
     from tallystick.services.fraud.screening.namesakes import parse_details
@@ -246,9 +248,8 @@ def set_(
     as_json: Json = False,
 ) -> None:
     """Change your bank's settings for the review of hits. The access log records the change."""
-    from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
 
-    async def store_setting(books: "Books", bank_id: int, _: "FraudConfig") -> None:
+    async def store_setting(books: Books, bank_id: int, _: FraudConfig) -> None:
         await books.database.write_durably(
             set_dual_approval_to_clear, bank_id, dual_clearing, unix_ms()
         )
@@ -261,14 +262,10 @@ def set_(
 @screening_app.command("payments")
 def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """List the amounts that hits have blocked, with the command that releases or seizes each."""
-    from tallystick.services.books.compliance.cases.blocked_amount_queries import (
-        list_blocked_amounts,
-    )
-    from tallystick.services.books.database.visibility import Viewer
 
     async def read_blocked_amounts(
-        books: "Books", bank_id: int, _: "FraudConfig"
-    ) -> "list[BlockedAmount]":
+        books: Books, bank_id: int, _: FraudConfig
+    ) -> list[BlockedAmount]:
         return await books.run_query(list_blocked_amounts, Viewer("screening", participant=bank_id))
 
     amounts = _run_for_bank(config, bank, read_blocked_amounts)
@@ -280,7 +277,7 @@ def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False)
     print_result(as_json, {"payments": documents}, *(lines or ["No amount is blocked by a hit."]))
 
 
-def _format_next_steps(blocked: "BlockedAmount") -> list[str]:
+def _format_next_steps(blocked: BlockedAmount) -> list[str]:
     commands = _build_next_step_commands(blocked)
     if blocked.hit:
         return [
@@ -294,10 +291,8 @@ def _format_next_steps(blocked: "BlockedAmount") -> list[str]:
     ]
 
 
-def _build_next_step_commands(blocked: "BlockedAmount") -> dict[str, str]:
+def _build_next_step_commands(blocked: BlockedAmount) -> dict[str, str]:
     """Return the commands that release and seize a blocked amount."""
-    from tallystick.network.wire.money import format_amount
-
     restriction = blocked.restriction
     account = blocked.account.hex()
     asset = blocked.asset
@@ -310,9 +305,7 @@ def _build_next_step_commands(blocked: "BlockedAmount") -> dict[str, str]:
     }
 
 
-def _blocked_amount_to_json(blocked: "BlockedAmount") -> dict[str, str]:
-    from tallystick.network.wire.money import format_amount
-
+def _blocked_amount_to_json(blocked: BlockedAmount) -> dict[str, str]:
     restriction, asset = blocked.restriction, blocked.asset
     return {
         "step": blocked.step,
@@ -360,7 +353,7 @@ def evaluate(
 def _run_for_bank(
     config: Path,
     bank: str,
-    operation: "Callable[[Books, int, FraudConfig], Awaitable[T]]",
+    operation: Callable[[Books, int, FraudConfig], Awaitable[T]],
     consequence: str = "",
 ) -> T:
     """Run `operation` with the books database and the bank's number, or exit with its error."""
@@ -369,7 +362,7 @@ def _run_for_bank(
         resolve_bank,
     )
 
-    async def run_checked(books: "Books") -> T:
+    async def run_checked(books: Books) -> T:
         bank_id = resolve_bank(await books.load_banks(), bank)
         await books.database.read(require_migrated_tables)
         return await operation(books, bank_id, settings)
@@ -381,16 +374,16 @@ def _run_for_bank(
         fail(". ".join(filter(None, (format_error(error), consequence))))
 
 
-def _list_stale_warnings(versions: "list[ListVersion]") -> tuple[str, ...]:
+def _list_stale_warnings(versions: list[ListVersion]) -> tuple[str, ...]:
     named = (version for version in versions if version.is_name_list)
     return tuple(filter(None, (version.describe_staleness(unix_ms()) for version in named)))
 
 
-def _list_version_to_json(version: "ListVersion") -> dict[str, object]:
+def _list_version_to_json(version: ListVersion) -> dict[str, object]:
     return version._asdict() | {"digest": version.digest.hex()}
 
 
-def _format_list_version(version: "ListVersion") -> str:
+def _format_list_version(version: ListVersion) -> str:
     dates = [f"dated {version.published}"] if version.published else []
     dates += ["restored from a backup"] * (version.checked_ms == 0)
     for label, time_ms in (("last imported", version.checked_ms), ("ended", version.ended_ms)):

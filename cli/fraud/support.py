@@ -1,20 +1,20 @@
 """The options and loaders that all fraud commands share."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import Annotated, TypeVar
 
 import typer
 
-from tallystick.common.key_source import parse_key_argument, parse_key_source
+from tallystick.common.key_source import KeySource, parse_key_argument, parse_key_source
 from tallystick.network.wire.errors import OperationalError, Refused
-
-if TYPE_CHECKING:
-    from tallystick.common.key_source import KeySource
-    from tallystick.services.books.database.read_snapshot import Books
-    from tallystick.services.fraud.config import FraudConfig
-    from tallystick.wallet.keys.external import ExternalSigner
-    from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.fraud.config import FraudConfig, load_config, open_books_database
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.keys.external import ExternalSigner, open_signer
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.secret_file import read_secret_text
 
 T = TypeVar("T")
 Config = Annotated[Path, typer.Option("--config", help="Path to fraud.toml.")]
@@ -34,17 +34,13 @@ PasswordFile = Annotated[
         "--password-file", help="File with the keystore password. If omitted, you are prompted."
     ),
 ]
-Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 DEFAULT_CONFIG = Path("fraud.toml")
 
 
-def query_books(settings: "FraudConfig", query: "Callable[[Books], Awaitable[T]]") -> T:
+def query_books(settings: FraudConfig, query: Callable[[Books], Awaitable[T]]) -> T:
     """Run `query` on the books database and return its result. Raise `OperationalError` if the
     database is unavailable.
     """
-    import asyncio
-
-    from tallystick.services.fraud.config import open_books_database
 
     async def run_query() -> T:
         books = open_books_database(settings)
@@ -58,19 +54,13 @@ def query_books(settings: "FraudConfig", query: "Callable[[Books], Awaitable[T]]
     return asyncio.run(run_query())
 
 
-def load_settings(path: Path) -> "FraudConfig":
-    from tallystick.services.fraud.config import load_config
-
+def load_settings(path: Path) -> FraudConfig:
     return load_config(path)
 
 
 def load_signer(
-    keystore: "str | KeySource", password_file: Path | None
-) -> "LocalSigner | ExternalSigner":
-    from tallystick.wallet.errors import WalletError
-    from tallystick.wallet.keys.external import open_signer
-    from tallystick.wallet.transport.secret_file import read_secret_text
-
+    keystore: str | KeySource, password_file: Path | None
+) -> LocalSigner | ExternalSigner:
     def read_password() -> str:
         if password_file is None:
             prompt = "Password" if isinstance(parse_key_source(keystore), Path) else "PIN"

@@ -4,7 +4,7 @@ They use the books service's API with the officer's own token, so the permission
 are those of the case pages.
 """
 
-from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import typer
 
@@ -15,18 +15,15 @@ from tallystick.cli.wallet_support.output import (
     escape_controls,
     exit_with_error,
     format_timestamp,
-    report_errors,
     show_json,
     show_pairs,
     show_table,
 )
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.wire.text_checks import plain
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import BadFile, DecisionUnknown, NotFound, WalletError
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.history.screening_hits import HitState, ScreeningHit
+from tallystick.wallet.history.screening_hits import HitState, ScreeningHit
 
 ID_DISPLAY_DIGITS: Final = 12
 """Number of hex digits of a hit's id that tables show."""
@@ -52,7 +49,7 @@ Reverse = Annotated[
 
 
 class _Decision(NamedTuple):
-    state: "HitState"
+    state: HitState
     reason: str
     reverse: bool
     no_freeze_reason: str | None = None
@@ -72,53 +69,51 @@ def list_(
 
     Your token needs the scopes compliance and read:own.
     """
-    with report_errors(json):
-        # Fetch one extra hit to detect whether there are more.
-        page = reader.run(
-            lambda wallet: wallet.books.hits.listed(decided=decided, limit=limit + 1), key=False
-        )
-        hits = page[:limit]
-        has_more = len(page) > limit
-        if json:
-            show_json({"hits": hits, "more": has_more})
-        elif not hits:
-            typer.echo("no hits" if decided else "no open hits")
-        else:
-            columns = ("case", "hit", "state", "deadline", "lists", "name")
-            show_table(columns, [_format_hit_row(hit) for hit in hits])
-            if has_more:
-                typer.echo(f"There are more than {limit:,} hits. Raise --limit to see them.")
+    # Fetch one extra hit to detect whether there are more.
+    page = reader.run(
+        lambda wallet: wallet.books.hits.listed(decided=decided, limit=limit + 1), key=False
+    )
+    hits = page[:limit]
+    has_more = len(page) > limit
+    if json:
+        show_json({"hits": hits, "more": has_more})
+    elif not hits:
+        typer.echo("no hits" if decided else "no open hits")
+    else:
+        columns = ("case", "hit", "state", "deadline", "lists", "name")
+        show_table(columns, [_format_hit_row(hit) for hit in hits])
+        if has_more:
+            typer.echo(f"There are more than {limit:,} hits. Raise --limit to see them.")
 
 
 @app.command()
 def show(case: Case, hit: Hit, *, reader: Reader, json: Json = False) -> None:
     """Show a hit with the list entries that it matches, the reasons and earlier decisions."""
-    with report_errors(json):
-        screening_hit = reader.run(lambda wallet: _find_hit(wallet, case, hit), key=False)
-        if json:
-            show_json(screening_hit)
-            return
-        show_pairs(
-            {
-                "hit": screening_hit.id,
-                "case": screening_hit.case,
-                "state": screening_hit.state,
-                "name": screening_hit.screened_name,
-                "account": screening_hit.account,
-                "raised": format_timestamp(screening_hit.raised_ms),
-                "deadline": format_timestamp(screening_hit.deadline_ms),
-                "alerts": len(screening_hit.alerts),
-            }
-            | _describe_pending_steps(screening_hit)
-        )
-        decisions = (
-            f"{format_timestamp(decision.time_ms)}  {decision.state} by {decision.officer}: "
-            f"{decision.reason}"
-            for decision in screening_hit.decisions
-        )
-        facts = (f"{fact.label}: {fact.value}" for fact in screening_hit.facts)
-        for line in ("", *screening_hit.reasons, *facts, *decisions):
-            typer.echo(escape_controls(line))
+    screening_hit = reader.run(lambda wallet: _find_hit(wallet, case, hit), key=False)
+    if json:
+        show_json(screening_hit)
+        return
+    show_pairs(
+        {
+            "hit": screening_hit.id,
+            "case": screening_hit.case,
+            "state": screening_hit.state,
+            "name": screening_hit.screened_name,
+            "account": screening_hit.account,
+            "raised": format_timestamp(screening_hit.raised_ms),
+            "deadline": format_timestamp(screening_hit.deadline_ms),
+            "alerts": len(screening_hit.alerts),
+        }
+        | _describe_pending_steps(screening_hit)
+    )
+    decisions = (
+        f"{format_timestamp(decision.time_ms)}  {decision.state} by {decision.officer}: "
+        f"{decision.reason}"
+        for decision in screening_hit.decisions
+    )
+    facts = (f"{fact.label}: {fact.value}" for fact in screening_hit.facts)
+    for line in ("", *screening_hit.reasons, *facts, *decisions):
+        typer.echo(escape_controls(line))
 
 
 @app.command()
@@ -166,7 +161,7 @@ def _decide_hit(
     """Clear or confirm a screening hit, and print what follows from the decision."""
     state, reason, reverse, no_freeze_reason = decision
 
-    async def submit_decision(wallet: "Wallet") -> "ScreeningHit":
+    async def submit_decision(wallet: Wallet) -> ScreeningHit:
         target = await _find_hit(wallet, *case_and_hit)
         hits = wallet.books.hits
         if target.state not in ("open", state) and not reverse:
@@ -185,32 +180,29 @@ def _decide_hit(
                 f"the decision was recorded, but its result could not be read: {error}"
             ) from None
 
-    with report_errors(json):
-        if not plain(reason).strip():
-            raise BadFile("--reason is empty", hint="State the reason for your decision.")
-        try:
-            hit = reader.run(submit_decision, key=False)
-        except DecisionUnknown as error:
-            exit_with_error(error, json, EXIT_NOT_FINAL)
-        if json:
-            show_json({"case": hit.case, "hit": hit.id, "state": hit.state})
-            return
-        if hit.state != state:
-            typer.echo(
-                f"Approval recorded. The hit stays {hit.state} until a second officer clears it."
-            )
-            return
-        typer.echo(escape_controls(f"{state}: {hit.screened_name} ({hit.lists}), case {hit.case}"))
+    if not plain(reason).strip():
+        raise BadFile("--reason is empty", hint="State the reason for your decision.")
+    try:
+        hit = reader.run(submit_decision, key=False)
+    except DecisionUnknown as error:
+        exit_with_error(error, json, EXIT_NOT_FINAL)
+    if json:
+        show_json({"case": hit.case, "hit": hit.id, "state": hit.state})
+        return
+    if hit.state != state:
         typer.echo(
-            f"{_CONSEQUENCES[state]}, in the case or as `tallystick fraud screening payments` shows."
+            f"Approval recorded. The hit stays {hit.state} until a second officer clears it."
         )
-        if state == "confirmed" and no_freeze_reason is None and hit.unfrozen_accounts:
-            typer.echo(
-                "The fraud service now freezes the accounts. Check with `tallystick hits show`."
-            )
+        return
+    typer.echo(escape_controls(f"{state}: {hit.screened_name} ({hit.lists}), case {hit.case}"))
+    typer.echo(
+        f"{_CONSEQUENCES[state]}, in the case or as `tallystick fraud screening payments` shows."
+    )
+    if state == "confirmed" and no_freeze_reason is None and hit.unfrozen_accounts:
+        typer.echo("The fraud service now freezes the accounts. Check with `tallystick hits show`.")
 
 
-async def _find_hit(wallet: "Wallet", case: int, text: str) -> "ScreeningHit":
+async def _find_hit(wallet: Wallet, case: int, text: str) -> ScreeningHit:
     """Return the case's only hit whose id starts with `text`."""
     prefix = text.strip().lower().removeprefix("0x")
     hint = "Copy the case's number and the hit's id from `tallystick hits list --all`."
@@ -225,13 +217,13 @@ async def _find_hit(wallet: "Wallet", case: int, text: str) -> "ScreeningHit":
     return matches[0]
 
 
-def _describe_pending_steps(hit: "ScreeningHit") -> dict[str, object]:
+def _describe_pending_steps(hit: ScreeningHit) -> dict[str, object]:
     unfrozen = hit.unfrozen_accounts if hit.state == "confirmed" else ()
     steps = {"first approval": hit.first_approver, "not frozen": ", ".join(unfrozen)}
     return {label: value for label, value in steps.items() if value}
 
 
-def _format_hit_row(hit: "ScreeningHit") -> list[object]:
+def _format_hit_row(hit: ScreeningHit) -> list[object]:
     deadline = format_timestamp(hit.deadline_ms)[:16]
     return [
         hit.case,

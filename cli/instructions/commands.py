@@ -1,27 +1,30 @@
 """The `split`, `authorize`, `capture`, `void`, `authorizations` and `redeem` commands."""
 
-from collections.abc import Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
 from tallystick.cli.request.commands import ReviewDays, parse_split, read_text_or_file
-from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Holder, Json, Payer, Timeout
+from tallystick.cli.wallet_support.options import (
+    TIMEOUT_S,
+    Amount,
+    Asset,
+    Holder,
+    Json,
+    Payer,
+    Timeout,
+)
 from tallystick.cli.wallet_support.output import (
     format_timestamp,
-    report_errors,
     show_json,
     show_pairs,
 )
 from tallystick.cli.wallet_support.submission import Sending, send_and_report
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.authorization import Authorization
+from tallystick.wallet.core.outcomes import Outcome
 
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.authorization import Authorization
-    from tallystick.wallet.core.outcomes import Outcome
-
-Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
 AuthorizationArgument = Annotated[
     str,
     typer.Argument(
@@ -53,7 +56,7 @@ def split(
       tallystick split USD SELLER=90.00 PLATFORM=10.00 --id order-7 --as bank-a
     """
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def call(wallet: Wallet) -> Outcome:
         return await wallet.pay_split(
             parse_split(shares),
             asset,
@@ -85,7 +88,7 @@ def authorize(
     authorization exits with 3: it is not final, and nothing has been paid yet.
     """
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def call(wallet: Wallet) -> Outcome:
         return await wallet.authorize(
             creditor,
             amount,
@@ -117,7 +120,7 @@ def capture(
       tallystick capture order-1001.txt 95.00 --as bank-b
     """
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def call(wallet: Wallet) -> Outcome:
         text = read_text_or_file(authorization)
         return await wallet.capture(text, amount or None, id=id_ or None, timeout_s=timeout)
 
@@ -138,7 +141,7 @@ def void(
     new authorization from `authorizations`.
     """
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def call(wallet: Wallet) -> Outcome:
         return await wallet.void(
             read_text_or_file(authorization), id=id_ or None, timeout_s=timeout
         )
@@ -151,36 +154,25 @@ def authorizations(*, holder: Holder, json: Json = False) -> None:
 
     Each is verified against its receipt.
     """
-
-    async def fetch_authorizations(wallet: "Wallet") -> "Sequence[Authorization]":
-        return await wallet.authorizations()
-
-    with report_errors(json):
-        open_authorizations = holder.run(fetch_authorizations, key=not holder.account)
-        documents = [build_authorization_document(entry) for entry in open_authorizations]
-        if json:
-            show_json({"authorizations": documents})
-            return
-        if not documents:
-            typer.echo("no open authorizations")
-        for document in documents:
-            typer.secho(f"{document['amount']} {document['asset']}", bold=True)
-            fields = {
-                name: document[name] for name in ("payer", "payee", "capturer", "authorization")
-            }
-            show_pairs({"expires": format_timestamp(document["expires_ms"])} | fields)
+    open_authorizations = holder.run(Wallet.authorizations, key=not holder.account)
+    documents = [build_authorization_document(entry) for entry in open_authorizations]
+    if json:
+        show_json({"authorizations": documents})
+        return
+    if not documents:
+        typer.echo("no open authorizations")
+    for document in documents:
+        typer.secho(f"{document['amount']} {document['asset']}", bold=True)
+        fields = {name: document[name] for name in ("payer", "payee", "capturer", "authorization")}
+        show_pairs({"expires": format_timestamp(document["expires_ms"])} | fields)
 
 
 def redeem(amount: Amount, asset: Asset, *, sender: Sending) -> None:
     """Destroy units of your own asset that you hold. Only the asset's issuer can redeem."""
-
-    async def call(wallet: "Wallet") -> "Outcome":
-        return await wallet.redeem(amount, asset, id=sender.id, timeout_s=sender.timeout_s)
-
-    sender.send(call)
+    sender.call(Wallet.redeem, amount, asset)
 
 
-def build_authorization_document(authorization: "Authorization") -> dict[str, Any]:
+def build_authorization_document(authorization: Authorization) -> dict[str, Any]:
     """Convert an open authorization to a JSON object."""
     return {
         "authorization": str(authorization),

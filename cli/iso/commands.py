@@ -15,12 +15,14 @@ from tallystick.cli.wallet_support.output import (
     EXIT_USAGE,
     convert_os_error,
     escape_controls,
-    report_errors,
     show_json,
 )
+from tallystick.common.install_hint import pip_install_command
+from tallystick.network.iso20022.errors import Unreadable
+from tallystick.network.iso20022.messages import NAMESPACE, Message, read
+from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:
-    from tallystick.network.iso20022.messages import Message
     from tallystick.network.iso20022.xsd_validation import Schemas
 
 CHUNK_BYTES = 1024 * 1024
@@ -55,28 +57,23 @@ def check(
     Exit codes: 0 if all messages are valid, 1 if any is invalid, 2 if a file or directory is
     unreadable.
     """
-    with report_errors(json):
-        loaded_schemas = None if schemas is None else _load_schemas(schemas)
-        documents = []
-        for file in files:
-            document = _validate_file(file, loaded_schemas)
-            documents.append(document)
-            if not json:
-                _show_validation_result(document)
-        all_accepted = all(result["taken"] for result in documents)
-        if json:
-            show_json({"taken": all_accepted, "files": documents})
-        if any(result["missing"] for result in documents):
-            raise typer.Exit(EXIT_USAGE)
-        if not all_accepted:
-            raise typer.Exit(EXIT_REJECTED)
+    loaded_schemas = None if schemas is None else _load_schemas(schemas)
+    documents = []
+    for file in files:
+        document = _validate_file(file, loaded_schemas)
+        documents.append(document)
+        if not json:
+            _show_validation_result(document)
+    all_accepted = all(result["taken"] for result in documents)
+    if json:
+        show_json({"taken": all_accepted, "files": documents})
+    if any(result["missing"] for result in documents):
+        raise typer.Exit(EXIT_USAGE)
+    if not all_accepted:
+        raise typer.Exit(EXIT_REJECTED)
 
 
 def _load_schemas(folder: Path) -> "Schemas":
-    from tallystick.common.install_hint import pip_install_command
-    from tallystick.network.iso20022.errors import Unreadable
-    from tallystick.wallet.errors import BadFile
-
     try:
         from tallystick.network.iso20022.xsd_validation import Schemas
     except ModuleNotFoundError as error:
@@ -107,9 +104,6 @@ def _read_chunks(file: Path) -> Iterator[bytes]:
 
 def _validate_file(file: Path, schemas: "Schemas | None") -> dict[str, Any]:
     """Validate one file and return the result as a JSON object."""
-    from tallystick.network.iso20022.errors import Unreadable
-    from tallystick.network.iso20022.messages import read
-
     result: dict[str, Any] = {
         "file": str(file),
         "taken": False,
@@ -130,9 +124,7 @@ def _validate_file(file: Path, schemas: "Schemas | None") -> dict[str, Any]:
     }
 
 
-def _build_message_document(message: "Message", schemas: "Schemas | None") -> dict[str, Any]:
-    from tallystick.network.iso20022.messages import NAMESPACE
-
+def _build_message_document(message: Message, schemas: "Schemas | None") -> dict[str, Any]:
     lacks_schema = schemas is not None and not schemas.has_namespace(NAMESPACE + message.name)
     return {
         "name": message.name,

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 import typer
 
 from tallystick.cli.extras import BOOKS
+from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import CommandError, print_result, print_text
 
 EXIT_REJECTED: Final = 1
@@ -15,7 +16,6 @@ EXIT_PENDING: Final = 3
 """Exit codes of `send`, matching those of `tallystick pay`."""
 
 Config = Annotated[Path, typer.Option("--config", help="Path to the gateway's iso.toml.")]
-Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 def run_iso(config: Config, as_json: Json = False) -> None:

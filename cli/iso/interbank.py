@@ -9,19 +9,18 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
+from tallystick.cli.iso.gateway import Config
+from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import print_result
 from tallystick.cli.wallet_support.options import PasswordFile
 from tallystick.cli.wallet_support.output import report_errors
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 
 if TYPE_CHECKING:
     from tallystick.services.iso.commands import GatewayAdmin
-    from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 
 T = TypeVar("T")
-
-Config = Annotated[Path, typer.Option("--config", help="Path to the gateway's iso.toml.")]
-Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 def create_gateway_descriptor(
@@ -68,7 +67,7 @@ def create_gateway_descriptor(
         options = WalletOptions(Path(), keystore=root_key, password_file=password_file)
         signer = None if root_key is None else options.load_signer()
 
-    async def create_descriptor(admin: "GatewayAdmin") -> "tuple[GatewayDescriptor, Path, int]":
+    async def create_descriptor(admin: "GatewayAdmin") -> tuple[GatewayDescriptor, Path, int]:
         return await admin.create_descriptor(
             address, new_keys=new_keys, add_to=add_to, signer=signer
         )
@@ -106,7 +105,7 @@ def trust_gateway(
     must be signed by that bank's root account.
     """
 
-    async def trust_or_list(admin: "GatewayAdmin") -> "list[tuple[GatewayDescriptor, str]]":
+    async def trust_or_list(admin: "GatewayAdmin") -> list[tuple[GatewayDescriptor, str]]:
         return await admin.known() if file is None else [await admin.trust_descriptor(file)]
 
     gateways = _run_with_gateway(config, trust_or_list)
@@ -164,9 +163,9 @@ def _run_with_gateway(config: Path, operation: "Callable[[GatewayAdmin], Awaitab
     return asyncio.run(run())
 
 
-def _descriptor_to_json(descriptor: "GatewayDescriptor") -> dict[str, object]:
+def _descriptor_to_json(descriptor: GatewayDescriptor) -> dict[str, object]:
     return {"bank": descriptor.bank, "address": descriptor.url, "made_ms": descriptor.made_ms}
 
 
-def _format_descriptor_date(descriptor: "GatewayDescriptor") -> str:
+def _format_descriptor_date(descriptor: GatewayDescriptor) -> str:
     return datetime.fromtimestamp(descriptor.made_ms / 1000, UTC).strftime("%Y-%m-%d %H:%MZ")

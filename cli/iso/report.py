@@ -9,7 +9,10 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.extras import BOOKS
+from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.network.iso20022.field_formats import FORMATS
+from tallystick.network.iso20022.identifier_codes import find_bic_error, parse_free_form_bic
 
 KINDS = ("camt.052", "camt.053", "camt.054")
 
@@ -39,7 +42,7 @@ def report(
     bic: Annotated[
         str, typer.Option(help="Your bank's BIC. If omitted, messages use the bank's name.")
     ] = "",
-    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+    as_json: Json = False,
 ) -> None:
     """Write an account's report for one day, with the opening balance, entries and closing balance
     in each currency.
@@ -51,8 +54,6 @@ def report(
 
     if not BOOKS.is_installed():
         fail(BOOKS.install_hint())
-    from tallystick.network.iso20022.field_formats import FORMATS
-    from tallystick.network.iso20022.identifier_codes import find_bic_error, parse_free_form_bic
     from tallystick.services.iso.reports.report_files import write_reports
 
     message_type = kind[: len("camt.053")]  # without any version suffix

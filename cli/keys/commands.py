@@ -8,17 +8,19 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.options import Force, Json, PasswordFile
-from tallystick.cli.wallet_support.output import report_errors, show_json, show_pairs, show_table
+from tallystick.cli.wallet_support.output import show_json, show_pairs, show_table
 from tallystick.cli.wallet_support.wallet_factory import read_key_secret, read_password
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.common.key_source import parse_key_argument, parse_key_source
+from tallystick.common.key_source import ExternalKey, parse_key_argument, parse_key_source
+from tallystick.network.pkcs11_session import TokenUri
+from tallystick.network.pkcs11_signing import LOGIN_TIMEOUT_S, SECP256K1, generate_token_key
+from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.errors import BadKeystore, SignerUnavailable
 from tallystick.wallet.keys import keystore
+from tallystick.wallet.keys.signers import LocalSigner
 
 if TYPE_CHECKING:
-    from tallystick.common.key_source import ExternalKey
     from tallystick.wallet.keys.external import ExternalSigner
-    from tallystick.wallet.keys.signers import LocalSigner
 
 app = top_level_group("keys")
 
@@ -40,29 +42,26 @@ def new(
 
     A key in a token cannot be exported and is never overwritten.
     """
-    with report_errors(json):
-        source = parse_key_source(path)
-        signer: LocalSigner | ExternalSigner
-        if isinstance(source, Path):
-            signer = _create_keystore(source, password_file, force, fast)
-        else:
-            signer = _create_token_key(source, password_file)
-        label = "file" if isinstance(source, Path) else "key"
-        document = {label: str(source), "public_key": signer.key.hex(), "address": signer.address}
-        _show_key(document, json)
-        if not json:
-            typer.echo(
-                "hint:  To open an account for this key: tallystick account open --as BANK --key "
-                f"{signer.key.hex()}",
-                err=True,
-            )
+    source = parse_key_source(path)
+    signer: LocalSigner | ExternalSigner
+    if isinstance(source, Path):
+        signer = _create_keystore(source, password_file, force, fast)
+    else:
+        signer = _create_token_key(source, password_file)
+    label = "file" if isinstance(source, Path) else "key"
+    document = {label: str(source), "public_key": signer.key.hex(), "address": signer.address}
+    _show_key(document, json)
+    if not json:
+        typer.echo(
+            "hint:  To open an account for this key: tallystick account open --as BANK --key "
+            f"{signer.key.hex()}",
+            err=True,
+        )
 
 
 def _create_keystore(
     path: Path, password_file: Path | None, force: bool, fast: bool
-) -> "LocalSigner":
-    from tallystick.wallet.keys.signers import LocalSigner
-
+) -> LocalSigner:
     check_writable(path, private=True, replace=force)
     password = read_password(password_file, confirm=True)
     if not password:
@@ -74,10 +73,7 @@ def _create_keystore(
     return signer
 
 
-def _create_token_key(source: "ExternalKey", pin_file: Path | None) -> "ExternalSigner":
-    from tallystick.network.pkcs11_session import TokenUri
-    from tallystick.network.pkcs11_signing import LOGIN_TIMEOUT_S, SECP256K1, generate_token_key
-    from tallystick.network.wire.errors import OperationalError
+def _create_token_key(source: ExternalKey, pin_file: Path | None) -> "ExternalSigner":
     from tallystick.wallet.keys.external import ExternalSigner
 
     if not source.is_pkcs11:
@@ -105,28 +101,27 @@ def list_(
 
     No password is needed. Shows the Ethereum address of each key, but not its public key.
     """
-    with report_errors(json):
-        rows = []
-        for path in sorted(folder.iterdir()):
-            if (
-                path.suffix == ".json"
-                and path.is_file()
-                and path.stat().st_size <= keystore.FILE_BYTES_MAX
-            ):
-                address = _read_keystore_address(path)
-                if address is not None:
-                    is_private = path.stat().st_mode & 0o077 == 0
-                    rows.append({"file": path.name, "address": address, "private": is_private})
-        if json:
-            show_json({"keys": rows})
-        else:
-            show_table(
-                ("file", "address", "readers"),
-                [
-                    (row["file"], row["address"], "owner" if row["private"] else "OTHERS TOO")
-                    for row in rows
-                ],
-            )
+    rows = []
+    for path in sorted(folder.iterdir()):
+        if (
+            path.suffix == ".json"
+            and path.is_file()
+            and path.stat().st_size <= keystore.FILE_BYTES_MAX
+        ):
+            address = _read_keystore_address(path)
+            if address is not None:
+                is_private = path.stat().st_mode & 0o077 == 0
+                rows.append({"file": path.name, "address": address, "private": is_private})
+    if json:
+        show_json({"keys": rows})
+    else:
+        show_table(
+            ("file", "address", "readers"),
+            [
+                (row["file"], row["address"], "owner" if row["private"] else "OTHERS TOO")
+                for row in rows
+            ],
+        )
 
 
 @app.command()
@@ -145,19 +140,17 @@ def export(
 ) -> None:
     """Print the public key of a key and, with --private, the private key of a key file."""
     from tallystick.wallet.keys.external import open_signer
-    from tallystick.wallet.keys.signers import LocalSigner
 
-    with report_errors(json):
-        source = parse_key_source(path)
-        signer = open_signer(source, lambda: read_key_secret(source, password_file))
-        document = {"public_key": signer.key.hex(), "address": signer.address}
-        if private:
-            if not isinstance(signer, LocalSigner):
-                raise BadKeystore(
-                    "a private key cannot leave its token or key service", hint="Omit --private."
-                )
-            document["private_key"] = signer.reveal().hex()
-        _show_key(document, json)
+    source = parse_key_source(path)
+    signer = open_signer(source, lambda: read_key_secret(source, password_file))
+    document = {"public_key": signer.key.hex(), "address": signer.address}
+    if private:
+        if not isinstance(signer, LocalSigner):
+            raise BadKeystore(
+                "a private key cannot leave its token or key service", hint="Omit --private."
+            )
+        document["private_key"] = signer.reveal().hex()
+    _show_key(document, json)
 
 
 def _show_key(document: dict[str, str], json: bool) -> None:

@@ -14,11 +14,21 @@ import typer
 from typer.core import TyperCommand
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.operator_support.output import fail, format_error
+from tallystick.cli.ledger.backup_retention import delete_old_backups, next_backup_folder
+from tallystick.cli.ledger.export import add_cosignatures, export_tiles
+from tallystick.cli.operator_support.node_client import NodeClient
+from tallystick.cli.operator_support.options import (
+    Config,
+    Json,
+    OptionalGenesis,
+    load_node_settings,
+)
+from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import genesis_from_json
 
 ledger_app = top_level_group("ledger")
 
-Config = Annotated[Path, typer.Option("--config", help="Path to node.toml.")]
 KeyOption = Annotated[
     list[str] | None,
     typer.Option(
@@ -28,7 +38,6 @@ KeyOption = Annotated[
         "pkcs11:… Can be repeated.",
     ),
 ]
-Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 @ledger_app.command("verify", cls=TyperCommand)  # lists both --depth and --level
@@ -37,10 +46,7 @@ def verify(
         Path | None, typer.Argument(metavar="[DIR]", help="A data directory, backup or archive.")
     ] = None,
     config: Annotated[Path | None, typer.Option("--config", help="Path to node.toml.")] = None,
-    genesis: Annotated[
-        Path | None,
-        typer.Option("--genesis", help="The network's genesis file. Needed without --config."),
-    ] = None,
+    genesis: OptionalGenesis = None,
     depth: Annotated[
         str,
         typer.Option(
@@ -132,7 +138,6 @@ def backup(
     node's data is.
     """
     from tallystick.cli.ledger.backup import back_up_ledger
-    from tallystick.cli.ledger.backup_retention import delete_old_backups, next_backup_folder
 
     destination = to if keep is None else next_backup_folder(to)
     back_up_ledger(config, destination, token, key, as_json)
@@ -141,7 +146,7 @@ def backup(
             delete_old_backups(to, keep)
         except OSError as error:
             fail(
-                f"the backup was created, but an old one could not be deleted: {format_error(error)}",
+                f"the backup was created, but an old one could not be deleted: {format_error(error)}"
             )
 
 
@@ -238,13 +243,6 @@ def export(
     """Export a running node's history up to its latest checkpoint as static files (tiles) that a
     web server can publish. Only new files are written.
     """
-    from tallystick.cli.ledger.export import add_cosignatures, export_tiles
-    from tallystick.cli.operator_support.node_client import NodeClient
-    from tallystick.cli.operator_support.options import load_node_settings
-    from tallystick.cli.operator_support.output import fail, print_result
-    from tallystick.network.wire.errors import OperationalError
-    from tallystick.network.wire.genesis import genesis_from_json
-
     settings = load_node_settings(config)
     try:
         if cosigned is not None:

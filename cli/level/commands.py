@@ -6,7 +6,7 @@ ready, and `raise` then does not send the upgrade.
 """
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -31,22 +31,21 @@ from tallystick.cli.wallet_support.output import (
     EXIT_OK,
     EXIT_REJECTED,
     EXIT_UNREACHABLE,
+    Finished,
     escape_controls,
     exit_with_error,
     format_timestamp,
-    report_errors,
     show_json,
     show_table,
 )
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.common.atomic_files import check_writable
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.core.upgrade_readiness import Readiness
-    from tallystick.wallet.reads.outdated_clients import OutdatedClients
-    from tallystick.wallet.reads.protocol_level import NetworkLevel, NodeLevel
+from tallystick.network.wire.client_level import CLIENT_LEVEL
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES, Readiness
+from tallystick.wallet.reads.outdated_clients import OutdatedClients
+from tallystick.wallet.reads.protocol_level import NetworkLevel, NodeLevel
 
 app = command_group("Show and upgrade the network's protocol level.")
 
@@ -74,18 +73,13 @@ def show(reader: Reader, json: Json = False) -> None:
     Also shows which nodes support the next protocol level, and which features that level adds.
     Exits with 5 if no node responds.
     """
-
-    async def fetch_level(wallet: "Wallet") -> "NetworkLevel":
-        return await wallet.level()
-
-    with report_errors(json):
-        network = reader.run(fetch_level, key=False)
-        if json:
-            show_json(_build_level_document(network))
-        else:
-            _print_level(network)
+    network = reader.run(Wallet.level, key=False)
+    if json:
+        show_json(_build_level_document(network))
+    else:
+        _print_level(network)
     is_reachable = any(node.error is None for node in network.nodes)
-    raise typer.Exit(EXIT_OK if is_reachable else EXIT_UNREACHABLE)
+    raise Finished(EXIT_OK if is_reachable else EXIT_UNREACHABLE)
 
 
 @app.command()
@@ -117,32 +111,31 @@ def ready(
     if latest == (level is not None):
         raise typer.BadParameter("specify either LEVEL or --latest")
 
-    async def fetch_readiness(wallet: "Wallet") -> "list[Readiness]":
+    async def fetch_readiness(wallet: Wallet) -> list[Readiness]:
         signatures = read_readiness_files(ready_files)
         if level is None:
             return await collect_latest_readiness(wallet, signatures)
         return [await wallet.collect_readiness(level, signatures)]
 
-    with report_errors(json):
-        if out is not None:
-            check_writable(out, replace=force)
-        levels = reader.run(fetch_readiness, key=False)
-        if out is not None:
-            write_readiness_file(out, levels, replace=force)
-        names = get_validator_names(reader.create_wallet(key=False))
-        if json:
-            documents = [_build_readiness_document(readiness, names) for readiness in levels]
-            show_json({"levels": documents} if latest else documents[0])
-        elif not levels:
-            typer.echo("the network is already at the latest protocol level")
-        elif latest and out is not None:
-            _print_saved_signatures(levels, names, out)
-        else:
-            for readiness in levels:
-                _print_readiness(readiness, names)
+    if out is not None:
+        check_writable(out, replace=force)
+    levels = reader.run(fetch_readiness, key=False)
+    if out is not None:
+        write_readiness_file(out, levels, replace=force)
+    names = get_validator_names(reader.create_wallet(key=False))
+    if json:
+        documents = [_build_readiness_document(readiness, names) for readiness in levels]
+        show_json({"levels": documents} if latest else documents[0])
+    elif not levels:
+        typer.echo("the network is already at the latest protocol level")
+    elif latest and out is not None:
+        _print_saved_signatures(levels, names, out)
+    else:
+        for readiness in levels:
+            _print_readiness(readiness, names)
     is_for_governor = latest and out is not None
     is_ready = all(readiness.ready if is_for_governor else readiness.enough for readiness in levels)
-    raise typer.Exit(EXIT_OK if is_ready else EXIT_REJECTED)
+    raise Finished(EXIT_OK if is_ready else EXIT_REJECTED)
 
 
 @app.command()
@@ -161,21 +154,19 @@ def clients(
     bank sees only its own clients, and the governor sees all. Exits with 1 if there are any, and
     with 5 if no server lists its clients.
     """
-    from tallystick.network.wire.client_level import CLIENT_LEVEL
 
-    async def fetch_outdated_clients(wallet: "Wallet") -> "OutdatedClients":
+    async def fetch_outdated_clients(wallet: Wallet) -> OutdatedClients:
         return await wallet.list_outdated_clients(level or CLIENT_LEVEL)
 
-    with report_errors(json):
-        report = reader.run(fetch_outdated_clients, key=False)
-        genesis = reader.create_wallet(key=False).network.genesis
-        if json:
-            show_json(build_clients_document(report, genesis))
-        else:
-            typer.echo("\n".join(describe_clients(report, genesis)))
+    report = reader.run(fetch_outdated_clients, key=False)
+    genesis = reader.create_wallet(key=False).network.genesis
+    if json:
+        show_json(build_clients_document(report, genesis))
+    else:
+        typer.echo("\n".join(describe_clients(report, genesis)))
     if report.since_ms is None:
-        raise typer.Exit(EXIT_UNREACHABLE)
-    raise typer.Exit(EXIT_REJECTED if report.clients else EXIT_OK)
+        raise Finished(EXIT_UNREACHABLE)
+    raise Finished(EXIT_REJECTED if report.clients else EXIT_OK)
 
 
 @app.command("raise")
@@ -207,7 +198,7 @@ def raise_(
     if latest == (level is not None):
         raise typer.BadParameter("specify either LEVEL or --latest")
 
-    async def upgrade_network(wallet: "Wallet") -> "Outcome":
+    async def upgrade_network(wallet: Wallet) -> Outcome:
         if level is None:
             raise typer.Exit(
                 await upgrade_to_latest(wallet, read_readiness_files(ready_files), sender)
@@ -222,7 +213,7 @@ def raise_(
     sender.send(upgrade_network)
 
 
-def _build_readiness_document(readiness: "Readiness", names: dict[int, str]) -> dict[str, Any]:
+def _build_readiness_document(readiness: Readiness, names: dict[int, str]) -> dict[str, Any]:
     return {
         "level": readiness.level,
         "meaning": readiness.meaning.hex(),
@@ -237,7 +228,7 @@ def _build_readiness_document(readiness: "Readiness", names: dict[int, str]) -> 
     }
 
 
-def _print_saved_signatures(levels: "list[Readiness]", names: dict[int, str], file: Path) -> None:
+def _print_saved_signatures(levels: list[Readiness], names: dict[int, str], file: Path) -> None:
     """Print which validators' signatures a bank saved for the governor."""
     for readiness in levels:
         _print_signers(readiness, names)
@@ -248,19 +239,19 @@ def _print_saved_signatures(levels: "list[Readiness]", names: dict[int, str], fi
     typer.echo(f"send {file} to the governor, who must use it before {deadline}")
 
 
-def _print_signers(readiness: "Readiness", names: dict[int, str]) -> None:
+def _print_signers(readiness: Readiness, names: dict[int, str]) -> None:
     signers = ", ".join(
         names.get(answer.member, f"member {answer.member}") for answer in readiness.ready
     )
     typer.echo(f"ready for level {readiness.level}: {signers or 'none'}")
 
 
-def _print_unready_validators(readiness: "Readiness", names: dict[int, str]) -> None:
+def _print_unready_validators(readiness: Readiness, names: dict[int, str]) -> None:
     for line in describe_unready_validators(readiness, names):
         typer.echo(escape_controls(f"missing: {line}"))
 
 
-def _print_readiness(readiness: "Readiness", names: dict[int, str]) -> None:
+def _print_readiness(readiness: Readiness, names: dict[int, str]) -> None:
     _print_signers(readiness, names)
     _print_unready_validators(readiness, names)
     if readiness.enough:
@@ -275,7 +266,7 @@ def _print_readiness(readiness: "Readiness", names: dict[int, str]) -> None:
         )
 
 
-def _build_level_document(network: "NetworkLevel") -> dict[str, Any]:
+def _build_level_document(network: NetworkLevel) -> dict[str, Any]:
     nodes = [
         {
             "name": node.name,
@@ -298,7 +289,7 @@ def _build_level_document(network: "NetworkLevel") -> dict[str, Any]:
     }
 
 
-def _print_level(network: "NetworkLevel") -> None:
+def _print_level(network: NetworkLevel) -> None:
     typer.echo(f"the network is at level {network.level}")
     rows = [
         (node.name, _format_release(node), node.knows or "", _format_role(node))
@@ -315,12 +306,10 @@ def _print_level(network: "NetworkLevel") -> None:
     _print_next_level(network, next_level)
 
 
-def _print_next_level(network: "NetworkLevel", level: int) -> None:
+def _print_next_level(network: NetworkLevel, level: int) -> None:
     """Print the features that a protocol level adds, and whether enough validators support it for
     an upgrade.
     """
-    from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
-
     typer.echo(f"\nlevel {level} adds:")
     unknown_features = ("unknown to this release; see the release notes of the newer one",)
     for feature in LEVEL_FEATURES.get(level, unknown_features):
@@ -352,13 +341,13 @@ def _describe_fault_tolerance(tolerated: int) -> str:
     )
 
 
-def _format_release(node: "NodeLevel") -> str:
+def _format_release(node: NodeLevel) -> str:
     if node.error is not None:
         return "no answer" if node.error.code == "UNREACHABLE" else "no access"
     return node.release or f"before {FIRST_RELEASE_WITH_VERSION}"
 
 
-def _format_role(node: "NodeLevel") -> str:
+def _format_role(node: NodeLevel) -> str:
     if node.error is not None:
         return ""
     return "member" if node.votes else "observer"

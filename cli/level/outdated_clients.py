@@ -1,19 +1,18 @@
 """Prints the clients that a protocol upgrade may stop, for the `network level` commands."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import typer
 
 from tallystick.cli.wallet_support.output import escape_controls, format_timestamp
+from tallystick.network.proofs.admissions import list_known_banks
+from tallystick.network.wire.genesis import Genesis
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.reads.outdated_clients import OutdatedClients
 
-if TYPE_CHECKING:
-    from tallystick.network.wire.genesis import Genesis
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.reads.outdated_clients import OutdatedClients
 
-
-async def warn_of_outdated_clients(wallet: "Wallet", level: int) -> None:
+async def warn_of_outdated_clients(wallet: Wallet, level: int) -> None:
     """Print the clients below `level`, and the servers that could not list theirs, to stderr."""
     report = await wallet.list_outdated_clients(level)
     if report.clients or report.gaps:
@@ -21,7 +20,7 @@ async def warn_of_outdated_clients(wallet: "Wallet", level: int) -> None:
         typer.secho("warning: " + "\n".join(lines), fg="yellow", err=True)
 
 
-def describe_clients(report: "OutdatedClients", genesis: "Genesis") -> Iterator[str]:
+def describe_clients(report: OutdatedClients, genesis: Genesis) -> Iterator[str]:
     """Yield the report as lines that are safe to print on a terminal."""
     if report.since_ms is None:
         yield "no server listed its clients"
@@ -49,10 +48,8 @@ def describe_clients(report: "OutdatedClients", genesis: "Genesis") -> Iterator[
         )
 
 
-def build_clients_document(report: "OutdatedClients", genesis: "Genesis") -> dict[str, Any]:
+def build_clients_document(report: OutdatedClients, genesis: Genesis) -> dict[str, Any]:
     """Return the report as a JSON document, with each client's bank by name."""
-    from tallystick.network.proofs.admissions import list_known_banks
-
     banks = list_known_banks(genesis)
     clients = [
         {

@@ -4,10 +4,11 @@
 signs.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import typer
 
@@ -16,6 +17,7 @@ from tallystick.cli.level.outdated_clients import (
     warn_of_outdated_clients,
 )
 from tallystick.cli.level.upgrade_approvals import encode_approvals, get_target_level
+from tallystick.cli.wallet_support.approval_option import build_approval, report_approval_file
 from tallystick.cli.wallet_support.outcome_output import (
     build_outcome_document,
     exit_code_for_outcome,
@@ -30,15 +32,31 @@ from tallystick.cli.wallet_support.output import (
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import Sender
 from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.eip712 import Digester
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet._api.governance import CONTROLS_LEVEL
+from tallystick.wallet.argument_checks import convert_refusals, parse_or_generate_id
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core import approvals
+from tallystick.wallet.core.approvals import Approval, build_signed_transaction
+from tallystick.wallet.core.outcomes import Outcome, is_final
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.tx_builder import build_protocol_upgrade
+from tallystick.wallet.core.upgrade_readiness import (
+    FILE_BYTES_MAX,
+    LEVEL_FEATURES,
+    REPLACE_SEED_COMMAND,
+    SEEDS_LEVEL,
+    Readiness,
+    ReadyAnswer,
+    decode_readiness_file,
+    encode_readiness_file,
+    to_readiness_responses,
+)
 from tallystick.wallet.errors import BadFile, NotAccepted, NotSent, WalletError
-
-if TYPE_CHECKING:
-    from tallystick.network.wire.eip712 import Digester
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.approvals import Approval
-    from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.core.signed_transaction import Signed
-    from tallystick.wallet.core.upgrade_readiness import Readiness, ReadyAnswer
+from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
+from tallystick.wallet.tabular.text_encoding import to_utf8
+from tallystick.wallet.transport.network_file import read_size_limited_file
 
 
 class ValidatorsNotReady(WalletError):
@@ -48,15 +66,13 @@ class ValidatorsNotReady(WalletError):
 
 
 async def send_upgrade(
-    wallet: "Wallet",
+    wallet: Wallet,
     level: int,
-    signatures: "Sequence[ReadyAnswer]",
+    signatures: Sequence[ReadyAnswer],
     id_: str,
     timeout_s: float | None,
-) -> "Outcome":
+) -> Outcome:
     """Collect readiness signatures for `level`, send the upgrade and return its outcome."""
-    from tallystick.wallet.core.outcomes import is_final
-
     readiness = await wallet.collect_readiness(level, signatures)
     if not readiness.enough:
         raise _not_ready_error(readiness, get_validator_names(wallet))
@@ -75,11 +91,8 @@ async def send_upgrade(
     return outcome
 
 
-async def report_next_steps(wallet: "Wallet", level: int) -> None:
+async def report_next_steps(wallet: Wallet, level: int) -> None:
     """Print to stderr what remains to be done after the upgrade to `level` has settled."""
-    from tallystick.wallet._api.governance import CONTROLS_LEVEL
-    from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND, SEEDS_LEVEL
-
     if level == CONTROLS_LEVEL:
         await _report_avoidable_rules(wallet)
     elif level == SEEDS_LEVEL:
@@ -91,7 +104,7 @@ async def report_next_steps(wallet: "Wallet", level: int) -> None:
         )
 
 
-async def _report_avoidable_rules(wallet: "Wallet") -> None:
+async def _report_avoidable_rules(wallet: Wallet) -> None:
     """Print the change file that closes the gaps of older rules, if there are any."""
     try:
         text = await render_avoidable_rules_fix(wallet)
@@ -101,18 +114,16 @@ async def _report_avoidable_rules(wallet: "Wallet") -> None:
 
 
 async def collect_latest_readiness(
-    wallet: "Wallet", signatures: "Sequence[ReadyAnswer]" = ()
-) -> "list[Readiness]":
+    wallet: Wallet, signatures: Sequence[ReadyAnswer] = ()
+) -> list[Readiness]:
     """Return the validators' readiness for each level that the network has not reached."""
-    import asyncio
-
     current, latest = await _fetch_level_range(wallet)
     levels = range(current + 1, latest + 1)
     return await asyncio.gather(*(wallet.collect_readiness(level, signatures) for level in levels))
 
 
 async def upgrade_to_latest(
-    wallet: "Wallet", signatures: "Sequence[ReadyAnswer]", sender: Sender
+    wallet: Wallet, signatures: Sequence[ReadyAnswer], sender: Sender
 ) -> int:
     """Upgrade the network one protocol level at a time until it reaches the latest level. Print
     each outcome and return the exit code.
@@ -136,7 +147,7 @@ async def upgrade_to_latest(
             await _write_upgrade_approvals(wallet, levels, sender, sender.wallet_options.approvals)
             return EXIT_OK
 
-    async def send_level(level: int) -> "Outcome":
+    async def send_level(level: int) -> Outcome:
         id_ = _derive_upgrade_id(sender.id, level)
         return await send_upgrade(wallet, level, signatures, id_, sender.timeout_s)
 
@@ -151,14 +162,11 @@ async def upgrade_to_latest(
 
 
 async def send_approved_upgrades(
-    wallet: "Wallet", upgrades: "Sequence[Approval]", timeout_s: float | None, json: bool
+    wallet: Wallet, upgrades: Sequence[Approval], timeout_s: float | None, json: bool
 ) -> int:
     """Send the upgrades of an approval file, except those that the network has already performed.
     Print each outcome and return the exit code.
     """
-    from tallystick.wallet.core.approvals import build_signed_transaction
-    from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
-
     transactions = {
         get_target_level(upgrade): build_signed_transaction(upgrade) for upgrade in upgrades
     }
@@ -172,7 +180,7 @@ async def send_approved_upgrades(
     if current_level < target_level:
         await warn_of_outdated_clients(wallet, target_level)
 
-    async def send_level(level: int) -> "Outcome":
+    async def send_level(level: int) -> Outcome:
         await wait_for_lagging_nodes(wallet.endpoints, level - 1)
         outcome = await wallet.send(transactions[level], timeout_s=timeout_s)
         if outcome:
@@ -186,10 +194,10 @@ async def send_approved_upgrades(
 
 
 async def _send_upgrades_in_order(
-    wallet: "Wallet",
+    wallet: Wallet,
     current_level: int,
     target_level: int,
-    send_level: "Callable[[int], Awaitable[Outcome]]",
+    send_level: Callable[[int], Awaitable[Outcome]],
     json: bool,
 ) -> int:
     """Send the upgrades up to `target_level`, print them and return the exit code.
@@ -220,15 +228,11 @@ async def _send_upgrades_in_order(
 
 
 async def build_upgrade_approvals(
-    wallet: "Wallet", levels: "Sequence[Readiness]", id_: str
-) -> "list[Approval]":
+    wallet: Wallet, levels: Sequence[Readiness], id_: str
+) -> list[Approval]:
     """Return the unsigned upgrades to `levels` from the wallet's account. Raises
     `ValidatorsNotReady` if too few validators are ready for one of them.
     """
-    from tallystick.cli.wallet_support.approval_option import build_approval
-    from tallystick.wallet.argument_checks import convert_refusals, parse_or_generate_id
-    from tallystick.wallet.core.tx_builder import build_protocol_upgrade
-
     upgrades = []
     for readiness in levels:
         if not readiness.enough:
@@ -246,10 +250,8 @@ async def build_upgrade_approvals(
 
 
 async def _write_upgrade_approvals(
-    wallet: "Wallet", levels: "Sequence[Readiness]", sender: Sender, file: Path
+    wallet: Wallet, levels: Sequence[Readiness], sender: Sender, file: Path
 ) -> None:
-    from tallystick.cli.wallet_support.approval_option import report_approval_file
-
     try:
         upgrades = await build_upgrade_approvals(wallet, levels, sender.id)
     except ValidatorsNotReady as error:
@@ -263,12 +265,10 @@ def _derive_upgrade_id(id_: str, level: int) -> str:
     return sha256(f"{id_}/level-{level}".encode()).hexdigest()
 
 
-async def _fetch_level_range(wallet: "Wallet") -> tuple[int, int]:
+async def _fetch_level_range(wallet: Wallet) -> tuple[int, int]:
     """Return the network's current protocol level and the latest one, which is the highest that
     this release or any node supports.
     """
-    from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
-
     network = await wallet.level()
     errors = [node.error for node in network.nodes if node.error is not None]
     if len(errors) == len(network.nodes):
@@ -283,17 +283,14 @@ class PendingUpgradeFile:
     bound to its block. The operator must then resubmit it from this file.
     """
 
-    def __init__(self, level: int, digester: "Digester") -> None:
+    def __init__(self, level: int, digester: Digester) -> None:
         self._level, self._digester = level, digester
         self._file: Path | None = None
 
-    def write(self, signed: "Signed") -> None:
+    def write(self, signed: Signed) -> None:
         """Save the signed upgrade under a unique file name. On failure, print a warning and let the
         upgrade proceed.
         """
-        from tallystick.network.wire.transactions.codec import decode
-        from tallystick.wallet.core import approvals
-
         file = Path(f"raise-{self._level}-{signed.reference.body_id.hex()[:8]}.json")
         approval = approvals.approval_from_signed(decode(signed.raw), self._digester)
         content = approvals.to_bytes(approval)
@@ -312,23 +309,14 @@ class PendingUpgradeFile:
             self._file.unlink(missing_ok=True)
 
 
-def write_readiness_file(file: Path, levels: "Sequence[Readiness]", *, replace: bool) -> None:
+def write_readiness_file(file: Path, levels: Sequence[Readiness], *, replace: bool) -> None:
     """Save the verified signatures for all `levels` in one file. The file holds no secret."""
-    from tallystick.wallet.core.upgrade_readiness import (
-        encode_readiness_file,
-        to_readiness_responses,
-    )
-
     answers = [answer for readiness in levels for answer in to_readiness_responses(readiness)]
     write_output(file, encode_readiness_file(answers), replace=replace)
 
 
-def read_readiness_files(paths: Sequence[Path] | None) -> "tuple[ReadyAnswer, ...]":
+def read_readiness_files(paths: Sequence[Path] | None) -> tuple[ReadyAnswer, ...]:
     """Return the unverified signatures in the given files, and in the folders' JSON files."""
-    from tallystick.wallet.core.upgrade_readiness import FILE_BYTES_MAX, decode_readiness_file
-    from tallystick.wallet.tabular.text_encoding import to_utf8
-    from tallystick.wallet.transport.network_file import read_size_limited_file
-
     signatures: list[ReadyAnswer] = []
     for path in paths or ():
         files = sorted(path.glob("[!.]*.json")) if path.is_dir() else [path]
@@ -344,7 +332,7 @@ def read_readiness_files(paths: Sequence[Path] | None) -> "tuple[ReadyAnswer, ..
     return tuple(signatures)
 
 
-def get_validator_names(wallet: "Wallet") -> dict[int, str]:
+def get_validator_names(wallet: Wallet) -> dict[int, str]:
     """Return the validators' names by id, from the genesis document and the network file."""
     network = wallet.network
     names = {int(member.id): member.name for member in network.genesis.members}
@@ -353,7 +341,7 @@ def get_validator_names(wallet: "Wallet") -> dict[int, str]:
     }
 
 
-def _not_ready_error(readiness: "Readiness", names: dict[int, str]) -> ValidatorsNotReady:
+def _not_ready_error(readiness: Readiness, names: dict[int, str]) -> ValidatorsNotReady:
     message = (
         f"only {len(readiness.ready)} of the required {readiness.wanted} validators are ready for "
         f"level {readiness.level}, so this upgrade was not sent. Missing: "
@@ -367,7 +355,7 @@ def _not_ready_error(readiness: "Readiness", names: dict[int, str]) -> Validator
     return ValidatorsNotReady(message, hint=hint)
 
 
-def describe_unready_validators(readiness: "Readiness", names: dict[int, str]) -> list[str]:
+def describe_unready_validators(readiness: Readiness, names: dict[int, str]) -> list[str]:
     return [
         f"{names.get(member, f'member {member}')}: {reason}"
         for member, reason in readiness.missing.items()

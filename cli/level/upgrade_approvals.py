@@ -6,36 +6,31 @@ but upgrades to consecutive levels, so that no other transaction can be signed u
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from tallystick.cli.wallet_support.output import format_timestamp, show_json, show_pairs
+from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.transactions import RaiseLevel
+from tallystick.wallet.core import approvals
+from tallystick.wallet.core.approvals import Approval
 from tallystick.wallet.errors import BadFile
-
-if TYPE_CHECKING:
-    from tallystick.network.wire.eip712 import Digester
-    from tallystick.wallet.core.approvals import Approval
+from tallystick.wallet.tabular.text_encoding import to_utf8
+from tallystick.wallet.transport.network_file import read_size_limited_file
 
 UPGRADES_MAX: Final = 16
 """The number of approvals of maximum size that one file has room for."""
 
 
-def encode_approvals(series: "Sequence[Approval]") -> bytes:
+def encode_approvals(series: Sequence[Approval]) -> bytes:
     """Encode one approval of any transaction, or those of several upgrades."""
-    from tallystick.wallet.core import approvals
-
     lines = [approvals.to_bytes(approval) for approval in series]
     return lines[0] if len(lines) == 1 else b"[" + b",".join(lines) + b"]\n"
 
 
-def read_approvals(file: Path, digester: "Digester") -> "list[Approval]":
+def read_approvals(file: Path, digester: Digester) -> list[Approval]:
     """Read a file that `encode_approvals` wrote, and verify its signatures."""
-    from tallystick.wallet.core import approvals
-    from tallystick.wallet.tabular.text_encoding import to_utf8
-    from tallystick.wallet.transport.network_file import read_size_limited_file
-
     content = read_size_limited_file(file, UPGRADES_MAX * approvals.FILE_BYTES_MAX)
     try:
         entries = msgspec.json.decode(to_utf8(content), type=list[msgspec.Raw])
@@ -53,14 +48,14 @@ def read_approvals(file: Path, digester: "Digester") -> "list[Approval]":
     return series
 
 
-def get_target_level(approval: "Approval") -> int:
+def get_target_level(approval: Approval) -> int:
     """Return the level that an upgrade leads to. Raises `BadFile` for any other transaction."""
     if not isinstance(approval.transaction, RaiseLevel):
         raise BadFile("an approval file with several transactions may hold only protocol upgrades")
     return approval.transaction.level
 
 
-def show_upgrades(series: "Sequence[Approval]", json: bool) -> None:
+def show_upgrades(series: Sequence[Approval], json: bool) -> None:
     """Print the levels in an approval file, its deadline and its signers."""
     first_approval = series[0]
     levels = [get_target_level(approval) for approval in series]
@@ -88,6 +83,6 @@ def show_upgrades(series: "Sequence[Approval]", json: bool) -> None:
     )
 
 
-def _get_signing_state(approval: "Approval") -> tuple[object, ...]:
+def _get_signing_state(approval: Approval) -> tuple[object, ...]:
     signers = [key for key, _ in approval.signatures]
     return approval.transaction.account, approval.keys, approval.threshold, signers

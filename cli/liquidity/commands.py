@@ -3,19 +3,30 @@
 import os
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import Annotated, Literal
 
 import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.fraud.history_options import parse_column_options
+from tallystick.cli.liquidity import report
+from tallystick.cli.liquidity.chart import render_chart
+from tallystick.cli.liquidity.payment_day import (
+    OWN_BANK,
+    DayOptions,
+    PaymentDay,
+    normalize_bank_name,
+    read_payment_day,
+)
+from tallystick.cli.liquidity.simulation import simulate
+from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-
-if TYPE_CHECKING:
-    from tallystick.cli.liquidity.payment_day import PaymentDay
+from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
+from tallystick.wallet.tabular.clock_times import parse_time_of_day
+from tallystick.wallet.tabular.typed_times import parse_date
 
 LEVELS_MAX = 21
 """The most liquidity levels in one command. Each takes two runs of the day."""
@@ -61,17 +72,13 @@ def simulate_file(
     chart: Annotated[
         Path | None, typer.Option(help="Plot liquidity against delay to this SVG file.")
     ] = None,
-    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+    as_json: Json = False,
 ) -> None:
     """Play a payment file through the ledger's own code, with and without netting.
 
     The file needs the columns time, amount, and either payer and payee, or counterparty with a
     direction or signed amounts. The columns date, currency, priority and status are optional.
     """
-    from tallystick.cli.liquidity import report
-    from tallystick.cli.liquidity.chart import render_chart
-    from tallystick.cli.liquidity.simulation import simulate
-
     percents = _parse_liquidity_levels(levels)
     if chart is not None and chart.suffix.lower() != ".svg":
         raise typer.BadParameter("--chart writes SVG; give a file name that ends in .svg")
@@ -99,13 +106,8 @@ def simulate_file(
 
 def _read_payment_file(
     file: Path, asset: str, day: str, sheet: str, columns: Columns, order: DateOrder, opens: str
-) -> "PaymentDay":
+) -> PaymentDay:
     """Read the day that the options select, and print the reader's warnings."""
-    from tallystick.cli.liquidity.payment_day import DayOptions, read_payment_day
-    from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
-    from tallystick.wallet.tabular.clock_times import parse_time_of_day
-    from tallystick.wallet.tabular.typed_times import parse_date
-
     opening = parse_time_of_day(opens) if opens else None
     options = DayOptions(parse_column_options(columns), order or "", opening)
     value_date = parse_date(day, options.date_order) if day else None
@@ -125,10 +127,8 @@ def _parse_liquidity_levels(text: str) -> list[int]:
     return sorted(set(map(int, parts)))
 
 
-def _resolve_focus_bank(day: "PaymentDay", name: str) -> int | None:
+def _resolve_focus_bank(day: PaymentDay, name: str) -> int | None:
     """Return the bank to report on. For one bank's own file, that bank is the default."""
-    from tallystick.cli.liquidity.payment_day import OWN_BANK, normalize_bank_name
-
     indexes = {normalize_bank_name(bank): index for index, bank in enumerate(day.banks)}
     focus = indexes.get(normalize_bank_name(name) or OWN_BANK)
     if name and focus is None:

@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
 
@@ -23,6 +23,7 @@ from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.address import HostPort
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
+from tallystick.server.process.log_writer import LogOutput, detach_output
 
 if TYPE_CHECKING:
     from tallystick.node.composition import Composed
@@ -181,7 +182,6 @@ def _run_node(
 ) -> None:
     """Run the validator or observer that `compose` builds, and exit with its exit code."""
     from tallystick.server.process.log_setup import LOG, configure_logging
-    from tallystick.server.process.log_writer import LogOutput, detach_output
     from tallystick.server.process.supervisor import run_process
 
     settings = load_node_settings(path)
@@ -234,11 +234,7 @@ def status(
         readiness = query_node(settings, "/readyz", None)
         node_status = None if bearer is None else query_node(settings, "/v1/status", bearer)
     except (OSError, ValueError) as error:
-        address = f"{settings.api_host}:{settings.api_port}"
-        fail(
-            f"no response from {settings.name} at {address}: {error}. Is it running? If it "
-            "halted, `tallystick why-stalled` shows why",
-        )
+        _fail_unreachable(settings, error)
     if node_status is not None and "height" not in node_status:
         exit_with_node_error(settings, node_status)
     document = {"node": settings.name, **readiness, "status": node_status}
@@ -277,11 +273,7 @@ def hand_over(
         if response.get("code") == "NOT_LEADER":
             leader = query_node(settings, "/v1/status", bearer).get("leader")
     except (OSError, ValueError) as error:
-        address = f"{settings.api_host}:{settings.api_port}"
-        fail(
-            f"no response from {settings.name} at {address}: {error}. Is it running? If it "
-            "halted, `tallystick why-stalled` shows why",
-        )
+        _fail_unreachable(settings, error)
     if response.get("code") == "NOT_LEADER":
         document = {"handed_over": False, "leader": leader}
         leader_label = "another validator" if leader is None else f"validator {leader}"
@@ -294,12 +286,17 @@ def hand_over(
     if "handed_over" not in response:
         exit_with_node_error(settings, response)
     if not response["handed_over"]:
-        fail(
-            f"no other validator took over in time; validator {response['leader']} is the leader",
-        )
+        fail(f"no other validator took over in time; validator {response['leader']} is the leader")
     leader, view = response["leader"], response["view"]
     print_result(
         as_json,
         response,
         f"{settings.name} handed over: validator {leader} is the leader in view {view}",
+    )
+
+
+def _fail_unreachable(settings: NodeConfig, error: Exception) -> NoReturn:
+    fail(
+        f"no response from {settings.name} at {settings.api_host}:{settings.api_port}: {error}. "
+        "Is it running? If it halted, `tallystick why-stalled` shows why"
     )

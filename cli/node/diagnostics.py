@@ -17,6 +17,7 @@ from tallystick.cli.operator_support.node_request import (
 from tallystick.cli.operator_support.options import Config, Json, load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import write_output
+from tallystick.network.proofs.equivocation_file import evidence_from_document, evidence_to_bytes
 from tallystick.network.wire.errors import Refused
 from tallystick.node.config import NodeConfig
 
@@ -58,11 +59,6 @@ def list_evidence(
     Exit codes: 0 if the node responded, with or without evidence, 1 if its response is missing or
     invalid.
     """
-    from tallystick.network.proofs.equivocation_file import (
-        evidence_from_document,
-        evidence_to_bytes,
-    )
-
     settings = load_node_settings(config)
     bearer = read_bearer_token(token)
     documents = _fetch_all_evidence(settings, bearer)

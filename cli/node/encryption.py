@@ -13,6 +13,12 @@ from tallystick.cli.operator_support.options import Config, Json, load_node_sett
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
+from tallystick.node.node_keys import KeyFiles, list_key_files, rotate_key_files
+from tallystick.node.storage.encrypted_store import EncryptedStore
+from tallystick.node.storage.folder_lock import FolderInUse
+from tallystick.node.storage.key_rotation import REKEY_SIGNAL
+from tallystick.node.storage.key_sources import open_keys
+from tallystick.node.storage.keyring import has_keyring, read_keyring_header
 
 KEY_SWITCH_TIMEOUT_S = 30.0
 """Timeout for a running node to switch to the new key, which takes two small synced writes."""
@@ -38,17 +44,10 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
     data keys gradually, a few rows per block. With `--wait`, the command waits until every row is
     re-encrypted. The node can be running or stopped, and a crash at any point loses no data.
     """
-    from tallystick.node.node_keys import rotate_key_files
-    from tallystick.node.storage.folder_lock import FolderInUse
-    from tallystick.node.storage.key_sources import open_keys
-    from tallystick.node.storage.keyring import has_keyring, read_keyring_header
-
     settings = load_node_settings(config)
     keys = open_keys(settings.storage.sources, settings.source.parent)
     if not keys or not has_keyring(settings.data):
-        fail(
-            f"the data in {settings.data} is not encrypted; see `tallystick node encrypt`",
-        )
+        fail(f"the data in {settings.data} is not encrypted; see `tallystick node encrypt`")
     rotate_key_files(settings, keys)  # a running node may be unable to write them
     try:
         _rekey_stopped_node(settings, wait, as_json)
@@ -73,8 +72,6 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
 
 
 def _rekey_stopped_node(settings: NodeConfig, wait: bool, as_json: bool) -> None:
-    from tallystick.node.storage.encrypted_store import EncryptedStore
-    from tallystick.node.storage.key_sources import open_keys
     from tallystick.node.storage.store_factory import open_store
 
     keys = open_keys(settings.storage.sources, settings.source.parent)
@@ -93,9 +90,6 @@ def _rekey_running_node(folder: Path, pid: int, key_id: str, wait: bool) -> None
     """Signal the node that is using `folder` to rotate its key, and wait until its keyring shows
     the change.
     """
-    from tallystick.node.storage.key_rotation import REKEY_SIGNAL
-    from tallystick.node.storage.keyring import read_keyring_header
-
     initial_sequence = read_keyring_header(folder).sequence
     deadline = time.monotonic() + KEY_SWITCH_TIMEOUT_S
     next_signal_at = 0.0
@@ -109,9 +103,7 @@ def _rekey_running_node(folder: Path, pid: int, key_id: str, wait: bool) -> None
             try:
                 os.kill(pid, REKEY_SIGNAL)
             except (ProcessLookupError, PermissionError) as error:
-                fail(
-                    f"process {pid} is using {folder} and cannot be signalled: {error.strerror}",
-                )
+                fail(f"process {pid} is using {folder} and cannot be signalled: {error.strerror}")
             next_signal_at = time.monotonic() + RESIGNAL_INTERVAL_S
         time.sleep(_POLL_SECONDS)
     deadline = time.monotonic() + REWRITING_SECONDS_MAX
@@ -125,7 +117,6 @@ def encrypt(config: Config, as_json: Json = False) -> None:
     The plaintext files are deleted but not securely wiped, so assume that the disk still contains
     them.
     """
-    from tallystick.node.storage.key_sources import open_keys
     from tallystick.node.storage.store_factory import encrypt_database
 
     settings = load_node_settings(config)
@@ -158,8 +149,6 @@ def encrypt_keys(
 
     The node can be running. The plaintext files are replaced but not securely wiped.
     """
-    from tallystick.node.node_keys import KeyFiles, list_key_files
-
     settings = load_node_settings(config)
     files = KeyFiles.from_config(settings)
     if not files.storage_keys():
@@ -176,8 +165,6 @@ def encrypt_keys(
 
 def decrypt_keys(config: Config, as_json: Json = False) -> None:
     """Store a node's keys as plaintext files, as older releases and other tools require."""
-    from tallystick.node.node_keys import KeyFiles, list_key_files
-
     settings = load_node_settings(config)
     paths = KeyFiles.from_config(settings).rewrite(list_key_files(settings), None)
     document = {"files": list(map(str, paths))}

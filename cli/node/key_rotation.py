@@ -4,6 +4,7 @@ The validator keeps its id, address and TLS key, so neither its peers nor its cl
 node opens the staged keys by itself when the ledger lists them (`node.node_keys.ValidatorKeys`).
 """
 
+import asyncio
 import math
 import time
 from typing import TYPE_CHECKING, Final
@@ -14,14 +15,17 @@ from tallystick.cli.operator_support.options import Config, load_node_settings
 from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.quorum_check import ForceChange, check_quorum
 from tallystick.cli.wallet_support.submission import Sender, Sending
+from tallystick.contracts.protocol_levels import LEVELS
+from tallystick.contracts.state import MEMBERSHIP
 from tallystick.network.wire.errors import OperationalError, require_present
+from tallystick.network.wire.membership import MemberEntry
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.outcomes import Outcome, Settled
+from tallystick.wallet.core.tx_builder import build_activate_spare, parse_id
 from tallystick.wallet.errors import BadFile, NotFound
 
 if TYPE_CHECKING:
     from tallystick.cli.node.rotation_files import RotationFiles
-    from tallystick.network.wire.membership import MemberEntry
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
 
 POLL_INTERVAL_S: Final = 0.2
 _RESUME_HINT: Final = "Keep the .next key files, and run the same command again."
@@ -38,7 +42,7 @@ def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) 
 
     settings = load_node_settings(config)
 
-    async def rotate(wallet: "Wallet") -> "Outcome":
+    async def rotate(wallet: Wallet) -> Outcome:
         try:
             files = RotationFiles(settings)
             with files.lock():
@@ -51,15 +55,13 @@ def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) 
 
 class _Rotation:
     def __init__(
-        self, wallet: "Wallet", sender: Sender, files: "RotationFiles", member: int, force: bool
+        self, wallet: Wallet, sender: Sender, files: "RotationFiles", member: int, force: bool
     ) -> None:
         self._wallet, self._sender, self._files, self._member = wallet, sender, files, member
         self._force = force
 
-    async def run(self) -> "Outcome":
+    async def run(self) -> Outcome:
         """Complete the rotation and exit, or return the outcome of a transaction that failed."""
-        from tallystick.wallet.core.outcomes import Settled
-
         entry, _, _ = await self._fetch_validator_entry()
         staged_vote_key, _ = self._files.read_staged_keys() or (None, None)
         if staged_vote_key != entry.vote_key:
@@ -81,10 +83,8 @@ class _Rotation:
             )
         raise typer.Exit
 
-    async def _fetch_validator_entry(self) -> "tuple[MemberEntry, int, bool]":
+    async def _fetch_validator_entry(self) -> tuple[MemberEntry, int, bool]:
         """Return the validator's proven entry, its epoch, and whether that epoch has a block."""
-        from tallystick.contracts.state import MEMBERSHIP
-
         record = await self._wallet.state_record("members")
         membership = MEMBERSHIP.decode(record.value or b"")
         entry = next((entry for entry in membership.members if entry.id == self._member), None)
@@ -94,10 +94,8 @@ class _Rotation:
             )
         return entry, membership.epoch, record.block.header.epoch == membership.epoch
 
-    async def _send_rotation(self, entry: "MemberEntry") -> "Outcome":
+    async def _send_rotation(self, entry: MemberEntry) -> Outcome:
         """Stage new keys, and send the transaction that replaces the validator with itself."""
-        from tallystick.wallet.core.tx_builder import build_activate_spare, parse_id
-
         wallet = self._wallet
         files = self._files
         await self._check_preconditions(entry)
@@ -118,9 +116,7 @@ class _Rotation:
         await check_quorum(wallet, transaction, self._force)
         return await wallet.send(wallet.sign(transaction), timeout_s=self._sender.timeout_s)
 
-    async def _check_preconditions(self, entry: "MemberEntry") -> None:
-        from tallystick.contracts.protocol_levels import LEVELS
-
+    async def _check_preconditions(self, entry: MemberEntry) -> None:
         if self._files.read_current_key() != entry.vote_key:
             vote_key_path = self._files.paths[-1]
             raise OperationalError(
@@ -144,12 +140,10 @@ class _Rotation:
                 "command on its machine"
             )
 
-    async def _wait_for_new_key(self) -> "tuple[MemberEntry, int]":
+    async def _wait_for_new_key(self) -> tuple[MemberEntry, int]:
         """Wait until the network has a block of an epoch with the staged key, and this validator
         can no longer sign in an earlier one. Until then, consensus may need the old key.
         """
-        import asyncio
-
         vote_key, _ = require_present(self._files.read_staged_keys(), "no keys are staged")
         deadline_s = time.monotonic() + (self._sender.timeout_s or math.inf)
         while True:

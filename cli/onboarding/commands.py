@@ -7,14 +7,30 @@ from typing import Annotated
 import msgspec
 import typer
 
+from tallystick.cli.onboarding.node_descriptors import (
+    NO_JWKS,
+    Card,
+    Invitation,
+    check_node_address,
+    check_node_descriptor,
+    compute_node_fingerprint,
+    encode_json_file,
+    read_invitation,
+    read_peer,
+)
 from tallystick.cli.operator_support.options import Config, Json, VoteKey, load_node_settings
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
+from tallystick.network.transport.tls import extract_certificates
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
+from tallystick.server.auth.jwks import load_jwks
+from tallystick.server.config import decode_text
 from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.descriptor_file import read_bank_descriptor, read_descriptor
+from tallystick.wallet.transport.network_file import load_genesis
 
 UNREACHABLE_HOSTS = ("0.0.0.0", "::", "localhost")  # noqa: S104  # refused, not listened on
 
@@ -31,21 +47,12 @@ def invite(
     """Write an invitation for a new node, with the genesis document, the identity provider's public
     keys and all peers. It contains no secrets.
     """
-    from tallystick.cli.onboarding.node_descriptors import (
-        NO_JWKS,
-        Card,
-        Invitation,
-        check_node_descriptor,
-        encode_json_file,
-    )
-    from tallystick.server.auth.jwks import load_jwks
-
     settings = load_node_settings(config)
     host = host or settings.peer_host
     if settings.role == "member" and host in UNREACHABLE_HOSTS:
         fail(
             f"{settings.name} listens on {host}; use --host to give the address at which other "
-            "nodes can reach it",
+            "nodes can reach it"
         )
     nodes = [
         (settings.id, settings.name, settings.tls_certificate, host, settings.peer_port),
@@ -129,11 +136,6 @@ def prepare(
     """Create a new node's keys and configuration from an invitation, and the node descriptor for
     the other banks and the governor.
     """
-    from tallystick.cli.onboarding.node_descriptors import (
-        check_node_address,
-        compute_node_fingerprint,
-        read_invitation,
-    )
     from tallystick.cli.onboarding.node_setup import (
         CONFIG_ROOT,
         DATA_ROOT,
@@ -190,9 +192,7 @@ def _check_node_options(
 ) -> None:
     """Exit with an error if the options of `prepare` do not fit together."""
     if is_validator and not host:
-        fail(
-            "a validator requires --host: the address at which other banks' nodes can reach it",
-        )
+        fail("a validator requires --host: the address at which other banks' nodes can reach it")
     if vote_key and not is_validator:
         fail("an observer has no vote key; omit --vote-key")
     if folder is None and "/" in name:
@@ -208,7 +208,6 @@ def add_peer(
 ) -> None:
     """Add another bank's node as a peer. A running node applies the change on SIGHUP."""
     from tallystick.cli.onboarding.add_peer import add_peer as add_peer_to_config
-    from tallystick.cli.onboarding.node_descriptors import read_peer
 
     settings = load_node_settings(config)
     try:
@@ -244,8 +243,6 @@ def host_bank(
     that bank's accounts.
     """
     from tallystick.cli.onboarding.token_issuers import add_hosted_bank
-    from tallystick.wallet.transport.descriptor_file import read_bank_descriptor, read_descriptor
-    from tallystick.wallet.transport.network_file import load_genesis
 
     settings = load_node_settings(config)
     if settings.role != "member":
@@ -278,9 +275,6 @@ def host_bank(
 
 def _read_certificates(path: Path) -> str:
     """Return only the certificates in a PEM file, which may also contain the private key."""
-    from tallystick.network.transport.tls import extract_certificates
-    from tallystick.server.config import decode_text
-
     try:
         return extract_certificates(decode_text(path.read_bytes()).encode()).decode()
     except ValueError:

@@ -6,7 +6,6 @@ their own node. Operators therefore compare fingerprints over a separate channel
 validated before use.
 """
 
-import ipaddress
 import json
 import re
 from hashlib import sha256
@@ -15,6 +14,7 @@ from typing import Annotated, Final, TypeVar
 
 import msgspec
 
+from tallystick.common.address import is_ip_address
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire import bounds
@@ -202,15 +202,6 @@ def check_node_address(host: str, port: int, context: str) -> None:
         raise OperationalError(
             f"{context}: host {host!r} and port {port} are not a valid node address"
         )
-
-
-def is_ip_address(host: str) -> bool:
-    """Return whether `host` is an IP address."""
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def compute_node_fingerprint(card: Card) -> str:

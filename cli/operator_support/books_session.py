@@ -5,6 +5,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.personal_data.erasure_certificate import read
+from tallystick.wallet.transport.network_file import NetworkFile
 
 if TYPE_CHECKING:
     from tallystick.services.books.config import BooksConfig
@@ -28,7 +30,6 @@ def run_with_books(config: Path, operation: "Callable[[Books, BooksConfig], Awai
     from tallystick.services.books.database.tables import GENERATIONS
     from tallystick.services.db.connections import NOT_INITIALIZED, open_database
     from tallystick.services.personal_data.vault import open_vault
-    from tallystick.wallet.transport.network_file import NetworkFile
 
     async def run() -> T:
         settings = load_config(config)
@@ -51,7 +52,6 @@ def run_with_books(config: Path, operation: "Callable[[Books, BooksConfig], Awai
 
 def read_erased_key_ids(certificates: Sequence[Path]) -> list["PersonId"]:
     """Return the ids of the keys that these erasure certificates report as destroyed."""
-    from tallystick.services.personal_data.erasure_certificate import read
     from tallystick.services.personal_data.vault import PersonId
 
     ids = []

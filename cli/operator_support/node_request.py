@@ -7,6 +7,7 @@ from typing import NoReturn
 
 from tallystick.cli.operator_support.output import fail
 from tallystick.node.config import NodeConfig
+from tallystick.wallet.transport.app_token import AppToken
 
 STATUS_SECONDS_MAX = 5.0
 
@@ -26,8 +27,6 @@ def read_bearer_token(path: Path) -> str:
 
 def _fetch_app_token(path: Path) -> str:
     import asyncio
-
-    from tallystick.wallet.transport.app_token import AppToken
 
     return asyncio.run(AppToken.load(path).current())
 
@@ -51,7 +50,6 @@ def query_node(
     response. Raise `OSError` if there is no HTTP response, or `ValueError` if it is not a JSON
     object.
     """
-    # Imported here because it loads many modules that `--help` does not need.
     from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
     context = pinned_tls_context(settings.tls_certificate, check_dates=False)

@@ -10,8 +10,15 @@ from tallystick.node.config import NodeConfig, load_config
 from tallystick.server.config import ConfigError
 
 Config = Annotated[Path, typer.Option("--config", help="Path to node.toml.")]
-
-
+BooksConfigFile = Annotated[Path, typer.Option("--config", help="Path to books.toml.")]
+OptionalGenesis = Annotated[
+    Path | None,
+    typer.Option("--genesis", help="The network's genesis file. Needed without --config."),
+]
+ErasureCertificates = Annotated[
+    list[Path] | None,
+    typer.Option("--certificate", help="Also repeat the erasure recorded in this certificate."),
+]
 VoteKey = Annotated[
     str,
     typer.Option(

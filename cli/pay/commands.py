@@ -6,13 +6,15 @@ import os
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import Annotated, Literal
 
 import typer
 
+from tallystick.cli.pay.payment_file.command import pay_file, preview_file
+from tallystick.cli.pay.payment_file.journal import Journal
 from tallystick.cli.pay.payment_file.options import FileJob, FileOptions
 from tallystick.cli.request.commands import ReviewDays, read_text_or_file
-from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Json, Payer, Timeout
+from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Asset, Json, Payer, Timeout
 from tallystick.cli.wallet_support.output import EXIT_USAGE, is_interactive
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import (
@@ -24,12 +26,12 @@ from tallystick.cli.wallet_support.submission import (
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.card_numbers import refuse_card_numbers
 from tallystick.wallet.argument_checks import convert_refusals
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.outcomes import Outcome, Reference
+from tallystick.wallet.core.payment_request import PaymentRequest, amount_to_pay
 from tallystick.wallet.errors import WalletError
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome, Reference
-    from tallystick.wallet.core.payment_request import PaymentRequest
+from tallystick.wallet.history.approvals import ApprovalPending
+from tallystick.wallet.payment_requests.request_payer import verify_unless_paid
 
 
 def pay(
@@ -40,7 +42,7 @@ def pay(
         ),
     ] = "",
     amount: Amount = "",
-    asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")] = "",
+    asset: Asset = "",
     *,
     job: FileOptions,
     id_: Annotated[
@@ -138,10 +140,7 @@ def pay(
         raise typer.BadParameter("specify CREDITOR, AMOUNT and ASSET, or --file")
     sender = Sender(payer, id_or_random(id_), TIMEOUT_S if timeout is None else timeout, json)
 
-    async def send_payment(wallet: "Wallet") -> "Outcome":
-        from tallystick.cli.pay.payment_file.journal import Journal
-        from tallystick.wallet.history.approvals import ApprovalPending
-
+    async def send_payment(wallet: Wallet) -> Outcome:
         with convert_refusals():
             refuse_card_numbers([id_], "a payment's id")
         journal = None if keep is None else Journal.open(keep, wallet.digester)
@@ -169,7 +168,7 @@ def pay(
     sender.send(send_payment)
 
 
-async def _save_reference(wallet: "Wallet", reference: "Reference", id_: str) -> None:
+async def _save_reference(wallet: Wallet, reference: Reference, id_: str) -> None:
     from tallystick.cli.pay.reference_upload import upload_references
 
     await upload_references(wallet, [(reference.account, reference.id, id_)] if id_ else [])
@@ -203,10 +202,7 @@ def _pay_request(
     valid payee credential in their own name.
     """
 
-    async def send_payment(wallet: "Wallet") -> "Outcome":
-        from tallystick.wallet.core.payment_request import PaymentRequest, amount_to_pay
-        from tallystick.wallet.payment_requests.request_payer import verify_unless_paid
-
+    async def send_payment(wallet: Wallet) -> Outcome:
         request = PaymentRequest.read(read_text_or_file(text))
         timeout_s = TIMEOUT_S if timeout is None else timeout
         earlier_outcome = await verify_unless_paid(wallet, request, id_ or None, timeout_s)
@@ -244,7 +240,7 @@ def _pay_request(
     send_and_report(options, send_payment, json)
 
 
-def _describe_conditions(request: "PaymentRequest", wallet: "Wallet") -> list[str]:
+def _describe_conditions(request: PaymentRequest, wallet: Wallet) -> list[str]:
     """Describe what a request for an authorization or a split means for the payer."""
     if request.capture == "manual":
         days = f"{request.capture_within_s / 86_400:.3g}"
@@ -256,7 +252,7 @@ def _describe_conditions(request: "PaymentRequest", wallet: "Wallet") -> list[st
     ]
 
 
-def _find_payee_bank_name(request: "PaymentRequest", wallet: "Wallet") -> str:
+def _find_payee_bank_name(request: PaymentRequest, wallet: Wallet) -> str:
     return wallet.banks.name_of(request.badge.bank)
 
 
@@ -267,6 +263,4 @@ def _confirm_or_exit(question: str) -> None:
 
 
 def _pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
-    from tallystick.cli.pay.payment_file.command import pay_file, preview_file
-
     (preview_file if job.dry_run else pay_file)(options, job, json)

@@ -5,22 +5,20 @@ lists could not show them otherwise.
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from tallystick.network.card_numbers import find_texts_with_card_numbers
 from tallystick.network.proofs.payment_details import is_free_text_reference
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
-
-if TYPE_CHECKING:
-    from tallystick.network.wire.ids import AccountId, PaymentId
-    from tallystick.wallet.client import Wallet
 
 UPLOAD_TIMEOUT_S: Final = 3.0
 """Timeout for the upload. It is short because the payments do not depend on it."""
 
 
 async def upload_references(
-    wallet: "Wallet", payments: "Iterable[tuple[AccountId, PaymentId, str]]"
+    wallet: Wallet, payments: Iterable[tuple[AccountId, PaymentId, str]]
 ) -> None:
     """Upload human-readable payment ids, such as invoice numbers, to the books service so that
     payment lists can show them.

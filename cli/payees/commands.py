@@ -7,7 +7,7 @@ books service stores and validates the entries, and records who changed what and
 
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, TypeVar
+from typing import Annotated, Final, TypeVar
 
 import typer
 
@@ -17,19 +17,16 @@ from tallystick.cli.wallet_support.output import (
     EXIT_USAGE,
     escape_controls,
     format_timestamp,
-    report_errors,
     show_json,
     show_table,
 )
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.wallet.core.payee_file import PayeeFile, parse_payees
+from tallystick.wallet.core.payment_columns import LineError
+from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
 from tallystick.wallet.errors import BadFile, NotFound
+from tallystick.wallet.history.payees import AddedPayees, KnownPayee, Payees
 from tallystick.wallet.transport.network_file import read_size_limited_file
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.payee_file import PayeeFile
-    from tallystick.wallet.core.payment_columns import LineError
-    from tallystick.wallet.history.payees import AddedPayees, KnownPayee, Payees
 
 T = TypeVar("T")
 
@@ -56,11 +53,8 @@ Additional = Annotated[
 ]
 
 
-def _call_payee_directory(options: WalletOptions, call: "Callable[[Payees], Awaitable[T]]") -> T:
-    async def with_payees(wallet: "Wallet") -> T:
-        return await call(wallet.books.payees)
-
-    return options.run(with_payees, key=False)
+def _call_payee_directory(options: WalletOptions, call: Callable[[Payees], Awaitable[T]]) -> T:
+    return options.run(lambda wallet: call(wallet.books.payees), key=False)
 
 
 @app.command("list")
@@ -78,31 +72,30 @@ def list_(
 ) -> None:
     """List your bank's payees, newest first, or look one up."""
 
-    async def fetch_payees(payees: "Payees") -> "Sequence[KnownPayee]":
+    async def fetch_payees(payees: Payees) -> Sequence[KnownPayee]:
         if text:
             matches = await payees.find([text])
             return matches[text].payees
         return await payees.listed(ended=ended)
 
-    with report_errors(json):
-        entries = _call_payee_directory(reader, fetch_payees)
-        if json:
-            show_json({"payees": entries})
-            return
-        if not entries:
-            typer.echo("no such payee" if text else "the directory is empty")
-            return
-        end_columns = ("until", "ended by") if ended else ()
-        columns = [*_COLUMNS, *end_columns]
-        rows = [_build_payee_row(entry, ended) for entry in entries]
-        details = [
-            ", ".join(filter(None, (entry.customer_type, entry.birth_date, entry.country)))
-            for entry in entries
-        ]
-        if any(details):
-            columns.append("details")
-            rows = [[*row, detail] for row, detail in zip(rows, details, strict=True)]
-        show_table(columns, rows)
+    entries = _call_payee_directory(reader, fetch_payees)
+    if json:
+        show_json({"payees": entries})
+        return
+    if not entries:
+        typer.echo("no such payee" if text else "the directory is empty")
+        return
+    end_columns = ("until", "ended by") if ended else ()
+    columns = [*_COLUMNS, *end_columns]
+    rows = [_build_payee_row(entry, ended) for entry in entries]
+    details = [
+        ", ".join(filter(None, (entry.customer_type, entry.birth_date, entry.country)))
+        for entry in entries
+    ]
+    if any(details):
+        columns.append("details")
+        rows = [[*row, detail] for row, detail in zip(rows, details, strict=True)]
+    show_table(columns, rows)
 
 
 @app.command()
@@ -144,28 +137,25 @@ def add(
     details = {"customer_type": customer_type, "birth_date": birth_date, "country": country}
     fields |= {field: text for field, text in details.items() if text}
 
-    async def add_payee(payees: "Payees") -> "AddedPayees":
+    async def add_payee(payees: Payees) -> AddedPayees:
         return await payees.add([fields], replace=replace, additional=additional)
 
-    with report_errors(json):
-        result = _call_payee_directory(reader, add_payee)
-        if result.wrong:
-            message = "; ".join(
-                f"{conflict.field}: {conflict.sentence}" for conflict in result.wrong
-            )
-            raise BadFile(
-                message,
-                hint="Nothing was changed. Use --replace to replace a conflicting entry, or "
-                "--additional for a payee's further account.",
-            )
-        _show_added_payees(result, json)
+    result = _call_payee_directory(reader, add_payee)
+    if result.wrong:
+        message = "; ".join(f"{conflict.field}: {conflict.sentence}" for conflict in result.wrong)
+        raise BadFile(
+            message,
+            hint="Nothing was changed. Use --replace to replace a conflicting entry, or "
+            "--additional for a payee's further account.",
+        )
+    _show_added_payees(result, json)
 
 
 @app.command()
 def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
     """Remove a payee from the directory. Past payments still show the payee's name."""
 
-    async def remove_payee(payees: "Payees") -> "KnownPayee":
+    async def remove_payee(payees: Payees) -> KnownPayee:
         results = await payees.find([payee])
         matches = results[payee].payees
         if not matches:
@@ -179,12 +169,11 @@ def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
         await payees.remove(matches[0].id)
         return matches[0]
 
-    with report_errors(json):
-        removed = _call_payee_directory(reader, remove_payee)
-        if json:
-            show_json({"removed": removed})
-        else:
-            typer.echo(escape_controls(f"removed {removed.name}, {removed.party.account}"))
+    removed = _call_payee_directory(reader, remove_payee)
+    if json:
+        show_json({"removed": removed})
+    else:
+        typer.echo(escape_controls(f"removed {removed.name}, {removed.party.account}"))
 
 
 @app.command("import")
@@ -217,35 +206,31 @@ def import_(
     If any line is invalid, nothing is imported. Importing the same file again creates no
     duplicates.
     """
-    from tallystick.wallet.core.payee_file import parse_payees
-    from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
+    payees = parse_payees(read_size_limited_file(file, FILE_BYTES_MAX), encoding)
+    _exit_on_errors(file, payees.errors, json)
+    for warning in payees.warnings:
+        typer.secho(escape_controls(f"{file}: {warning}"), fg="yellow", err=True)
+    if payees.ignored_columns and not json:
+        typer.secho(
+            f"ignored columns: {escape_controls(', '.join(payees.ignored_columns))}",
+            fg="yellow",
+            err=True,
+        )
+    if not payees.lines:
+        raise BadFile(
+            f"{file}: there are no payees below the header row", hint="Nothing was changed."
+        )
+    rows = [line.texts for line in payees.lines]
 
-    with report_errors(json):
-        payees = parse_payees(read_size_limited_file(file, FILE_BYTES_MAX), encoding)
-        _exit_on_errors(file, payees.errors, json)
-        for warning in payees.warnings:
-            typer.secho(escape_controls(f"{file}: {warning}"), fg="yellow", err=True)
-        if payees.ignored_columns and not json:
-            typer.secho(
-                f"ignored columns: {escape_controls(', '.join(payees.ignored_columns))}",
-                fg="yellow",
-                err=True,
-            )
-        if not payees.lines:
-            raise BadFile(
-                f"{file}: there are no payees below the header row", hint="Nothing was changed."
-            )
-        rows = [line.texts for line in payees.lines]
+    async def add_payees(directory: Payees) -> AddedPayees:
+        return await directory.add(rows, replace=replace, check=dry_run, additional=additional)
 
-        async def add_payees(directory: "Payees") -> "AddedPayees":
-            return await directory.add(rows, replace=replace, check=dry_run, additional=additional)
-
-        result = _call_payee_directory(reader, add_payees)
-        _exit_on_errors(file, _conflicts_to_line_errors(payees, result), json)
-        _show_added_payees(result, json, dry_run)
+    result = _call_payee_directory(reader, add_payees)
+    _exit_on_errors(file, _conflicts_to_line_errors(payees, result), json)
+    _show_added_payees(result, json, dry_run)
 
 
-def _conflicts_to_line_errors(payees: "PayeeFile", result: "AddedPayees") -> "Sequence[LineError]":
+def _conflicts_to_line_errors(payees: PayeeFile, result: AddedPayees) -> Sequence[LineError]:
     """Convert the errors that the books service reported for imported payees to errors that point
     to a line and column of the payee file.
     """
@@ -255,7 +240,7 @@ def _conflicts_to_line_errors(payees: "PayeeFile", result: "AddedPayees") -> "Se
     ]
 
 
-def _exit_on_errors(file: Path, errors: "Sequence[LineError]", json: bool) -> None:
+def _exit_on_errors(file: Path, errors: Sequence[LineError], json: bool) -> None:
     if not errors:
         return
     if json:
@@ -284,7 +269,7 @@ def _exit_on_errors(file: Path, errors: "Sequence[LineError]", json: bool) -> No
     raise typer.Exit(EXIT_USAGE)
 
 
-def _show_added_payees(result: "AddedPayees", json: bool, dry_run: bool = False) -> None:
+def _show_added_payees(result: AddedPayees, json: bool, dry_run: bool = False) -> None:
     if json:
         show_json(
             {
@@ -305,7 +290,7 @@ def _show_added_payees(result: "AddedPayees", json: bool, dry_run: bool = False)
         )
 
 
-def _build_payee_row(payee: "KnownPayee", include_ended: bool) -> list[str]:
+def _build_payee_row(payee: KnownPayee, include_ended: bool) -> list[str]:
     row = [
         payee.name,
         payee.own,

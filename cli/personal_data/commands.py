@@ -13,21 +13,44 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.books.commands import Config, Json
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.books_session import (
     read_erased_key_ids,
     run_with_books,
 )
+from tallystick.cli.operator_support.options import BooksConfigFile, ErasureCertificates, Json
 from tallystick.cli.operator_support.output import CommandError, print_result
+from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.cli.personal_data.report import (
+    NOT_ERASABLE,
+    ambiguous_person_message,
+    format_subject_data,
+    payment_to_json,
+    subject_data_to_json,
+)
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import genesis_hash
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store.access_log import (
+    OPERATOR_AUTHOR,
+    Access,
+    append_access_log_entry,
+)
+from tallystick.services.books.database.store.case_tables import OPERATOR
+from tallystick.services.books.people import erasure, person_separation
+from tallystick.services.books.people.erasure import fetch_all_payments, load_subject_data
+from tallystick.services.books.people.person_separation import separate_corrected_people
+from tallystick.services.personal_data.erasure_certificate import (
+    ErasureStatement,
+    sign_erasure_certificate,
+)
+from tallystick.services.personal_data.identifiers import NAME, fold_text, identifiers_for_query
+from tallystick.services.personal_data.vault import PersonId
 
 if TYPE_CHECKING:
     from tallystick.services.books.config import BooksConfig
-    from tallystick.services.books.database.read_snapshot import Books
-    from tallystick.services.personal_data.vault import PersonId
 
 people_app = top_level_group("personal-data")
 
@@ -40,13 +63,10 @@ Person = Annotated[
 
 
 @people_app.command("show")
-def show(person: Person, config: Config, as_json: Json = False) -> None:
+def show(person: Person, config: BooksConfigFile, as_json: Json = False) -> None:
     """Show all data stored about a person, and when it may be erased."""
-    from tallystick.cli.operator_support.record_kinds import KINDS
-    from tallystick.cli.personal_data.report import format_subject_data, subject_data_to_json
-    from tallystick.services.books.people.erasure import load_subject_data
 
-    async def show_person(books: "Books", settings: "BooksConfig") -> None:
+    async def show_person(books: Books, settings: "BooksConfig") -> None:
         data = await load_subject_data(books, KINDS, await _find_person(books, person))
         await _log_access(books, "view", data.subject.ids[0])
         today = datetime.now(UTC).date()
@@ -59,18 +79,15 @@ def show(person: Person, config: Config, as_json: Json = False) -> None:
 @people_app.command("export")
 def export(
     person: Person,
-    config: Config,
+    config: BooksConfigFile,
     output: Annotated[Path, typer.Option("--output", "-o", help="Output file.")],
     as_json: Json = False,
 ) -> None:
     """Export all data stored about a person, including their payments, to a file that you can give
     them (GDPR articles 15 and 20).
     """
-    from tallystick.cli.operator_support.record_kinds import KINDS
-    from tallystick.cli.personal_data.report import payment_to_json, subject_data_to_json
-    from tallystick.services.books.people.erasure import fetch_all_payments, load_subject_data
 
-    async def export_person(books: "Books", settings: "BooksConfig") -> None:
+    async def export_person(books: Books, settings: "BooksConfig") -> None:
         check_writable(output, private=True)
         data = await load_subject_data(books, KINDS, await _find_person(books, person))
         await _log_access(books, "export", data.subject.ids[0])
@@ -105,7 +122,7 @@ def export(
 @people_app.command("erase")
 def erase(
     person: Person,
-    config: Config,
+    config: BooksConfigFile,
     certificate: Annotated[
         Path | None,
         typer.Option(
@@ -146,7 +163,7 @@ def erase(
             "specify exactly one of --certificate FILE, --hold REASON and --free-hold"
         )
 
-    async def erase_or_hold(books: "Books", settings: "BooksConfig") -> None:
+    async def erase_or_hold(books: Books, settings: "BooksConfig") -> None:
         person_id = await _find_person(books, person)
         if certificate is None:
             books.keys.set_legal_hold(person_id, hold, unix_ms())
@@ -170,7 +187,7 @@ def separate(
             help="The IBANs, accounts or account numbers that belong to the other person."
         ),
     ],
-    config: Config,
+    config: BooksConfigFile,
     as_json: Json = False,
 ) -> None:
     """Detach identifiers that were attributed to a person by mistake.
@@ -178,11 +195,8 @@ def separate(
     The detached identifiers, and the records that refer to them, are then stored under a separate
     person.
     """
-    from tallystick.cli.operator_support.record_kinds import KINDS
-    from tallystick.services.books.people import person_separation
-    from tallystick.services.personal_data.identifiers import NAME, identifiers_for_query
 
-    async def separate_person(books: "Books", _: "BooksConfig") -> None:
+    async def separate_person(books: Books, _: "BooksConfig") -> None:
         person_ids = {await _find_person(books, identifier) for identifier in identifiers}
         linked_person_ids, all_identifiers = books.keys.get_ids_and_identifiers(min(person_ids))
         unique_identifiers = {text for text in all_identifiers if not text.startswith(NAME)}
@@ -217,11 +231,8 @@ def separate(
 
 @people_app.command("repair")
 def repair(
-    config: Config,
-    certificates: Annotated[
-        list[Path] | None,
-        typer.Option("--certificate", help="Also repeat the erasure recorded in this certificate."),
-    ] = None,
+    config: BooksConfigFile,
+    certificates: ErasureCertificates = None,
     discard_unreadable: Annotated[
         bool,
         typer.Option("--discard-unreadable", help="Delete the records whose keys are missing."),
@@ -233,10 +244,9 @@ def repair(
 
     The services may keep running.
     """
-    from tallystick.cli.operator_support.record_kinds import KINDS
     from tallystick.services.books.backup import key_reconciliation
 
-    async def reconcile_keys(books: "Books", settings: "BooksConfig") -> None:
+    async def reconcile_keys(books: Books, settings: "BooksConfig") -> None:
         key_reconciliation.log_erasures(books.keys, read_erased_key_ids(certificates or ()))
         result = await key_reconciliation.repair(
             books, KINDS, discard_unreadable=discard_unreadable
@@ -253,31 +263,22 @@ def repair(
     run_with_books(config, reconcile_keys)
 
 
-def _list_linked_identifiers(books: "Books", identifier: str) -> list[str]:
+def _list_linked_identifiers(books: Books, identifier: str) -> list[str]:
     """Return all identifiers of the person who has `identifier`."""
     _, identifiers = books.keys.get_ids_and_identifiers(books.keys.get_or_create_person(identifier))
     return list(identifiers)
 
 
 async def _erase_person(
-    books: "Books",
+    books: Books,
     settings: "BooksConfig",
-    person: "PersonId",
+    person: PersonId,
     file: Path,
     request_reference: str,
     skip_confirmation: bool,
     as_json: bool,
 ) -> None:
     """Erase a person if nothing forbids it, and write the signed certificate to `file`."""
-    from tallystick.cli.operator_support.record_kinds import KINDS
-    from tallystick.cli.personal_data.report import format_subject_data
-    from tallystick.network.wire.genesis import genesis_hash
-    from tallystick.services.books.people import erasure
-    from tallystick.services.personal_data.erasure_certificate import (
-        ErasureStatement,
-        sign_erasure_certificate,
-    )
-
     check_writable(file, replace=False)
     data = await erasure.load_subject_data(books, KINDS, person)
     now = datetime.now(UTC)
@@ -325,8 +326,6 @@ async def _erase_person(
 def _print_erasure_result(
     file: Path, key_count: int, deleted_records: dict[str, int], namesakes: list[str], as_json: bool
 ) -> None:
-    from tallystick.cli.personal_data.report import NOT_ERASABLE
-
     document: dict[str, object] = {
         "certificate": str(file),
         "records": deleted_records,
@@ -350,15 +349,8 @@ def _print_erasure_result(
     )
 
 
-async def _log_access(books: "Books", action: str, person: "PersonId") -> None:
+async def _log_access(books: Books, action: str, person: PersonId) -> None:
     """Record in the operator's access log that a command is about to use a person's data."""
-    from tallystick.services.books.database.store.access_log import (
-        OPERATOR_AUTHOR,
-        Access,
-        append_access_log_entry,
-    )
-    from tallystick.services.books.database.store.case_tables import OPERATOR
-
     access = Access(OPERATOR, unix_ms(), OPERATOR_AUTHOR, action, f"person {person.hex()}")
     await books.database.write_durably(append_access_log_entry, access)
 
@@ -367,8 +359,6 @@ def _check_request_reference(request: str, identifiers: Sequence[str]) -> None:
     """Raise `OperationalError` if the reference of an erasure request contains the person's name or
     IBAN. The reference goes into the erasure certificate, which is kept permanently.
     """
-    from tallystick.services.personal_data.identifiers import NAME, fold_text
-
     normalized_request = fold_text(request)
     names = [text.removeprefix(NAME).split() for text in identifiers if text.startswith(NAME)]
     ibans = [text.removeprefix("iban:").lower() for text in identifiers if text.startswith("iban:")]
@@ -383,12 +373,10 @@ def _check_request_reference(request: str, identifiers: Sequence[str]) -> None:
         )
 
 
-def _find_namesakes(books: "Books", identifiers: Sequence[str]) -> list[str]:
+def _find_namesakes(books: Books, identifiers: Sequence[str]) -> list[str]:
     """Return each of a person's names that also belongs to a namesake who is recorded by name only,
     without an account.
     """
-    from tallystick.services.personal_data.identifiers import NAME
-
     return [
         identifier
         for identifier in identifiers
@@ -396,16 +384,12 @@ def _find_namesakes(books: "Books", identifiers: Sequence[str]) -> list[str]:
     ]
 
 
-async def _find_person(books: "Books", text: str) -> "PersonId":
+async def _find_person(books: Books, text: str) -> PersonId:
     """Return the one person who matches a search text, or raise `CommandError` if none or several
     do.
 
     People who were merged by mistake are first separated according to the payee directory.
     """
-    from tallystick.cli.operator_support.record_kinds import KINDS
-    from tallystick.cli.personal_data.report import ambiguous_person_message
-    from tallystick.services.books.people.person_separation import separate_corrected_people
-
     for person_id in books.keys.search_persons(text):
         await separate_corrected_people(books, KINDS, person_id)
     matches = books.keys.search_persons(text)

@@ -9,12 +9,11 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Json, Payer, Timeout
-from tallystick.cli.wallet_support.output import report_errors
 from tallystick.cli.wallet_support.submission import send_and_report
+from tallystick.wallet.core.outcomes import Outcome
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
 
 
 def certify(
@@ -32,10 +31,9 @@ def certify(
     money moves. The command sends a key replacement that leaves the keys of the bank's account
     unchanged, with the certificate's hash as the transaction's `id` and `payload_root`.
     """
-    with report_errors(json):
-        digest = sha256(certificate.read_bytes()).digest()
+    digest = sha256(certificate.read_bytes()).digest()
 
-    async def record_digest(wallet: "Wallet") -> "Outcome":
+    async def record_digest(wallet: "Wallet") -> Outcome:
         # Replacing the keys with themselves only serves to carry the digest.
         account_state = await wallet.balance()
         return await wallet.replace_keys(

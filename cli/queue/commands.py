@@ -1,16 +1,23 @@
 """The `tallystick queue` commands, with which a bank sends and manages queued payments."""
 
 from datetime import datetime, time, timedelta
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Holder, Json, Payer, Timeout
+from tallystick.cli.wallet_support.options import (
+    TIMEOUT_S,
+    Amount,
+    Asset,
+    Holder,
+    Json,
+    Payer,
+    Timeout,
+)
 from tallystick.cli.wallet_support.outcome_output import show_outcome
 from tallystick.cli.wallet_support.output import (
     format_timestamp,
-    report_errors,
     show_json,
     show_table,
 )
@@ -18,22 +25,19 @@ from tallystick.cli.wallet_support.submission import Sending, send_and_report
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import BodyId, TxDigest
 from tallystick.wallet.argument_checks import parse_account_id, parse_or_generate_id
-from tallystick.wallet.core.outcomes import Interim, Reference
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.outcomes import Interim, Outcome, Reference
+from tallystick.wallet.core.payment_queue import PaymentQueue
+from tallystick.wallet.core.queue_builder import parse_priority
 from tallystick.wallet.core.tx_builder import Terms, uetr_of
 from tallystick.wallet.errors import OutcomeUnknown
 from tallystick.wallet.tabular.clock_times import parse_time_of_day, parse_zoned_time
 from tallystick.wallet.tabular.typed_times import DATE, parse_date, parse_duration
 
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.core.payment_queue import PaymentQueue
-
 app = top_level_group("queue")
 
 TIME_FORMS = "a local time (14:30), a date and time, or a duration from now (90m)"
 
-Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
 PaymentArgument = Annotated[
     str, typer.Argument(metavar="PAYMENT", help="The payment's --id, or its id in `queue show`.")
 ]
@@ -74,12 +78,10 @@ def pay(
 
     The exit codes are the same as for `pay`. A queued payment exits with 3: it is not final.
     """
-    from tallystick.wallet.core.queue_builder import parse_priority
-
     earliest_time = _parse_time_option(earliest, "--earliest", time())
     latest_time = _parse_time_option(latest, "--latest", time.max)
 
-    async def queue_payment(wallet: "Wallet") -> "Outcome":
+    async def queue_payment(wallet: Wallet) -> Outcome:
         outcome = await wallet.queue_payment(
             creditor,
             amount,
@@ -111,7 +113,7 @@ def show(
 ) -> None:
     """List your bank's queue, front first. A proof shows that the list is complete."""
 
-    async def fetch_queue(wallet: "Wallet") -> "PaymentQueue":
+    async def fetch_queue(wallet: Wallet) -> PaymentQueue:
         if not bank or (bank.isascii() and bank.isdigit()):
             return await wallet.queue(asset, bank=int(bank) if bank else None)
         named_bank = await wallet.find_bank(bank)
@@ -120,29 +122,28 @@ def show(
             raise typer.BadParameter(f"--bank must be a number or one of {names}")
         return await wallet.queue(asset, bank=named_bank.id)
 
-    with report_errors(json):
-        needs_key = not (holder.account or bank)
-        document = _build_queue_document(holder.run(fetch_queue, key=needs_key))
-        if json:
-            show_json(document)
-            return
-        rows = [
-            (
-                payment["priority"],
-                payment["amount"],
-                payment["payee"],
-                "paused" if payment["paused"] else format_timestamp(payment["from_ms"]),
-                format_timestamp(payment["latest_ms"]),
-                payment["uetr"] or payment["id"],
-            )
-            for payment in document["payments"]
-        ]
-        if rows:
-            show_table(("priority", "amount", "payee", "due from", "expires", "id"), rows)
-        typer.echo(
-            f"{len(rows):,} queued, {document['total']} {asset} in total, as of block "
-            f"{document['height']}"
+    needs_key = not (holder.account or bank)
+    document = _build_queue_document(holder.run(fetch_queue, key=needs_key))
+    if json:
+        show_json(document)
+        return
+    rows = [
+        (
+            payment["priority"],
+            payment["amount"],
+            payment["payee"],
+            "paused" if payment["paused"] else format_timestamp(payment["from_ms"]),
+            format_timestamp(payment["latest_ms"]),
+            payment["uetr"] or payment["id"],
         )
+        for payment in document["payments"]
+    ]
+    if rows:
+        show_table(("priority", "amount", "payee", "due from", "expires", "id"), rows)
+    typer.echo(
+        f"{len(rows):,} queued, {document['total']} {asset} in total, as of block "
+        f"{document['height']}"
+    )
 
 
 @app.command("wait")
@@ -156,15 +157,14 @@ def wait_(
 ) -> None:
     """Wait until a queued payment ends. Exits with 3 if it is still queued after --timeout."""
 
-    async def wait_for_payment(wallet: "Wallet") -> "tuple[Outcome, Terms]":
+    async def wait_for_payment(wallet: Wallet) -> tuple[Outcome, Terms]:
         current_outcome = await wallet.fetch_outcome(_build_reference(wallet, payment, payer))
         outcome = await _wait_for_outcome_or_state(wallet, current_outcome.reference, timeout)
         return outcome, wallet.terms
 
-    with report_errors(json):
-        needs_key = not (holder.account or payer)
-        outcome, terms = holder.run(wait_for_payment, key=needs_key)
-        show_outcome(outcome, terms, json)
+    needs_key = not (holder.account or payer)
+    outcome, terms = holder.run(wait_for_payment, key=needs_key)
+    show_outcome(outcome, terms, json)
 
 
 @app.command()
@@ -181,7 +181,7 @@ def cancel(
 ) -> None:
     """Remove a payment from the queue. Exits with 1 if the payment had already ended."""
 
-    async def cancel_payment(wallet: "Wallet") -> "Outcome":
+    async def cancel_payment(wallet: Wallet) -> Outcome:
         reference = _build_reference(wallet, payment, payer)
         return await wallet.cancel_queued(reference, id=id_ or None, timeout_s=timeout)
 
@@ -197,8 +197,6 @@ def priority_(
     sender: Sending,
 ) -> None:
     """Change a queued payment's priority. It goes behind the others of that priority."""
-    from tallystick.wallet.core.queue_builder import parse_priority
-
     sender.send(
         lambda wallet: wallet.set_priority(
             _build_reference(wallet, payment, payer),
@@ -231,14 +229,14 @@ def move_to_end(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sen
     )
 
 
-def _build_reference(wallet: "Wallet", payment: str, payer: str) -> Reference:
+def _build_reference(wallet: Wallet, payment: str, payer: str) -> Reference:
     account = parse_account_id(payer) if payer else wallet.account
     return Reference(account, parse_or_generate_id(payment), TxDigest(b""), BodyId(b""))
 
 
 async def _wait_for_outcome_or_state(
-    wallet: "Wallet", payment: Reference, timeout_s: float | None
-) -> "Outcome":
+    wallet: Wallet, payment: Reference, timeout_s: float | None
+) -> Outcome:
     """Return a payment's final outcome, or its current state after the timeout."""
     try:
         return await wallet.wait_for_outcome(payment, timeout_s=timeout_s)
@@ -267,7 +265,7 @@ def _parse_time_option(text: str, option: str, default_time: time) -> datetime |
         raise typer.BadParameter(f"{option}: {error.detail}") from None
 
 
-def _build_queue_document(queue: "PaymentQueue") -> dict[str, Any]:
+def _build_queue_document(queue: PaymentQueue) -> dict[str, Any]:
     payments = [
         {
             "id": payment.id.hex(),

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
+from tallystick.cli.receipt.message_proofs import verify_saved_message
+from tallystick.cli.receipt.statement_proofs import is_statement, verify_saved_statement
 from tallystick.cli.wallet_support.options import (
     DEFAULT_GENESIS_FILE,
     TIMEOUT_S,
@@ -22,23 +24,40 @@ from tallystick.cli.wallet_support.options import (
 from tallystick.cli.wallet_support.outcome_output import build_outcome_document, show_outcome
 from tallystick.cli.wallet_support.output import (
     EXIT_REJECTED,
+    Finished,
     exit_with_error,
-    report_errors,
     show_json,
 )
-from tallystick.cli.wallet_support.submission import fetch_outcome_context
+from tallystick.cli.wallet_support.proof_files import read_proof
+from tallystick.cli.wallet_support.submission import ExplainedOutcome, fetch_outcome_context
 from tallystick.cli.wallet_support.verification_output import show_verification_result
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import BadFile
+from tallystick.network.iso20022.message_proof import is_message_proof
+from tallystick.network.proofs.json_format import (
+    absence_from_bytes,
+    absence_to_bytes,
+    is_absence,
+    receipt_from_bytes,
+    receipt_to_bytes,
+)
+from tallystick.network.proofs.non_inclusion import verify_absence
+from tallystick.network.proofs.payment_details import ExpectedPayment
+from tallystick.network.proofs.statement_file import STATEMENT_BYTES_MAX
+from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire.eip712 import Digester
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.transactions import Transaction
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.tx_builder import Terms, parse_account, parse_id
+from tallystick.wallet.errors import BadFile, Untrusted
+from tallystick.wallet.transport.network_file import read_size_limited_file
+from tallystick.wallet.verification.proof_files import add_request_check
 
 if TYPE_CHECKING:
-    from tallystick.cli.wallet_support.submission import ExplainedOutcome
-    from tallystick.network.wire.eip712 import Digester
-    from tallystick.network.wire.transactions import Transaction
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
 
 _HEX = re.compile(rb"(?:[0-9a-f]{2}){100,}")
 """Matches hex strings of at least 100 bytes. In journals and approval files, only transactions are
@@ -67,22 +86,19 @@ def show(
 
     The exit codes are the same as for `pay`.
     """
-    from tallystick.network.proofs.json_format import receipt_to_bytes
-
     digest_bytes = _parse_digest(digest) if digest else None
 
-    async def fetch_outcome(wallet: "Wallet") -> "ExplainedOutcome":
+    async def fetch_outcome(wallet: "Wallet") -> ExplainedOutcome:
         outcome = await wallet.fetch_outcome(account, id_, digest_bytes)
         return await fetch_outcome_context(wallet, outcome)
 
-    with report_errors(json):
-        if out is not None:
-            check_writable(out, replace=force)
-        outcome, terms, decline = reader.run(fetch_outcome, key=False)
-        receipt = getattr(outcome, "receipt", None)
-        if out is not None and receipt is not None:
-            write_output(out, receipt_to_bytes(receipt), replace=force)
-        show_outcome(outcome, terms, json, decline)
+    if out is not None:
+        check_writable(out, replace=force)
+    outcome, terms, decline = reader.run(fetch_outcome, key=False)
+    receipt = getattr(outcome, "receipt", None)
+    if out is not None and receipt is not None:
+        write_output(out, receipt_to_bytes(receipt), replace=force)
+    show_outcome(outcome, terms, json, decline)
 
 
 @app.command()
@@ -130,7 +146,7 @@ def absent(
     """
     digest_bytes = _parse_digest(digest) if digest else None
 
-    async def prove_absence(wallet: "Wallet") -> "tuple[Outcome, Terms]":
+    async def prove_absence(wallet: "Wallet") -> tuple[Outcome, Terms]:
         signed_tx = find_transaction_in_file(
             transaction, account, id_, digest_bytes, wallet.digester
         )
@@ -140,22 +156,19 @@ def absent(
         )
         return outcome, wallet.terms
 
-    with report_errors(json):
-        if out is not None:
-            check_writable(out, replace=force)
-        outcome, terms = reader.run(prove_absence, key=False)
-        proof = getattr(outcome, "absence", None)
-        if proof is None:
-            show_outcome(outcome, terms, json)
-            raise typer.Exit(EXIT_REJECTED)
-        if out is not None:
-            from tallystick.network.proofs.json_format import absence_to_bytes
-
-            write_output(out, absence_to_bytes(proof), replace=force)
-        if json:
-            show_json(build_outcome_document(outcome, terms))
-        else:
-            typer.secho("PROVEN: never ordered, and never can be", fg="green", bold=True)
+    if out is not None:
+        check_writable(out, replace=force)
+    outcome, terms = reader.run(prove_absence, key=False)
+    proof = getattr(outcome, "absence", None)
+    if proof is None:
+        show_outcome(outcome, terms, json)
+        raise typer.Exit(EXIT_REJECTED)
+    if out is not None:
+        write_output(out, absence_to_bytes(proof), replace=force)
+    if json:
+        show_json(build_outcome_document(outcome, terms))
+    else:
+        typer.secho("PROVEN: never ordered, and never can be", fg="green", bold=True)
 
 
 @app.command()
@@ -191,64 +204,46 @@ def verify(
     Exit codes: 0 if valid and final, 1 if invalid or unreadable, 3 if valid but interim (true at
     its height, but not the final outcome).
     """
-    from tallystick.cli.receipt.message_proofs import verify_saved_message
-    from tallystick.cli.receipt.statement_proofs import is_statement, verify_saved_statement
     from tallystick.cli.request.commands import read_text_or_file
-    from tallystick.cli.wallet_support.proof_files import read_proof
-    from tallystick.network.iso20022.message_proof import is_message_proof
-    from tallystick.network.proofs.json_format import (
-        absence_from_bytes,
-        is_absence,
-        receipt_from_bytes,
-    )
-    from tallystick.network.proofs.non_inclusion import verify_absence
-    from tallystick.network.proofs.payment_details import ExpectedPayment
-    from tallystick.network.proofs.statement_file import STATEMENT_BYTES_MAX
-    from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
-    from tallystick.network.proofs.verifier import Verifier
-    from tallystick.network.wire.errors import Refused
-    from tallystick.wallet.errors import Untrusted
-    from tallystick.wallet.verification.proof_files import add_request_check
 
-    with report_errors(json):
-        trusted_genesis = load_genesis_file(genesis)
-        verifier = Verifier(trusted_genesis)
-        expected = ExpectedPayment(payee, payer, amount, asset, reference)
-        try:
-            content = read_proof(file, STATEMENT_BYTES_MAX)
-        except BadFile as read_error:
-            exit_with_error(read_error, json, EXIT_NOT_VERIFIED)
-        try:
-            if request is not None and (
-                is_statement(content) or is_message_proof(content) or is_absence(content)
-            ):
-                raise typer.BadParameter(
-                    f"--request requires a receipt, but {file} contains a different kind of proof"
-                )
-            if is_statement(content):
-                raise typer.Exit(verify_saved_statement(content, trusted_genesis, json))
-            if is_message_proof(content):
-                raise typer.Exit(verify_saved_message(content, verifier, expected, json))
-            if is_absence(content):
-                absence = absence_from_bytes(content)
-                result = verifier.verify_expected_payment(
-                    verify_absence(absence, trusted_genesis), expected
-                )
-                show_verification_result(result, absence, Terms.of(trusted_genesis), json)
-                raise typer.Exit(result.exit_code)
-            receipt = receipt_from_bytes(content)
-        except Refused as refusal:
-            hint = (
-                "The file is not a receipt, or was modified. Fetch it again with `tallystick "
-                "receipt show`."
+    trusted_genesis = load_genesis_file(genesis)
+    verifier = Verifier(trusted_genesis)
+    expected = ExpectedPayment(payee, payer, amount, asset, reference)
+    try:
+        content = read_proof(file, STATEMENT_BYTES_MAX)
+    except BadFile as read_error:
+        exit_with_error(read_error, json, EXIT_NOT_VERIFIED)
+    try:
+        if request is not None and (
+            is_statement(content) or is_message_proof(content) or is_absence(content)
+        ):
+            raise typer.BadParameter(
+                f"--request requires a receipt, but {file} contains a different kind of proof"
             )
-            error = Untrusted(f"{file} cannot be read as a receipt: {refusal.detail}", hint=hint)
-            exit_with_error(error, json, EXIT_NOT_VERIFIED)
-        result = verifier.verify_expected_payment(verifier.receipt(receipt), expected)
-        if request is not None:
-            result = add_request_check(result, receipt, read_text_or_file(request))
-        show_verification_result(result, receipt, Terms.of(trusted_genesis), json)
-    raise typer.Exit(result.exit_code)
+        if is_statement(content):
+            raise typer.Exit(verify_saved_statement(content, trusted_genesis, json))
+        if is_message_proof(content):
+            raise typer.Exit(verify_saved_message(content, verifier, expected, json))
+        if is_absence(content):
+            absence = absence_from_bytes(content)
+            result = verifier.verify_expected_payment(
+                verify_absence(absence, trusted_genesis), expected
+            )
+            show_verification_result(result, absence, Terms.of(trusted_genesis), json)
+            raise typer.Exit(result.exit_code)
+        receipt = receipt_from_bytes(content)
+    except Refused as refusal:
+        hint = (
+            "The file is not a receipt, or was modified. Fetch it again with `tallystick "
+            "receipt show`."
+        )
+        error = Untrusted(f"{file} cannot be read as a receipt: {refusal.detail}", hint=hint)
+        exit_with_error(error, json, EXIT_NOT_VERIFIED)
+    result = verifier.verify_expected_payment(verifier.receipt(receipt), expected)
+    if request is not None:
+        result = add_request_check(result, receipt, read_text_or_file(request))
+    show_verification_result(result, receipt, Terms.of(trusted_genesis), json)
+    raise Finished(result.exit_code)
 
 
 def _parse_digest(text: str) -> bytes:
@@ -258,17 +253,13 @@ def _parse_digest(text: str) -> bytes:
 
 
 def find_transaction_in_file(
-    path: Path, account: str, id_: str, digest: bytes | None, digester: "Digester"
-) -> "Transaction":
+    path: Path, account: str, id_: str, digest: bytes | None, digester: Digester
+) -> Transaction:
     """Find the transaction with the given account, id and optional digest in a file.
 
     The file may be a journal, an approval file, or just the transaction in hex.
     """
     from tallystick.cli.pay.payment_file.journal import FILE_BYTES_MAX
-    from tallystick.network.wire.errors import Refused
-    from tallystick.network.wire.transactions.codec import decode
-    from tallystick.wallet.core.tx_builder import parse_account, parse_id
-    from tallystick.wallet.transport.network_file import read_size_limited_file
 
     key = (parse_account(account), parse_id(id_))
     by_digest: dict[bytes, Transaction] = {}

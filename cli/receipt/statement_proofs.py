@@ -3,7 +3,6 @@ totals for each asset.
 """
 
 import re
-from typing import TYPE_CHECKING
 
 import typer
 
@@ -15,10 +14,8 @@ from tallystick.network.proofs.statement_file import (
     statement_from_bytes,
 )
 from tallystick.network.proofs.statement_verifier import verify_statement
+from tallystick.network.wire.genesis import Genesis
 from tallystick.wallet.core.tx_builder import Terms
-
-if TYPE_CHECKING:
-    from tallystick.network.wire.genesis import Genesis
 
 COLUMNS = ("asset", "opening", "came_in", "went_out", "closing")
 """`came_in` and `went_out` are all changes of the balance, including reservations."""
@@ -33,7 +30,7 @@ def is_statement(content: bytes) -> bool:
     return re.match(rb'\s*{\s*"format"\s*:\s*"tallystick/statement"', content) is not None
 
 
-def verify_saved_statement(content: bytes, genesis: "Genesis", json: bool) -> int:
+def verify_saved_statement(content: bytes, genesis: Genesis, json: bool) -> int:
     """Verify a statement with proofs, print the result and return the exit code. Raises `Refused`
     if the statement is malformed.
     """

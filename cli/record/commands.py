@@ -6,10 +6,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
+import msgspec
 import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.record.governance_history import changes
+from tallystick.cli.record.limits_table import show_limits
 from tallystick.cli.wallet_support.options import (
     DEFAULT_GENESIS_FILE,
     Force,
@@ -19,18 +21,27 @@ from tallystick.cli.wallet_support.options import (
     Reader,
 )
 from tallystick.cli.wallet_support.output import (
+    Finished,
     escape_controls,
     exit_with_error,
-    report_errors,
     show_json,
 )
+from tallystick.cli.wallet_support.proof_files import read_proof
 from tallystick.cli.wallet_support.verification_output import build_check_documents, show_checks
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
 from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.proofs.state_records import (
+    ProvenRecord,
+    record_from_bytes,
+    record_to_bytes,
+    verify_record,
+)
+from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import Genesis
+from tallystick.wallet.errors import Untrusted
 
 if TYPE_CHECKING:
-    from tallystick.network.proofs.state_records import ProvenRecord
-    from tallystick.network.wire.genesis import Genesis
     from tallystick.wallet.client import Wallet
 
 FIELDS = {
@@ -87,21 +98,18 @@ def show(
 ) -> None:
     """Fetch and verify a state record, or a proof that it does not exist."""
 
-    async def fetch_record(wallet: "Wallet") -> "tuple[ProvenRecord, Genesis]":
+    async def fetch_record(wallet: "Wallet") -> tuple[ProvenRecord, Genesis]:
         return await wallet.state_record(record), wallet.network.genesis
 
-    with report_errors(json):
-        if out is not None:
-            check_writable(out, replace=force)
-        proven_record, genesis = reader.run(fetch_record, key=False)
-        if out is not None:
-            from tallystick.network.proofs.state_records import record_to_bytes
-
-            write_output(out, record_to_bytes(proven_record), replace=force)
-        if json:
-            show_json(_build_record_document(proven_record))
-        else:
-            _print_record(proven_record, genesis)
+    if out is not None:
+        check_writable(out, replace=force)
+    proven_record, genesis = reader.run(fetch_record, key=False)
+    if out is not None:
+        write_output(out, record_to_bytes(proven_record), replace=force)
+    if json:
+        show_json(_build_record_document(proven_record))
+    else:
+        _print_record(proven_record, genesis)
 
 
 @app.command()
@@ -116,42 +124,33 @@ def verify(
 
     Exit codes: 0 if valid, 1 if invalid or unreadable.
     """
-    from tallystick.cli.wallet_support.proof_files import read_proof
-    from tallystick.network.proofs.state_records import record_from_bytes, verify_record
-    from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
-    from tallystick.network.wire.errors import Refused
-    from tallystick.wallet.errors import Untrusted
-
-    with report_errors(json):
-        trusted_genesis = load_genesis_file(genesis)
-        try:
-            record = record_from_bytes(read_proof(file))
-        except Refused as refusal:
-            hint = (
-                "The file is not a record, or was modified. Fetch it again with `tallystick "
-                "record show --out`."
-            )
-            error = Untrusted(f"{file} cannot be read as a record: {refusal.detail}", hint=hint)
-            exit_with_error(error, json, EXIT_NOT_VERIFIED)
-        result = verify_record(record, trusted_genesis)
-        if json:
-            checks = build_check_documents(result.checks)
-            document = _build_record_document(record) if result.ok else {}
-            show_json({"verified": result.ok, "checks": checks} | document)
-        else:
-            show_checks(result.checks)
-            typer.echo("VERIFIED" if result.ok else "NOT VERIFIED: this file proves nothing.")
-            if result.ok:
-                _print_record(record, trusted_genesis)
-    raise typer.Exit(result.exit_code)
+    trusted_genesis = load_genesis_file(genesis)
+    try:
+        record = record_from_bytes(read_proof(file))
+    except Refused as refusal:
+        hint = (
+            "The file is not a record, or was modified. Fetch it again with `tallystick "
+            "record show --out`."
+        )
+        error = Untrusted(f"{file} cannot be read as a record: {refusal.detail}", hint=hint)
+        exit_with_error(error, json, EXIT_NOT_VERIFIED)
+    result = verify_record(record, trusted_genesis)
+    if json:
+        checks = build_check_documents(result.checks)
+        document = _build_record_document(record) if result.ok else {}
+        show_json({"verified": result.ok, "checks": checks} | document)
+    else:
+        show_checks(result.checks)
+        typer.echo("VERIFIED" if result.ok else "NOT VERIFIED: this file proves nothing.")
+        if result.ok:
+            _print_record(record, trusted_genesis)
+    raise Finished(result.exit_code)
 
 
-def _build_record_document(record: "ProvenRecord") -> dict[str, Any]:
+def _build_record_document(record: ProvenRecord) -> dict[str, Any]:
     """Convert a verified record to a JSON object, with bytes as hex and fields in the order of
     docs/reference/wire-formats.md, section 5.
     """
-    import msgspec
-
     header = record.block.header
     fields = None if record.value is None else _hexify_bytes(msgspec.msgpack.decode(record.value))
     return {
@@ -169,15 +168,13 @@ def _hexify_bytes(value: Any) -> Any:
     return value.hex() if isinstance(value, bytes) else value
 
 
-def _print_record(record: "ProvenRecord", genesis: "Genesis") -> None:
+def _print_record(record: ProvenRecord, genesis: Genesis) -> None:
     document = _build_record_document(record)
     heading = f"after block {document['height']}"
     if not document["exists"]:
         typer.echo(f"{heading}: there is no such record")
         return
     if record.key == b"rules":
-        from tallystick.cli.record.limits_table import show_limits
-
         show_limits(record, genesis)
         return
     typer.echo(f"{heading}:")

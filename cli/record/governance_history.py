@@ -5,27 +5,30 @@ roles and banks.
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
+import msgspec
 import typer
 
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import (
     escape_controls,
     format_timestamp,
-    report_errors,
     show_json,
     show_table,
 )
+from tallystick.network.proofs.aml_findings import DECISIONS
+from tallystick.network.wire.money import format_amount
+from tallystick.network.wire.transactions.controls import LimitRow, Period
 from tallystick.wallet.core.change_description import (
     FRAUD_SCORE,
     RULE_SCOPES,
     format_limit_row,
     format_score_rule,
 )
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Denied, NotFound
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.tx_builder import Terms
     from tallystick.wallet.history.control_history import LimitRowResponse, RuleChange
     from tallystick.wallet.history.entries import ChangeAnswer, DecisionAnswer
 
@@ -64,32 +67,23 @@ def changes(
             rule_changes = await wallet.books.control_history.fetch_rule_changes(filters, limit)
         return change_list, rule_changes, wallet.terms
 
-    with report_errors(json):
-        change_list, rule_changes, terms = reader.run(fetch_changes, key=False)
-        if json:
-            import msgspec
-
-            show_json(msgspec.to_builtins({"changes": change_list, "rule_changes": rule_changes}))
-            return
-        if change_list:
-            show_table(
-                COLUMNS, [row for change in change_list for row in _build_change_rows(change)]
-            )
-            typer.echo("To verify a change, run `tallystick receipt show ACCOUNT ID`", err=True)
-        if rule_changes:
-            show_table(
-                RULE_COLUMNS,
-                [
-                    row
-                    for rule_change in rule_changes
-                    for row in _build_rule_rows(rule_change, terms)
-                ],
-            )
-        if not (change_list or rule_changes):
-            typer.echo("no changes since genesis", err=True)
+    change_list, rule_changes, terms = reader.run(fetch_changes, key=False)
+    if json:
+        show_json(msgspec.to_builtins({"changes": change_list, "rule_changes": rule_changes}))
+        return
+    if change_list:
+        show_table(COLUMNS, [row for change in change_list for row in _build_change_rows(change)])
+        typer.echo("To verify a change, run `tallystick receipt show ACCOUNT ID`", err=True)
+    if rule_changes:
+        show_table(
+            RULE_COLUMNS,
+            [row for rule_change in rule_changes for row in _build_rule_rows(rule_change, terms)],
+        )
+    if not (change_list or rule_changes):
+        typer.echo("no changes since genesis", err=True)
 
 
-def _build_rule_rows(rule_change: "RuleChange", terms: "Terms") -> list[tuple[object, ...]]:
+def _build_rule_rows(rule_change: "RuleChange", terms: Terms) -> list[tuple[object, ...]]:
     """Return one table row for each rule that a change added or removed."""
     change = rule_change.change
     old_rules = change.rows_before
@@ -113,10 +107,8 @@ def _build_rule_rows(rule_change: "RuleChange", terms: "Terms") -> list[tuple[ob
     ]
 
 
-def _format_rule(row: "LimitRowResponse", asset: str, terms: "Terms") -> str:
+def _format_rule(row: "LimitRowResponse", asset: str, terms: Terms) -> str:
     from tallystick.contracts.aml.measures import MEASURES
-    from tallystick.network.proofs.aml_findings import DECISIONS
-    from tallystick.network.wire.transactions.controls import LimitRow, Period
 
     measure_numbers = {definition.name: definition.number for definition in MEASURES.values()}
     try:
@@ -172,8 +164,6 @@ def _describe_decision(decision: "DecisionAnswer") -> str:
 
 
 def _format_decision_value(decision: "DecisionAnswer", value: str | None) -> str:
-    from tallystick.network.wire.money import format_amount
-
     if not value:
         return "none"
     if decision.rule == f"R{FRAUD_SCORE}" and value.isdecimal():

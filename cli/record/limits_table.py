@@ -1,32 +1,26 @@
 """Table output for the AML limits record: each limit, when it takes effect, and who signed it."""
 
-from typing import TYPE_CHECKING
-
 import typer
 
 from tallystick.cli.wallet_support.output import show_table
+from tallystick.network.proofs.governance_records import Limit, decode_limits, limits_in_force
+from tallystick.network.proofs.state_records import ProvenRecord
+from tallystick.network.wire.genesis import Genesis
+from tallystick.wallet.core.change_description import RULE_SCOPES, NameFormatter, format_limit
+from tallystick.wallet.core.tx_builder import Terms
 
-if TYPE_CHECKING:
-    from tallystick.network.proofs.governance_records import Limit
-    from tallystick.network.proofs.state_records import ProvenRecord
-    from tallystick.network.wire.genesis import Genesis
 
-
-def show_limits(record: "ProvenRecord", genesis: "Genesis") -> None:
+def show_limits(record: ProvenRecord, genesis: Genesis) -> None:
     """Print a table of the current and scheduled AML limits. For each governance transaction that
     set one, also print the command that shows who signed it.
     """
-    from tallystick.network.proofs.governance_records import decode_limits, limits_in_force
-    from tallystick.wallet.core.change_description import RULE_SCOPES, NameFormatter, format_limit
-    from tallystick.wallet.core.tx_builder import Terms
-
     height = record.block.header.height
     limits = decode_limits(record.value)
     active_limits = set(limits_in_force(limits, height + 1))
     terms = Terms.of(genesis)
     names = NameFormatter(genesis)
 
-    def build_row(limit: "Limit") -> tuple[object, ...]:
+    def build_row(limit: Limit) -> tuple[object, ...]:
         prefix = "since" if limit in active_limits else "not yet: from"
         return (
             limit.asset,

@@ -9,13 +9,15 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
+from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import print_result, print_text
+from tallystick.services.relay.cloud_events import build_json_schema
+from tallystick.services.relay.config import load_config
 
 relay_app = top_level_group("relay")
 
 
 Config = Annotated[Path, typer.Option("--config", help="Path to relay.toml.")]
-Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 @relay_app.command("run")
@@ -43,7 +45,6 @@ def run(
     """Publish events until SIGTERM, resuming from the ledger position that is stored in Kafka. Logs
     JSON lines to standard error.
     """
-    from tallystick.services.relay.config import load_config
     from tallystick.services.relay.service import run_relay
 
     def on_ready(address: str) -> None:
@@ -64,7 +65,6 @@ def topics(config: Config) -> None:
     """Print the commands that create the relay's topics, for clusters where the relay may not
     create them.
     """
-    from tallystick.services.relay.config import load_config
     from tallystick.services.relay.topics import format_create_commands
 
     print_text(
@@ -75,6 +75,4 @@ def topics(config: Config) -> None:
 @relay_app.command("schema")
 def schema() -> None:
     """Print the JSON Schema of the event payload."""
-    from tallystick.services.relay.cloud_events import build_json_schema
-
     print_text(json.dumps(build_json_schema(), indent=2))

@@ -5,31 +5,32 @@ payments and sign payee credentials.
 import os
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import Annotated, Literal
 
 import typer
 
 from tallystick.cli.wallet_support.options import (
     TIMEOUT_S,
     Amount,
+    Asset,
     Force,
     Holder,
     Json,
     Payer,
     Timeout,
 )
-from tallystick.cli.wallet_support.output import report_errors, show_json
+from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.payee_credential import PayeeCredential
+from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import BadFile, NotSent
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.core.payee_credential import PayeeCredential
-    from tallystick.wallet.core.payment_request import PaymentRequest
+from tallystick.wallet.tabular.text_encoding import to_utf8
+from tallystick.wallet.transport.network_file import read_size_limited_file
 
 ANY_AMOUNT = "any"
 """The AMOUNT argument that lets the payer choose the amount."""
@@ -47,7 +48,7 @@ ReviewDays = Annotated[
 
 def request(
     amount: Amount,
-    asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")],
+    asset: Asset,
     reference: Annotated[
         str, typer.Option("--for", help="Your reference, such as an order number.")
     ],
@@ -110,7 +111,7 @@ def request(
       tallystick request any USD --for donation --several --out sticker.svg --as bank-b
     """
 
-    async def create_request(wallet: "Wallet") -> "PaymentRequest":
+    async def create_request(wallet: Wallet) -> PaymentRequest:
         shares = parse_split(split) if split else None
         await wallet._ensure_asset_known(asset)
         await wallet._check_payable(capture, shares)
@@ -128,27 +129,26 @@ def request(
             split=shares,
         )
 
-    with report_errors(json):
-        if out is not None:
-            check_writable(out, replace=force)
-        needs_key = badge is None or not holder.account or bool(split)
-        payment_request = holder.run(create_request, key=needs_key)
-        text = payment_request.link(books_url) if books_url else str(payment_request)
-        _save_request(text, out, force)
-        if json:
-            show_json(
-                {
-                    "request": str(payment_request),
-                    "text": text,
-                    "commitment": payment_request.commitment.hex(),
-                }
-            )
-            return
-        typer.echo(text)
-        if qr:
-            from tallystick.wallet.core.qr_codes import render_for_terminal
+    if out is not None:
+        check_writable(out, replace=force)
+    needs_key = badge is None or not holder.account or bool(split)
+    payment_request = holder.run(create_request, key=needs_key)
+    text = payment_request.link(books_url) if books_url else str(payment_request)
+    _save_request(text, out, force)
+    if json:
+        show_json(
+            {
+                "request": str(payment_request),
+                "text": text,
+                "commitment": payment_request.commitment.hex(),
+            }
+        )
+        return
+    typer.echo(text)
+    if qr:
+        from tallystick.wallet.core.qr_codes import render_for_terminal
 
-            typer.echo(render_for_terminal(text))
+        typer.echo(render_for_terminal(text))
 
 
 def refund(
@@ -208,7 +208,7 @@ def refund(
             "refunds are signed with a single key and do not support --approvals"
         )
 
-    async def send_refund(wallet: "Wallet") -> "Outcome":
+    async def send_refund(wallet: Wallet) -> Outcome:
         request_text = None if paid_request is None else read_text_or_file(paid_request)
         return await wallet.refund(
             place,
@@ -253,7 +253,7 @@ def badge(
     the bank's root account, or give its credential signer's account with --account.
     """
 
-    async def sign_credential(wallet: "Wallet") -> "PayeeCredential":
+    async def sign_credential(wallet: Wallet) -> PayeeCredential:
         existing_credential = None if add_to is None else read_text_or_file(add_to)
         bank = await _find_delegating_bank(wallet)
         return wallet.sign_payee_credential(
@@ -264,16 +264,15 @@ def badge(
             bank=bank,
         )
 
-    with report_errors(json):
-        if out is not None:
-            check_writable(out, replace=force)
-        text = str(holder.run(sign_credential, key=True))
-        if out is not None:
-            write_output(out, text.encode() + b"\n", replace=force)
-        if json:
-            show_json({"badge": text})
-        else:
-            typer.echo(text)
+    if out is not None:
+        check_writable(out, replace=force)
+    text = str(holder.run(sign_credential, key=True))
+    if out is not None:
+        write_output(out, text.encode() + b"\n", replace=force)
+    if json:
+        show_json({"badge": text})
+    else:
+        typer.echo(text)
 
 
 def parse_split(shares: list[str]) -> dict[str, str]:
@@ -294,9 +293,6 @@ def read_text_or_file(text_or_path: str) -> str:
     """Return `text_or_path` if it is a request or credential text, or otherwise the contents of the
     file at that path.
     """
-    from tallystick.wallet.tabular.text_encoding import to_utf8
-    from tallystick.wallet.transport.network_file import read_size_limited_file
-
     if not os.path.isfile(text_or_path) and (":" in text_or_path or "%3A" in text_or_path.upper()):  # noqa: PTH113  # never raises
         return text_or_path
     return to_utf8(read_size_limited_file(Path(text_or_path), TEXT_FILE_BYTES_MAX)).decode(
@@ -318,7 +314,7 @@ def _save_request(text: str, out: Path | None, force: bool) -> None:
     write_output(out, content, replace=force)
 
 
-async def _find_delegating_bank(wallet: "Wallet") -> int | None:
+async def _find_delegating_bank(wallet: Wallet) -> int | None:
     """Return the bank whose credential signer the wallet is, or None if it signs as a root account.
 
     Raises `NotSent` if payers would refuse its signature. A root account needs no connection.

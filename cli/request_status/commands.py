@@ -3,7 +3,7 @@ processing, paid or refunded, and cancel it.
 """
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import typer
 
@@ -15,16 +15,14 @@ from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
     EXIT_OK,
     EXIT_REJECTED,
-    report_errors,
+    Finished,
     show_json,
     show_pairs,
     show_table,
 )
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.payment_request import PaymentRequest
-    from tallystick.wallet.payment_requests.status import RequestStatus
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.payment_request import PaymentRequest
+from tallystick.wallet.payment_requests.status import RequestStatus
 
 AMOUNTS: Final = ("processing", "paid", "refunded", "refunding", "refundable")
 COLUMNS: Final = ("place", "amount", "asset", "verdict", "refunded", "refundable")
@@ -60,18 +58,15 @@ def request_status(
       1 refunded, cancelled or expired
       3 open, authorized, processing or refunding
     """
-    from tallystick.wallet.core.payment_request import PaymentRequest
+    payment_request = PaymentRequest.read(read_text_or_file(request))
 
-    with report_errors(json):
-        payment_request = PaymentRequest.read(read_text_or_file(request))
+    async def fetch_status(wallet: Wallet) -> RequestStatus:
+        return await wallet.request_status(payment_request, timeout_s=timeout)
 
-        async def fetch_status(wallet: "Wallet") -> "RequestStatus":
-            return await wallet.request_status(payment_request, timeout_s=timeout)
-
-        payee = replace(holder, account=holder.account or payment_request.payee.hex())
-        status = payee.run(fetch_status, key=False)
-        _show_status(payment_request, status, json)
-    raise typer.Exit(EXIT_CODES.get(status.state, EXIT_NOT_FINAL))
+    payee = replace(holder, account=holder.account or payment_request.payee.hex())
+    status = payee.run(fetch_status, key=False)
+    _show_status(payment_request, status, json)
+    raise Finished(EXIT_CODES.get(status.state, EXIT_NOT_FINAL))
 
 
 def request_cancel(
@@ -88,21 +83,18 @@ def request_cancel(
       1 a payment came first
       3 a payment is held for review and may still settle
     """
-    from tallystick.wallet.core.payment_request import PaymentRequest
+    payment_request = PaymentRequest.read(read_text_or_file(request))
 
-    with report_errors(json):
-        payment_request = PaymentRequest.read(read_text_or_file(request))
+    async def cancel_request(wallet: Wallet) -> RequestStatus:
+        return await wallet.cancel_request(payment_request, timeout_s=timeout)
 
-        async def cancel_request(wallet: "Wallet") -> "RequestStatus":
-            return await wallet.cancel_request(payment_request, timeout_s=timeout)
-
-        payee = replace(holder, account=holder.account or payment_request.payee.hex())
-        status = payee.run(cancel_request, key=True)
-        _show_status(payment_request, status, json)
-    raise typer.Exit(CANCEL_EXIT_CODES.get(status.state, EXIT_REJECTED))
+    payee = replace(holder, account=holder.account or payment_request.payee.hex())
+    status = payee.run(cancel_request, key=True)
+    _show_status(payment_request, status, json)
+    raise Finished(CANCEL_EXIT_CODES.get(status.state, EXIT_REJECTED))
 
 
-def _show_status(request: "PaymentRequest", status: "RequestStatus", json: bool) -> None:
+def _show_status(request: PaymentRequest, status: RequestStatus, json: bool) -> None:
     summary = {"order": request.reference, "state": status.state.value, "asset": status.asset}
     summary |= {name: str(getattr(status, name)) for name in AMOUNTS}
     if request.capture == "manual":
@@ -126,7 +118,7 @@ def _show_status(request: "PaymentRequest", status: "RequestStatus", json: bool)
             show_table(COLUMNS, [[payment[name] for name in COLUMNS] for payment in payments])
 
 
-def _build_payment_documents(status: "RequestStatus") -> list[dict[str, Any]]:
+def _build_payment_documents(status: RequestStatus) -> list[dict[str, Any]]:
     return [
         build_entry_document(payment.entry)
         | {

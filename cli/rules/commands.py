@@ -2,6 +2,7 @@
 have refused or allowed. It never modifies a ledger.
 """
 
+import asyncio
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -11,16 +12,26 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.extras import BOOKS
+from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.cli.rules.chart import draw_chart
+from tallystick.cli.rules.history_sources import LedgerHistory, ReplayHistory
+from tallystick.cli.rules.limit_simulation import LimitsReplayResult, replay_limits
+from tallystick.cli.rules.report import format_replay_result, replay_result_to_json
 from tallystick.common.atomic_files import check_writable
+from tallystick.network.proofs.admissions import list_known_banks
 from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.services.books.config import load_config
+from tallystick.wallet.core.change_description import GovernanceState
+from tallystick.wallet.core.change_file import FILE_BYTES_MAX, Entry, read_entries
+from tallystick.wallet.core.change_plan import ChangePlanner
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent
+from tallystick.wallet.transport.network_file import NetworkFile
 
 if TYPE_CHECKING:
-    from tallystick.cli.rules.history_sources import ReplayHistory
-    from tallystick.cli.rules.limit_simulation import LimitsReplayResult
     from tallystick.services.books.database.read_snapshot import ReadSnapshot
-    from tallystick.wallet.core.change_file import Entry
 
 T = TypeVar("T")
 
@@ -49,7 +60,7 @@ def replay(
         Path | None,
         typer.Option("--chart", help="Write a chart of the results over time to this PNG file."),
     ] = None,
-    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+    as_json: Json = False,
     bank: Annotated[str | None, typer.Option("--bank", help=BANK_HELP)] = None,
 ) -> None:
     """Replay past payments against different limits, and show which would have been refused or
@@ -81,13 +92,11 @@ def replay(
     print_result(as_json, document, *lines)
 
 
-def _read_limits_and_rules(file: Path) -> "tuple[list[Entry], list[Entry]]":
+def _read_limits_and_rules(file: Path) -> tuple[list[Entry], list[Entry]]:
     """Return the `[[limit]]` tables and the rules of a governance change file.
 
     Other entries are ignored, because they do not refuse payments by themselves.
     """
-    from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_entries
-
     with file.open("rb") as stream:
         entries = read_entries(stream.read(FILE_BYTES_MAX + 1))
     limits = [entry for entry in entries if entry.table == "limit"]
@@ -98,17 +107,15 @@ def _read_limits_and_rules(file: Path) -> "tuple[list[Entry], list[Entry]]":
 
 
 def _replay_changes(
-    limits: "list[Entry]",
-    rules: "list[Entry]",
+    limits: list[Entry],
+    rules: list[Entry],
     bank: str | None,
     first_height: int,
     chart: Path | None,
-    history: "ReplayHistory",
+    history: ReplayHistory,
     snapshot: "ReadSnapshot | None" = None,
 ) -> tuple[dict[str, Any], list[str]]:
     """Replay the limits and the rules separately, and return the results as JSON and as text."""
-    from tallystick.cli.rules.chart import draw_chart
-
     if first_height > history.height:
         raise OperationalError(
             f"block {first_height} does not exist; the latest block is {history.height}"
@@ -135,15 +142,8 @@ def _replay_changes(
 
 
 def _replay_limits(
-    entries: "list[Entry]", history: "ReplayHistory", first_height: int
-) -> "tuple[dict[str, Any], list[str], LimitsReplayResult]":
-    from tallystick.cli.rules.limit_simulation import replay_limits
-    from tallystick.cli.rules.report import format_replay_result, replay_result_to_json
-    from tallystick.network.proofs.admissions import list_known_banks
-    from tallystick.wallet.core.change_description import GovernanceState
-    from tallystick.wallet.core.change_plan import ChangePlanner
-    from tallystick.wallet.core.tx_builder import Terms
-
+    entries: list[Entry], history: ReplayHistory, first_height: int
+) -> tuple[dict[str, Any], list[str], LimitsReplayResult]:
     current_limits = history.limits()
     terms = Terms.of(history.genesis).with_assets([limit.asset for limit in current_limits])
     planner = ChangePlanner(list_known_banks(history.genesis), terms, entries)
@@ -158,16 +158,13 @@ def _replay_limits(
 
 def _run_on_books(config: Path, callback: Callable[[Any, Any], T], *, any_format: bool) -> T:
     """Call `callback` with the history and a snapshot of the books database."""
-    import asyncio
 
     if not BOOKS.is_installed():
         raise OperationalError(BOOKS.install_hint())
     from tallystick.cli.rules.books_history import BooksHistory
     from tallystick.services.books.app.processes import open_books
-    from tallystick.services.books.config import load_config
     from tallystick.services.books.database.read_snapshot import Books
     from tallystick.services.personal_data.vault import open_vault
-    from tallystick.wallet.transport.network_file import NetworkFile
 
     async def run_query() -> T:
         settings = load_config(config)
@@ -185,8 +182,6 @@ def _run_on_books(config: Path, callback: Callable[[Any, Any], T], *, any_format
 
 def _run_on_ledger(config: Path | None, callback: Callable[[Any], T]) -> T:
     from tallystick.cli.ledger.ledger_source import locate_ledger, open_ledger_location
-    from tallystick.cli.rules.history_sources import LedgerHistory
-    from tallystick.node.core.ledger.ledger import Ledger
 
     location = locate_ledger(None, config, None)
     with open_ledger_location(location) as (store, _):

@@ -1,7 +1,7 @@
 """The `tallystick status` command, which shows every node's self-reported status in one table."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import typer
 
@@ -10,15 +10,14 @@ from tallystick.cli.wallet_support.output import (
     EXIT_OK,
     EXIT_REJECTED,
     EXIT_UNREACHABLE,
+    Finished,
     escape_controls,
-    report_errors,
     show_json,
     show_table,
 )
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.reads.node_reader import NodeStatus
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.reads.node_reader import NodeStatus
+from tallystick.wallet.transport.endpoints import NOT_ASKED
 
 
 def status(reader: Reader, json: Json = False) -> None:
@@ -26,24 +25,19 @@ def status(reader: Reader, json: Json = False) -> None:
 
     Exits with 1 if the network is not settling payments, or 5 if no node responds.
     """
-
-    async def fetch_statuses(wallet: "Wallet") -> "list[NodeStatus]":
-        return await wallet.status()
-
-    with report_errors(json):
-        statuses = reader.run(fetch_statuses, key=False)
-        nodes = [_build_node_document(node) for node in statuses]
-        unlisted_validators = _find_unlisted_validators(statuses)
-        is_settling = _can_settle(statuses)
-        if json:
-            show_json({"nodes": nodes, "unlisted": unlisted_validators, "settles": is_settling})
-        else:
-            _print_status_table(nodes, unlisted_validators)
-            if is_settling is False:
-                typer.echo(_STALLED_MESSAGE)
+    statuses = reader.run(Wallet.status, key=False)
+    nodes = [_build_node_document(node) for node in statuses]
+    unlisted_validators = _find_unlisted_validators(statuses)
+    is_settling = _can_settle(statuses)
+    if json:
+        show_json({"nodes": nodes, "unlisted": unlisted_validators, "settles": is_settling})
+    else:
+        _print_status_table(nodes, unlisted_validators)
+        if is_settling is False:
+            typer.echo(_STALLED_MESSAGE)
     if is_settling is None:
-        raise typer.Exit(EXIT_UNREACHABLE)
-    raise typer.Exit(EXIT_OK if is_settling else EXIT_REJECTED)
+        raise Finished(EXIT_UNREACHABLE)
+    raise Finished(EXIT_OK if is_settling else EXIT_REJECTED)
 
 
 _STALLED_MESSAGE = (
@@ -52,7 +46,7 @@ _STALLED_MESSAGE = (
 )
 
 
-def _can_settle(nodes: "Sequence[NodeStatus]") -> bool | None:
+def _can_settle(nodes: Sequence[NodeStatus]) -> bool | None:
     """Return whether the network can settle payments, which is assumed if any validator reports
     that it is ready. Return None if no node responded.
 
@@ -64,7 +58,7 @@ def _can_settle(nodes: "Sequence[NodeStatus]") -> bool | None:
     return any(report.ready for report in members or statuses) if statuses else None
 
 
-def _find_unlisted_validators(nodes: "Sequence[NodeStatus]") -> list[dict[str, Any]]:
+def _find_unlisted_validators(nodes: Sequence[NodeStatus]) -> list[dict[str, Any]]:
     """Return the validators that network.json does not list, according to the node with the highest
     block.
     """
@@ -79,7 +73,7 @@ def _find_unlisted_validators(nodes: "Sequence[NodeStatus]") -> list[dict[str, A
     ]
 
 
-def _build_node_document(node: "NodeStatus") -> dict[str, Any]:
+def _build_node_document(node: NodeStatus) -> dict[str, Any]:
     row: dict[str, Any] = {"name": node.name, "url": node.url, "up": node.status is not None}
     if node.status is None:
         error = node.error
@@ -109,8 +103,6 @@ def _format_failure_label(code: str, message: str) -> str:
 
     "not asked" means that the identity provider issued no token, so the node itself may be healthy.
     """
-    from tallystick.wallet.transport.endpoints import NOT_ASKED
-
     if message.startswith(NOT_ASKED):
         return "not asked"
     return "down" if code == "UNREACHABLE" else "no access"

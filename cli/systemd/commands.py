@@ -3,19 +3,22 @@
 """
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
-from tallystick.cli.operator_support.options import Config, Json, load_node_settings
+from tallystick.cli.operator_support.options import (
+    BooksConfigFile,
+    Config,
+    Json,
+    load_node_settings,
+)
 from tallystick.cli.operator_support.output import fail, print_result, print_text
+from tallystick.cli.systemd.installer import check_paths_visible, install_service
+from tallystick.cli.systemd.unit_files import Service
 
-if TYPE_CHECKING:
-    from tallystick.cli.systemd.unit_files import Service
-
-BooksConfigFile = Annotated[Path, typer.Option("--config", help="Path to books.toml.")]
 Name = Annotated[
     str,
     typer.Option(
@@ -101,9 +104,8 @@ def install_books(
     from tallystick.cli.systemd.service_requirements import build_books_service
     from tallystick.services.books.config import load_config
 
-    _build_and_install(
-        lambda: build_books_service(load_config(config), config, name), only_print, as_json
-    )
+    _require_root(only_print)
+    _install_units(build_books_service(load_config(config), config, name), only_print, as_json)
 
 
 def install_web3(
@@ -119,10 +121,9 @@ def install_web3(
     from tallystick.cli.systemd.service_requirements import build_web3_service
     from tallystick.services.books.config import load_config
 
-    _build_and_install(
-        lambda: build_web3_service(load_config(config), config, name, host, port),
-        only_print,
-        as_json,
+    _require_root(only_print)
+    _install_units(
+        build_web3_service(load_config(config), config, name, host, port), only_print, as_json
     )
 
 
@@ -137,9 +138,8 @@ def install_relay(
     from tallystick.cli.systemd.service_requirements import build_relay_service
     from tallystick.services.relay.config import load_config
 
-    _build_and_install(
-        lambda: build_relay_service(load_config(config), config, name), only_print, as_json
-    )
+    _require_root(only_print)
+    _install_units(build_relay_service(load_config(config), config, name), only_print, as_json)
 
 
 def install_hub(
@@ -154,9 +154,8 @@ def install_hub(
     from tallystick.cli.systemd.service_requirements import build_gateway_service
     from tallystick.services.iso.config import load_config
 
-    _build_and_install(
-        lambda: build_gateway_service(load_config(config), config, name), only_print, as_json
-    )
+    _require_root(only_print)
+    _install_units(build_gateway_service(load_config(config), config, name), only_print, as_json)
 
 
 def install_fraud(
@@ -171,36 +170,23 @@ def install_fraud(
     from tallystick.cli.systemd.service_requirements import build_fraud_service
     from tallystick.services.fraud.config import load_config
 
-    _build_and_install(
-        lambda: build_fraud_service(load_config(config), config, name), only_print, as_json
-    )
-
-
-def _build_and_install(
-    build_service: Callable[[], "Service"], only_print: bool, as_json: bool
-) -> None:
-    """Install the service that `build_service` returns, or exit with the message of its
-    `OperationalError`.
-    """
     _require_root(only_print)
-    service = build_service()
-    _install_units(service, only_print, as_json)
+    _install_units(build_fraud_service(load_config(config), config, name), only_print, as_json)
 
 
 def _require_root(only_print: bool) -> None:
     """Exit with an error unless the user is root or only wants to print the unit."""
     if not only_print and os.geteuid() != 0:
         fail(
-            "installing a service requires root; use --print to see the unit without installing it",
+            "installing a service requires root; use --print to see the unit without installing it"
         )
 
 
 def _install_units(
-    service: "Service", only_print: bool, as_json: bool, tasks: Sequence["Service"] = ()
+    service: Service, only_print: bool, as_json: bool, tasks: Sequence[Service] = ()
 ) -> None:
     """Print the units, or install them and print the command that starts them."""
     from tallystick.cli.doctor.service_user import run_check_as_user
-    from tallystick.cli.systemd.installer import check_paths_visible, install_service
 
     if only_print:
         texts = [service.text]

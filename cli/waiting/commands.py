@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict
 from decimal import Decimal
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import typer
 
@@ -26,22 +26,22 @@ from tallystick.cli.wallet_support.outcome_output import (
 )
 from tallystick.cli.wallet_support.output import (
     format_timestamp,
-    report_errors,
     show_json,
     show_pairs,
     show_table,
 )
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.network.proofs.aml_findings import FIRST_CONTROL_RULE
+from tallystick.network.wire.ids import AccountId, BodyId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet._api.holds import parse_digest
 from tallystick.wallet.argument_checks import convert_refusals
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.account_limits import Limits, RuleUsage
+from tallystick.wallet.core.outcomes import Interim, Outcome, Reference
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.account_limits import Limits, RuleUsage
-    from tallystick.wallet.core.outcomes import Outcome, Reference
-    from tallystick.wallet.core.tx_builder import Terms
-    from tallystick.wallet.history.held_payments import PayerActivity, WaitingPayment
+from tallystick.wallet.history.held_payments import PayerActivity, WaitingPayment
 
 app = top_level_group("holds")
 
@@ -67,19 +67,18 @@ def list_(*, holder: Holder, json: Json = False) -> None:
     Each payment is verified against its receipt.
     """
 
-    async def fetch_held_payments(wallet: "Wallet") -> "tuple[list[WaitingPayment], Terms]":
+    async def fetch_held_payments(wallet: Wallet) -> tuple[list[WaitingPayment], Terms]:
         return await wallet.held_payments(), wallet.terms
 
-    with report_errors(json):
-        held_payments, terms = holder.run(fetch_held_payments, key=not holder.account)
-        if json:
-            documents = [_build_held_payment_document(payment, terms) for payment in held_payments]
-            show_json({"waiting": documents})
-            return
-        if not held_payments:
-            typer.echo("no held payments")
-        for held_payment in held_payments:
-            _show_held_payment(held_payment, terms)
+    held_payments, terms = holder.run(fetch_held_payments, key=not holder.account)
+    if json:
+        documents = [_build_held_payment_document(payment, terms) for payment in held_payments]
+        show_json({"waiting": documents})
+        return
+    if not held_payments:
+        typer.echo("no held payments")
+    for held_payment in held_payments:
+        _show_held_payment(held_payment, terms)
 
 
 @app.command("release")
@@ -92,7 +91,7 @@ def release(payment: Digest, *, sender: Sending) -> None:
 
     release_message = ""
 
-    async def release_payment(wallet: "Wallet") -> "Outcome":
+    async def release_payment(wallet: Wallet) -> Outcome:
         nonlocal release_message
         reference = None if sender.json else await _find_held_reference(wallet, payment)
         outcome = await wallet.release(payment, id=sender.id, timeout_s=sender.timeout_s)
@@ -108,21 +107,13 @@ def release(payment: Digest, *, sender: Sending) -> None:
 @app.command()
 def deny(payment: Digest, *, sender: Sending) -> None:
     """Deny a held payment. The reserved funds return to the payer immediately."""
-
-    async def deny_payment(wallet: "Wallet") -> "Outcome":
-        return await wallet.deny(payment, id=sender.id, timeout_s=sender.timeout_s)
-
-    sender.send(deny_payment)
+    sender.call(Wallet.deny, payment)
 
 
 @app.command()
 def cancel(payment: Digest, *, sender: Sending) -> None:
     """Cancel one of your own held payments, or free the funds of one that is overdue."""
-
-    async def cancel_payment(wallet: "Wallet") -> "Outcome":
-        return await wallet.cancel(payment, id=sender.id, timeout_s=sender.timeout_s)
-
-    sender.send(cancel_payment)
+    sender.call(Wallet.cancel, payment)
 
 
 @app.command("set-reviewers")
@@ -149,15 +140,9 @@ def set_reviewers(
 
     The bank's root account can always review.
     """
-    with report_errors(sender.json):
-        thresholds = _parse_asset_amounts(dual_approval_above or [])
+    thresholds = _parse_asset_amounts(dual_approval_above or [])
 
-    async def replace_reviewers(wallet: "Wallet") -> "Outcome":
-        return await wallet.set_reviewers(
-            reviewer or [], thresholds, id=sender.id, timeout_s=sender.timeout_s
-        )
-
-    sender.send(replace_reviewers)
+    sender.call(Wallet.set_reviewers, reviewer or [], thresholds)
 
 
 def limits(*, holder: Holder, json: Json = False) -> None:
@@ -166,43 +151,34 @@ def limits(*, holder: Holder, json: Json = False) -> None:
     The data is verified against the genesis file, except for the table of rules, which one node
     reports. A customer's token gets only the rules that are visible to customers.
     """
-
-    async def fetch_limits(wallet: "Wallet") -> "Limits":
-        return await wallet.limits()
-
-    with report_errors(json):
-        account_limits = holder.run(fetch_limits, key=not holder.account)
-        if json:
-            show_json(_build_limits_document(account_limits))
-            return
-        for asset_limits in account_limits.assets.values():
-            typer.secho(str(asset_limits), bold=True)
-            daily_limit = asset_limits.in_24_hours
-            next_increase_ms = asset_limits.more_at_ms
-            show_pairs(
-                {
-                    "balance": asset_limits.balance,
-                    "one payment": asset_limits.one_payment,
-                    "within 24 hours": daily_limit and f"{asset_limits.sent} of {daily_limit}",
-                    "more from": next_increase_ms and format_timestamp(next_increase_ms),
-                    "held for review up to": asset_limits.asks_up_to,
-                }
-            )
-        if account_limits.rules:
-            show_table(RULE_COLUMNS, [_build_rule_cells(rule) for rule in account_limits.rules])
-        block_time = format_timestamp(account_limits.time_ms)
-        typer.echo(f"as of block {account_limits.height}, {block_time}; tier {account_limits.tier}")
+    account_limits = holder.run(Wallet.limits, key=not holder.account)
+    if json:
+        show_json(_build_limits_document(account_limits))
+        return
+    for asset_limits in account_limits.assets.values():
+        typer.secho(str(asset_limits), bold=True)
+        daily_limit = asset_limits.in_24_hours
+        next_increase_ms = asset_limits.more_at_ms
+        show_pairs(
+            {
+                "balance": asset_limits.balance,
+                "one payment": asset_limits.one_payment,
+                "within 24 hours": daily_limit and f"{asset_limits.sent} of {daily_limit}",
+                "more from": next_increase_ms and format_timestamp(next_increase_ms),
+                "held for review up to": asset_limits.asks_up_to,
+            }
+        )
+    if account_limits.rules:
+        show_table(RULE_COLUMNS, [_build_rule_cells(rule) for rule in account_limits.rules])
+    block_time = format_timestamp(account_limits.time_ms)
+    typer.echo(f"as of block {account_limits.height}, {block_time}; tier {account_limits.tier}")
 
 
-async def _find_held_reference(wallet: "Wallet", digest: str) -> "Reference | None":
+async def _find_held_reference(wallet: Wallet, digest: str) -> Reference | None:
     """Look up a held payment's payer account and id in the books service, given its digest.
 
     Return None if the lookup fails. The payment can still be released or denied in that case.
     """
-    from tallystick.network.wire.ids import AccountId, BodyId, PaymentId
-    from tallystick.wallet._api.holds import parse_digest
-    from tallystick.wallet.core.outcomes import Reference
-
     with convert_refusals():
         payment_digest = parse_digest(digest)
     with suppress(WalletError):
@@ -213,14 +189,12 @@ async def _find_held_reference(wallet: "Wallet", digest: str) -> "Reference | No
     return None
 
 
-async def _describe_release(wallet: "Wallet", payment: "Reference") -> str:
+async def _describe_release(wallet: Wallet, payment: Reference) -> str:
     """Describe the payment's state after a release decision.
 
     A settled decision does not imply a settled payment, because dual approval may require a second
     reviewer.
     """
-    from tallystick.wallet.core.outcomes import Interim
-
     try:
         outcome = await wallet.wait_for_outcome(payment, timeout_s=OUTCOME_TIMEOUT_S)
     except OutcomeUnknown:
@@ -234,8 +208,6 @@ async def _describe_release(wallet: "Wallet", payment: "Reference") -> str:
 
 
 def _parse_asset_amounts(args: list[str]) -> Mapping[str, str]:
-    from tallystick.network.wire.reason_codes import RejectReason
-
     pairs = [text.partition("=") for text in args]
     for asset, separator, amount in pairs:
         if not (asset and separator and amount):
@@ -250,7 +222,7 @@ def _parse_asset_amounts(args: list[str]) -> Mapping[str, str]:
     return amounts
 
 
-def _build_held_payment_document(held_payment: "WaitingPayment", terms: "Terms") -> dict[str, Any]:
+def _build_held_payment_document(held_payment: WaitingPayment, terms: Terms) -> dict[str, Any]:
     payment = held_payment.payment
     outcome = held_payment.outcome
     leg_fields = {} if payment else {"legs": [build_leg_document(leg) for leg in outcome.legs]}
@@ -273,9 +245,7 @@ def _build_held_payment_document(held_payment: "WaitingPayment", terms: "Terms")
     }
 
 
-def _build_finding_documents(
-    held_payment: "WaitingPayment", terms: "Terms"
-) -> list[dict[str, Any]]:
+def _build_finding_documents(held_payment: WaitingPayment, terms: Terms) -> list[dict[str, Any]]:
     """Return a held payment's AML findings and fraud score as JSON objects."""
     outcome = held_payment.outcome
     asset = next((leg.asset for leg in outcome.legs), "")
@@ -290,7 +260,7 @@ def _build_finding_documents(
     return documents
 
 
-def _build_baseline_document(held_payment: "WaitingPayment") -> dict[str, Any] | None:
+def _build_baseline_document(held_payment: WaitingPayment) -> dict[str, Any] | None:
     """Return the payer's usual activity as a JSON object, or None if it is unknown."""
     baseline = held_payment.usual
     if baseline is None:
@@ -304,12 +274,12 @@ def _build_baseline_document(held_payment: "WaitingPayment") -> dict[str, Any] |
     }
 
 
-def _to_json_fields(record: "PayerActivity | RuleUsage") -> dict[str, Any]:
+def _to_json_fields(record: PayerActivity | RuleUsage) -> dict[str, Any]:
     fields = asdict(record).items()
     return {name: str(value) if isinstance(value, Decimal) else value for name, value in fields}
 
 
-def _format_activity(activity: "PayerActivity") -> str:
+def _format_activity(activity: PayerActivity) -> str:
     parts = []
     if activity.payments:
         count = f"the newest {activity.payments}" if activity.is_partial else activity.payments
@@ -322,7 +292,7 @@ def _format_activity(activity: "PayerActivity") -> str:
     return "; ".join(parts)
 
 
-def _show_held_payment(held_payment: "WaitingPayment", terms: "Terms") -> None:
+def _show_held_payment(held_payment: WaitingPayment, terms: Terms) -> None:
     payment = held_payment.payment
     baseline = held_payment.usual
     if payment is not None:
@@ -356,7 +326,7 @@ def _show_held_payment(held_payment: "WaitingPayment", terms: "Terms") -> None:
         typer.echo(format_score_line(fraud_score))
 
 
-def _format_usual_activity(held_payment: "WaitingPayment") -> str:
+def _format_usual_activity(held_payment: WaitingPayment) -> str:
     baseline = held_payment.usual
     if baseline is None or not baseline.payments:
         return "nothing sent in the 30 days before this payment"
@@ -364,7 +334,7 @@ def _format_usual_activity(held_payment: "WaitingPayment") -> str:
     return f"{summary}, at most {baseline.largest}; {baseline.to_this_payee} to this payee"
 
 
-def _build_rule_cells(rule: "RuleUsage") -> tuple[object, ...]:
+def _build_rule_cells(rule: RuleUsage) -> tuple[object, ...]:
     limit = f"{rule.threshold:,}{' %' * (rule.unit == '%')}"
     used, remaining = (
         "" if amount is None else f"{amount:,}" for amount in (rule.used, rule.headroom)
@@ -374,7 +344,7 @@ def _build_rule_cells(rule: "RuleUsage") -> tuple[object, ...]:
     return rule.asset, rule.subject, limit, used, remaining, action, since
 
 
-def _build_limits_document(account_limits: "Limits") -> dict[str, Any]:
+def _build_limits_document(account_limits: Limits) -> dict[str, Any]:
     def format_amount(amount: object) -> str | None:
         return None if amount is None else str(amount)
 

@@ -11,10 +11,11 @@ import typer
 from tallystick.cli.wallet_support.output import show_json
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.transactions import RaiseLevel, Transaction
+from tallystick.wallet.core import approvals
+from tallystick.wallet.core.approvals import Approval
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.approvals import Approval
 
 
 class ApprovalRequired(Exception):
@@ -42,20 +43,16 @@ class DeferredSigner:
 
 async def write_approval_request(wallet: "Wallet", required: ApprovalRequired, json: bool) -> None:
     """Write the approval file and print a summary."""
-    from tallystick.wallet.core import approvals
-
     approval = await build_approval(wallet, required.transaction)
     write_output(required.file, approvals.to_bytes(approval), private=True, replace=False)
     report_approval_file(required.file, approval, json)
 
 
-async def build_approval(wallet: "Wallet", transaction: Transaction) -> "Approval":
+async def build_approval(wallet: "Wallet", transaction: Transaction) -> Approval:
     """Return an approval without signatures, with a deadline that leaves time to collect them.
 
     The eligible keys and the threshold come from the verified state record of the sending account.
     """
-    from tallystick.wallet.core import approvals
-
     account_balance = await wallet.balance(transaction.account)
     until_ms = wallet._approval_deadline_ms(transaction, wallet.now_ms())
     # the validators' readiness signatures expire sooner
@@ -67,7 +64,7 @@ async def build_approval(wallet: "Wallet", transaction: Transaction) -> "Approva
     )
 
 
-def report_approval_file(file: Path, approval: "Approval", json: bool) -> None:
+def report_approval_file(file: Path, approval: Approval, json: bool) -> None:
     """Print who must sign a new approval file."""
     if json:
         keys = [key.hex() for key in approval.keys]

@@ -12,17 +12,15 @@ from tallystick.cli.wallet_support.output import (
     show_json,
     show_pairs,
 )
+from tallystick.wallet.core.approval_terms import Description, TransactionDescriber
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.approval_terms import Description
     from tallystick.wallet.history.approvals import ApprovalPending, ListedApproval
 
 
-def describe_approval(approval: "ListedApproval", wallet: "Wallet") -> "Description":
+def describe_approval(approval: "ListedApproval", wallet: "Wallet") -> Description:
     """Return an approval's transaction in words, with the names of banks' root accounts."""
-    from tallystick.wallet.core.approval_terms import TransactionDescriber
-
     names: dict[bytes, str] = {
         wallet.terms.root_account(bank.id): bank.name for bank in wallet.banks
     }

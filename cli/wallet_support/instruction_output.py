@@ -1,16 +1,14 @@
 """JSON fields and text lines for instructions, their resolutions, and redemptions."""
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tallystick.cli.wallet_support.output import format_timestamp
+from tallystick.network.proofs.payment_details import Payment
 from tallystick.network.wire.transactions import Instruction, Priority, Redeem, Resolve
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
+from tallystick.wallet.core.deal import DealLeg
 from tallystick.wallet.core.tx_builder import Terms
-
-if TYPE_CHECKING:
-    from tallystick.network.proofs.payment_details import Payment
-    from tallystick.wallet.core.deal import DealLeg
 
 
 def build_instruction_fields(
@@ -92,7 +90,7 @@ def format_leg(leg: Mapping[str, str]) -> str:
     return f"{leg['amount']} {leg['asset']} from {leg['payer']} to {leg['payee']}"
 
 
-def build_leg_document(leg: "Payment | DealLeg") -> dict[str, str]:
+def build_leg_document(leg: Payment | DealLeg) -> dict[str, str]:
     """Convert one leg to a JSON object."""
     parties = {"payer": leg.payer.hex(), "payee": leg.payee.hex()}
     return parties | {"amount": f"{leg.amount:f}", "asset": leg.asset}

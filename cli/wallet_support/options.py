@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.wallet_support.option_groups import Group
+from tallystick.cli.wallet_support.output import WALLET_COMMAND
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.key_source import parse_key_argument
 
@@ -26,6 +27,13 @@ def _validate_amount(text: str) -> str:
 
 
 Amount = Annotated[str, typer.Argument(help="Amount, such as 4.00.", callback=_validate_amount)]
+Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
+AccountArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="[ACCOUNT]", help="Account id (40 hex digits). Defaults to your own account."
+    ),
+]
 Network = Annotated[
     Path,
     typer.Option(
@@ -102,7 +110,9 @@ GenesisFile = Annotated[
         "--genesis", "-g", envvar="TALLYSTICK_GENESIS", help="The network's genesis file."
     ),
 ]
-Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON document.")]
+Json = Annotated[
+    bool, typer.Option("--json", help="Print the result as one JSON document."), WALLET_COMMAND
+]
 Timeout = Annotated[
     float | None,
     typer.Option(

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 from unicodedata import category
 
 import msgspec
@@ -27,9 +27,7 @@ from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.common.terminal_output import SafeStream, safe_output
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.text_checks import INVISIBLE_CHARACTERS
-from tallystick.wallet.core.outcomes import (
-    Reference,
-)
+from tallystick.wallet.core.outcomes import Reference
 from tallystick.wallet.errors import (
     Archived,
     BadFile,
@@ -73,6 +71,18 @@ PATH_HINTS = {
 """Hints for file system errors, by errno."""
 
 
+WALLET_COMMAND: Final = object()
+"""Marks the `--json` option of the wallet commands. Its command runs inside `report_errors`."""
+
+
+class Finished(typer.Exit):
+    """Ends a command that has printed its result, with the exit code for that result.
+
+    As after a normal return, the exit code is `EXIT_USAGE` instead if the result could not be
+    written and nothing was sent.
+    """
+
+
 def is_interactive() -> bool:
     """Return whether the command runs in an interactive terminal and can prompt the user."""
     return sys.stdin.isatty() and sys.stderr.isatty()
@@ -101,10 +111,13 @@ def report_errors(json: bool) -> Iterator[None]:
     even if the command itself fails.
     """
     SENT_RECORD.clear()
+    exit_code = EXIT_OK
     with safe_output() as output:
         try:
             with treat_termination_as_interrupt():
                 yield
+        except Finished as finished:
+            exit_code = finished.exit_code
         except (typer.Exit, typer.Abort, typer.BadParameter):
             _warn_output_lost(output)
             raise
@@ -119,7 +132,9 @@ def report_errors(json: bool) -> Iterator[None]:
             ignore_interrupts()
         output.flush()
         if _warn_output_lost(output) and not SENT_RECORD.references:
-            raise typer.Exit(EXIT_USAGE)
+            exit_code = EXIT_USAGE
+    if exit_code != EXIT_OK:
+        raise typer.Exit(exit_code)
 
 
 def _report_error(error: BaseException, json: bool) -> NoReturn:

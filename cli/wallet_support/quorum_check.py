@@ -1,17 +1,18 @@
 """The check that a validator set change leaves a working quorum, and its `--force` option."""
 
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from tallystick.cli.wallet_support.output import escape_controls
+from tallystick.wallet.core.quorum_forecast import QuorumForecast, forecast_quorum
+from tallystick.wallet.core.validator_changes import ValidatorChange
 from tallystick.wallet.errors import WalletError
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.quorum_forecast import QuorumForecast
-    from tallystick.wallet.core.validator_changes import ValidatorChange
 
 GRACE_PERIOD_S: Final = 10.0
 """How long the check is repeated before it refuses. A node that has just been started or added as a
@@ -38,7 +39,7 @@ class NoQuorumAfterChange(WalletError):
     )
 
 
-async def check_quorum(wallet: "Wallet", change: "ValidatorChange", force: bool) -> None:
+async def check_quorum(wallet: "Wallet", change: ValidatorChange, force: bool) -> None:
     """Warn on stderr unless every validator of the new set is known to be ready.
 
     Raises:
@@ -62,18 +63,16 @@ async def check_quorum(wallet: "Wallet", change: "ValidatorChange", force: bool)
 
 
 async def _wait_for_quorum(
-    wallet: "Wallet", change: "ValidatorChange", timeout_s: float
-) -> "QuorumForecast | None":
+    wallet: "Wallet", change: ValidatorChange, timeout_s: float
+) -> QuorumForecast | None:
     """Return the first forecast in which the network may continue, or else the last one."""
     import asyncio
-    from contextlib import suppress
 
-    from tallystick.wallet.core.quorum_forecast import forecast_quorum
     from tallystick.wallet.reads.validator_survey import fetch_validator_survey
 
     engine = wallet.network.genesis.engine
 
-    async def fetch_forecast() -> "QuorumForecast | None":
+    async def fetch_forecast() -> QuorumForecast | None:
         survey = await fetch_validator_survey(wallet.endpoints, engine)
         return forecast_quorum(survey, change, engine)
 

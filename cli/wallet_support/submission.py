@@ -7,26 +7,29 @@ code.
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Concatenate, ParamSpec
 
+from tallystick.cli.wallet_support.approval_option import ApprovalRequired, write_approval_request
+from tallystick.cli.wallet_support.approval_output import report_pending_approval
 from tallystick.cli.wallet_support.option_groups import Group
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Json, Payer, Timeout, TransactionId
 from tallystick.cli.wallet_support.outcome_output import exit_code_for_outcome, show_outcome
-from tallystick.cli.wallet_support.output import report_errors
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.atomic_files import check_writable
+from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet.argument_checks import new_id
+from tallystick.wallet.core.bank_changes import BankDecline
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:
-    from tallystick.network.wire.transactions import Transaction
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.bank_changes import BankDecline
-    from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.core.tx_builder import Terms
 
-    ExplainedOutcome = tuple[Outcome, Terms, BankDecline | None]
+ExplainedOutcome = tuple[Outcome, Terms, BankDecline | None]
+
+P = ParamSpec("P")
 
 
 def id_or_random(id_: str) -> str:
@@ -56,14 +59,9 @@ def send_and_report(
         needs_key: False if `send_transaction` does not sign anything.
     """
 
-    from tallystick.cli.wallet_support.approval_option import (
-        ApprovalRequired,
-        write_approval_request,
-    )
-    from tallystick.cli.wallet_support.approval_output import report_pending_approval
     from tallystick.wallet.history.approvals import ApprovalPending
 
-    async def send_and_explain(wallet: "Wallet") -> "ExplainedOutcome | None":
+    async def send_and_explain(wallet: "Wallet") -> ExplainedOutcome | None:
         wallet.prepares_approvals = needs_key and bool(wallet.network.books_instances)
         try:
             return await fetch_outcome_context(wallet, await send_transaction(wallet))
@@ -73,18 +71,18 @@ def send_and_report(
             await write_approval_request(wallet, approval, json)
             return None
 
-    with report_errors(json):
-        SENT_RECORD.rerun_hint = rerun_hint(id_)
-        if options.approvals is not None:
-            _check_approval_path(options.approvals)
-        result = options.run(send_and_explain, key=needs_key)
-        if result is not None:
-            outcome, terms, decline = result
-            SENT_RECORD.finish(exit_code_for_outcome(outcome))
-            show_outcome(outcome, terms, json, decline)
+    SENT_RECORD.clear()
+    SENT_RECORD.rerun_hint = rerun_hint(id_)
+    if options.approvals is not None:
+        _check_approval_path(options.approvals)
+    result = options.run(send_and_explain, key=needs_key)
+    if result is not None:
+        outcome, terms, decline = result
+        SENT_RECORD.finish(exit_code_for_outcome(outcome))
+        show_outcome(outcome, terms, json, decline)
 
 
-async def fetch_outcome_context(wallet: "Wallet", outcome: "Outcome") -> "ExplainedOutcome":
+async def fetch_outcome_context(wallet: "Wallet", outcome: Outcome) -> ExplainedOutcome:
     """Return an outcome with the wallet's terms and the bank whose status declined it, if any."""
     return outcome, wallet.terms, await wallet.explain_decline(outcome)
 
@@ -122,13 +120,19 @@ class Sender:
         """
         send_and_report(self.wallet_options, call, self.json, self.id)
 
+    def call(
+        self,
+        method: "Callable[Concatenate[Wallet, P], Awaitable[Outcome]]",
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> None:
+        """Like `send`, for a method of `Wallet`, which also receives `id` and `timeout_s`."""
+        kwargs.update(id=self.id, timeout_s=self.timeout_s)
+        self.send(lambda wallet: method(wallet, *args, **kwargs))
+
     def sign_and_send(self, build: "Callable[[Wallet], Transaction]") -> None:
         """Sign the transaction that `build` returns, send it, and wait for the final outcome."""
-
-        async def sign_and_submit(wallet: "Wallet") -> "Outcome":
-            return await wallet.send(wallet.sign(build(wallet)), timeout_s=self.timeout_s)
-
-        self.send(sign_and_submit)
+        self.send(lambda wallet: wallet.send(wallet.sign(build(wallet)), timeout_s=self.timeout_s))
 
 
 def _build_sender(

@@ -1,7 +1,7 @@
 """Output of proof verification: each check and, if all of them passed, the proof's contents."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import typer
 
@@ -11,21 +11,20 @@ from tallystick.cli.wallet_support.outcome_output import (
     show_details,
 )
 from tallystick.cli.wallet_support.output import escape_controls, show_json
-from tallystick.network.proofs.payment_details import ACTION_RESULTS
+from tallystick.network.proofs.non_inclusion import NonInclusionProof
+from tallystick.network.proofs.payment_details import ACTION_RESULTS, ExpectedPayment
+from tallystick.network.proofs.receipts import Receipt
+from tallystick.network.proofs.verification_result import Check, Verdict
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 
-if TYPE_CHECKING:
-    from tallystick.network.proofs.non_inclusion import NonInclusionProof
-    from tallystick.network.proofs.receipts import Receipt
-    from tallystick.network.proofs.verification_result import Check, Verdict
-    from tallystick.wallet.core.tx_builder import Terms
 
-
-def build_check_documents(checks: "Iterable[Check]") -> list[dict[str, Any]]:
+def build_check_documents(checks: Iterable[Check]) -> list[dict[str, Any]]:
     """Convert verification checks to JSON objects."""
     return [{"name": check.name, "ok": check.ok, "sentence": check.sentence} for check in checks]
 
 
-def show_checks(checks: "Iterable[Check]") -> None:
+def show_checks(checks: Iterable[Check]) -> None:
     """Print one line per verification check."""
     for check in checks:
         mark = (
@@ -37,15 +36,11 @@ def show_checks(checks: "Iterable[Check]") -> None:
 
 
 def show_verification_result(
-    result: "Verdict", proof: "Receipt | NonInclusionProof", terms: "Terms", json: bool
+    result: Verdict, proof: Receipt | NonInclusionProof, terms: Terms, json: bool
 ) -> None:
     """Print the verification result for a receipt or non-inclusion proof and, if it is valid, the
     payment's details.
     """
-    from tallystick.network.proofs.payment_details import ExpectedPayment
-    from tallystick.network.proofs.receipts import Receipt
-    from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
-
     outcome = outcome_from_receipt(proof) if result.ok and isinstance(proof, Receipt) else None
     details: dict[str, Any] = {}
     if outcome is not None:
@@ -88,7 +83,7 @@ def show_verification_result(
         show_details(details)
 
 
-def _show_receipt_headline(result: "Verdict") -> None:
+def _show_receipt_headline(result: Verdict) -> None:
     """Print the line that says what a verified receipt proves."""
     from tallystick.network.proofs.verification_result import EXIT_INTERIM
 

@@ -13,17 +13,20 @@ from typing import TYPE_CHECKING, TypeVar
 
 import typer
 
+from tallystick.cli.wallet_support.approval_option import DeferredSigner
+from tallystick.common.key_source import KeySource, parse_key_source
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.ids import AccountId
+from tallystick.wallet.core.approvals import Signer
 from tallystick.wallet.errors import BadFile, BadKeystore
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.app_token import AppToken
+from tallystick.wallet.transport.network_file import NetworkFile, load_genesis
+from tallystick.wallet.transport.secret_file import read_secret_text
 
 if TYPE_CHECKING:
-    from tallystick.common.key_source import KeySource
-    from tallystick.network.wire.genesis import Genesis
-    from tallystick.network.wire.ids import AccountId
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.approvals import Signer
     from tallystick.wallet.keys.external import ExternalSigner
-    from tallystick.wallet.keys.signers import LocalSigner
-    from tallystick.wallet.transport.app_token import AppToken
 
 T = TypeVar("T")
 
@@ -49,10 +52,8 @@ class WalletOptions:
         return self.network if self.network.is_dir() else self.network.parent
 
     @property
-    def key_source(self) -> "KeySource | None":
+    def key_source(self) -> KeySource | None:
         """The key that `--keystore` names, if any."""
-        from tallystick.common.key_source import parse_key_source
-
         return parse_key_source(self.keystore) if self.keystore else None
 
     def load_signer(self) -> "LocalSigner | ExternalSigner":
@@ -91,7 +92,7 @@ class WalletOptions:
             "--network, or pass --keystore FILE."
         )
 
-    def token(self) -> "str | AppToken | None":
+    def token(self) -> str | AppToken | None:
         """Return the bearer token or token provider, or None if none was specified or found in the
         network directory.
         """
@@ -118,9 +119,7 @@ class WalletOptions:
         """
         import asyncio
 
-        from tallystick.cli.wallet_support.approval_option import DeferredSigner
         from tallystick.cli.wallet_support.command_wallet import CommandWallet
-        from tallystick.wallet.transport.network_file import NetworkFile
 
         if not self.network.exists():
             raise BadFile(
@@ -148,7 +147,7 @@ class WalletOptions:
         if self.approvals:
             wallet.own_account = self._find_root_account(wallet)
 
-    def _find_root_account(self, wallet: "Wallet") -> "AccountId | None":
+    def _find_root_account(self, wallet: "Wallet") -> AccountId | None:
         """Return the root account of the bank named by `--as`.
 
         With `--approvals`, no key is unlocked, so the account cannot be derived from the key.
@@ -169,10 +168,8 @@ class WalletOptions:
         return asyncio.run(call_with_wallet())
 
 
-def load_genesis_file(path: Path) -> "Genesis":
+def load_genesis_file(path: Path) -> Genesis:
     """Load a genesis file. Raises `BadFile` with a hint about --genesis if it does not exist."""
-    from tallystick.wallet.transport.network_file import load_genesis
-
     if not path.exists():
         raise BadFile(
             f"{path}: No such file", hint="Select the network's genesis file with --genesis."
@@ -182,17 +179,13 @@ def load_genesis_file(path: Path) -> "Genesis":
 
 def read_secret(path: Path) -> str:
     """Return the first line of a small text file, regardless of its encoding and line endings."""
-    from tallystick.wallet.transport.secret_file import read_secret_text
-
     return read_secret_text(path, SECRET_BYTES_MAX)
 
 
-def load_token_file(path: Path) -> "str | AppToken":
+def load_token_file(path: Path) -> str | AppToken:
     """Load a bearer token from a file, or an `AppToken` if it is a .toml file. Raises `BadFile` if
     the file is invalid.
     """
-    from tallystick.wallet.transport.app_token import AppToken
-
     return AppToken.load(path) if path.suffix == ".toml" else read_token(path)
 
 
@@ -204,7 +197,7 @@ def read_token(path: Path) -> str:
     return token
 
 
-def read_key_secret(key: "KeySource", path: Path | None) -> str:
+def read_key_secret(key: KeySource, path: Path | None) -> str:
     """Read a keystore's password or a token's PIN from `path`, or prompt for it by that name."""
     return read_password(path, prompt="Password" if isinstance(key, Path) else "PIN")
 

@@ -6,7 +6,10 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
+from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import print_result
+from tallystick.services.books.app.web3_process import run_web3_server
+from tallystick.services.books.config import load_config
 
 web3_app = top_level_group("web3")
 
@@ -16,13 +19,11 @@ def run(
     config: Annotated[Path, typer.Option("--config", help="Path to books.toml.")],
     port: Annotated[int, typer.Option(min=1, max=65_535, help="Port to listen on.")] = 7695,
     host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
-    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+    as_json: Json = False,
 ) -> None:
     """Serve Ethereum JSON-RPC over HTTPS and WebSocket until SIGTERM. Reads the database that
     `tallystick books run` maintains.
     """
-    from tallystick.services.books.app.web3_process import run_web3_server
-    from tallystick.services.books.config import load_config
 
     def on_ready(address: str) -> None:
         print_result(

@@ -10,14 +10,15 @@ never settle.
 the results file, and `dry_run` prints the preview.
 """
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
 
 import typer
 
+from tallystick.cli.pay.payment_file.dry_run import find_payer_without_key, show_preview
 from tallystick.cli.pay.payment_file.duplicate_detection import register_journal
 from tallystick.cli.pay.payment_file.journal import Journal
 from tallystick.cli.pay.payment_file.lines import (
@@ -35,6 +36,7 @@ from tallystick.cli.pay.payment_file.results import (
     write_receipts,
     write_results,
 )
+from tallystick.cli.pay.payment_file.retry_rejected import plan_retries
 from tallystick.cli.pay.reference_upload import upload_references
 from tallystick.cli.wallet_support.outcome_output import exit_code_for_outcome
 from tallystick.cli.wallet_support.output import (
@@ -45,25 +47,23 @@ from tallystick.cli.wallet_support.output import (
     EXIT_UNREACHABLE,
     EXIT_UNTRUSTED,
     EXIT_USAGE,
+    Finished,
     escape_controls,
     exit_code_for_error,
     is_interactive,
-    report_errors,
     show_json,
 )
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
 from tallystick.wallet.core.payment_file import FILE_BYTES_MAX, Line, PaymentFile
 from tallystick.wallet.core.retry_ids import line_as_sent
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import NotAccepted, OutcomeUnknown, WalletError
 from tallystick.wallet.transport.network_file import read_size_limited_file
-
-if TYPE_CHECKING:
-    from tallystick.network.wire.ids import AccountId, PaymentId
-    from tallystick.wallet.client import Wallet
 
 RESUME_HINT = "Run the same command again to resume. Nothing is paid twice."
 
@@ -73,79 +73,75 @@ CONCURRENT_LOOKUPS_MAX = 16
 
 def pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
     """Run `pay --file` and exit with the code for the most severe outcome."""
-    with report_errors(json):
-        SENT_RECORD.rerun_hint = RESUME_HINT
-        content = read_size_limited_file(job.file, FILE_BYTES_MAX)
-        wallet = options.create_wallet(key=True)
-        loader = PaymentFileLoader(options, job, wallet, Journal.open(job.journal, wallet.digester))
-        payments = loader.load(content, wallet.own_account)
-        _exit_on_errors(job, payments, json)
-        if job.pay_rejected:
-            payments = loader.prepare_retry(payments)
-        else:
-            payments = loader.check_against_network(payments)
-        _exit_on_errors(job, payments, json)
-        payments = add_line_errors(payments, loader.skipped_lines)
-        loader.directory.require_confirmation(job.payees, json)
-        if loader.repeats and not json and is_interactive():
-            _confirm_new_payments()
-        job.check_paths()
-        run_progress = _send_payments(loader, payments.lines, json)
-        results = run_progress.list_results(payments.lines)
-        exit_code = EXIT_NOT_FINAL if run_progress.interrupted else _worst_exit_code(results)
-        SENT_RECORD.finish(exit_code)
-        loader.record_settled(results)
-        rows = [
-            build_result_row(line, result, wallet.terms)
-            for line, result in zip(payments.lines, results, strict=True)
-        ]
-        results_written = write_results(job, payments, rows)
-        if job.receipts is not None:
-            write_receipts(job.receipts, results)
-        show_summary(job, payments, rows, json, results_written)
-        if run_progress.interrupted:
-            _print_interrupted_summary(rows)
-    raise typer.Exit(exit_code)
+    SENT_RECORD.rerun_hint = RESUME_HINT
+    content = read_size_limited_file(job.file, FILE_BYTES_MAX)
+    wallet = options.create_wallet(key=True)
+    loader = PaymentFileLoader(options, job, wallet, Journal.open(job.journal, wallet.digester))
+    payments = loader.load(content, wallet.own_account)
+    _exit_on_errors(job, payments, json)
+    if job.pay_rejected:
+        payments = loader.prepare_retry(payments)
+    else:
+        payments = loader.check_against_network(payments)
+    _exit_on_errors(job, payments, json)
+    payments = add_line_errors(payments, loader.skipped_lines)
+    loader.directory.require_confirmation(job.payees, json)
+    if loader.repeats and not json and is_interactive():
+        _confirm_new_payments()
+    job.check_paths()
+    run_progress = _send_payments(loader, payments.lines, json)
+    results = run_progress.list_results(payments.lines)
+    exit_code = EXIT_NOT_FINAL if run_progress.interrupted else _worst_exit_code(results)
+    SENT_RECORD.finish(exit_code)
+    loader.record_settled(results)
+    rows = [
+        build_result_row(line, result, wallet.terms)
+        for line, result in zip(payments.lines, results, strict=True)
+    ]
+    results_written = write_results(job, payments, rows)
+    if job.receipts is not None:
+        write_receipts(job.receipts, results)
+    show_summary(job, payments, rows, json, results_written)
+    if run_progress.interrupted:
+        _print_interrupted_summary(rows)
+    raise Finished(exit_code)
 
 
 def preview_file(options: WalletOptions, job: FileJob, json: bool) -> None:
     """Run `pay --file --dry-run`: perform the same checks and print what would be paid, without
     signing, sending or writing anything.
     """
-    from tallystick.cli.pay.payment_file.dry_run import find_payer_without_key, show_preview
-
-    with report_errors(json):
-        content = read_size_limited_file(job.file, FILE_BYTES_MAX)
-        wallet = options.create_wallet(key=False)
-        loader = PaymentFileLoader(options, job, wallet, Journal.open(job.journal, wallet.digester))
-        payments = loader.load(content, find_payer_without_key(options, wallet))
-        _exit_on_errors(job, payments, json)
-        try:
-            if job.pay_rejected:
-                payments = loader.prepare_retry(payments)
-            else:
-                payments = loader.check_against_network(payments)
-        except WalletError as error:
-            if job.pay_rejected:
-                raise
-            warning = (
-                "could not check whether any of these payments were made from another computer: "
-                f"{error.message}"
-            )
-            payments = replace(payments, remarks=(*payments.remarks, warning))
-        _exit_on_errors(job, payments, json)
-        payments = add_line_errors(payments, loader.skipped_lines)
-        earlier_transactions = [loader.find_earlier_transaction(line) for line in payments.lines]
-        results = [loader.outcomes.get(line_key(line)) for line in payments.lines]
-        show_preview(
-            payments,
-            earlier_transactions,
-            loader.settled,
-            results,
-            wallet.terms,
-            json,
-            loader.directory,
+    content = read_size_limited_file(job.file, FILE_BYTES_MAX)
+    wallet = options.create_wallet(key=False)
+    loader = PaymentFileLoader(options, job, wallet, Journal.open(job.journal, wallet.digester))
+    payments = loader.load(content, find_payer_without_key(options, wallet))
+    _exit_on_errors(job, payments, json)
+    try:
+        if job.pay_rejected:
+            payments = loader.prepare_retry(payments)
+        else:
+            payments = loader.check_against_network(payments)
+    except WalletError as error:
+        if job.pay_rejected:
+            raise
+        warning = (
+            "could not check whether any of these payments were made from another computer: "
+            f"{error.message}"
         )
+        payments = replace(payments, remarks=(*payments.remarks, warning))
+    _exit_on_errors(job, payments, json)
+    payments = add_line_errors(payments, loader.skipped_lines)
+    earlier_transactions = [loader.find_earlier_transaction(line) for line in payments.lines]
+    results = [loader.outcomes.get(line_key(line)) for line in payments.lines]
+    show_preview(
+        payments,
+        earlier_transactions,
+        loader.settled,
+        results,
+        wallet.terms,
+        json,
+        loader.directory,
+    )
 
 
 @dataclass(slots=True)
@@ -165,9 +161,7 @@ class _RunProgress:
         """
         return [self._get_result(position) for position in range(len(lines))]
 
-    def list_sent_references(
-        self, lines: Sequence[Line]
-    ) -> "list[tuple[AccountId, PaymentId, str]]":
+    def list_sent_references(self, lines: Sequence[Line]) -> list[tuple[AccountId, PaymentId, str]]:
         """Return the account, payment id and text reference of every payment in the file that has
         been sent, in this run or an earlier one.
 
@@ -198,8 +192,6 @@ def _send_payments(loader: PaymentFileLoader, lines: Sequence[Line], json: bool)
 
     Ctrl-C raises `KeyboardInterrupt` if nothing has been sent yet. Otherwise it ends the run early.
     """
-    import asyncio
-
     run_progress = _RunProgress()
 
     async def submit() -> None:
@@ -219,7 +211,7 @@ def _send_payments(loader: PaymentFileLoader, lines: Sequence[Line], json: bool)
     return run_progress
 
 
-async def _report_bank_declines(wallet: "Wallet", results: Iterable[PaymentResult]) -> None:
+async def _report_bank_declines(wallet: Wallet, results: Iterable[PaymentResult]) -> None:
     """Print why the first declined payment was declined, if a bank's status is the cause."""
     for result in results:
         if isinstance(result, Rejected) and result.reason is RejectReason.DECLINED:
@@ -295,7 +287,7 @@ async def _submit_lines(
 
 
 async def _resolve_earlier_attempts(
-    wallet: "Wallet", lines: Sequence[Line], results: dict[int, PaymentResult]
+    wallet: Wallet, lines: Sequence[Line], results: dict[int, PaymentResult]
 ) -> None:
     """Update `results` with the outcomes of original payments and of retries under new ids."""
     duplicate_indexes = [index for index, result in results.items() if _is_id_taken(result)]
@@ -339,13 +331,11 @@ def _sign_and_journal_lines(
 
 
 async def _find_paid_retries(
-    wallet: "Wallet", lines: Sequence[Line], results: Mapping[int, PaymentResult]
+    wallet: Wallet, lines: Sequence[Line], results: Mapping[int, PaymentResult]
 ) -> dict[int, PaymentResult]:
     """Find the payments that were rejected in an earlier run and have since been paid under a new
     id. Return their outcomes, keyed by position in the payment file.
     """
-    from tallystick.cli.pay.payment_file.retry_rejected import plan_retries
-
     index_by_line = {
         lines[index].number: index
         for index, result in results.items()
@@ -371,15 +361,13 @@ def _was_rejected_before(result: PaymentResult) -> bool:
 
 
 async def _resolve_duplicate_ids(
-    wallet: "Wallet", lines: Sequence[Line], results: Sequence[PaymentResult]
+    wallet: Wallet, lines: Sequence[Line], results: Sequence[PaymentResult]
 ) -> list[PaymentResult]:
     """Replace each duplicate-id rejection (ID_TAKEN) with the original payment's outcome if the
     rejected transaction merely repeated that payment.
 
     This happens when the journal was lost or two runs overlapped.
     """
-    import asyncio
-
     semaphore = asyncio.Semaphore(CONCURRENT_LOOKUPS_MAX)
 
     async def resolve_duplicate(line: Line, result: PaymentResult) -> PaymentResult:

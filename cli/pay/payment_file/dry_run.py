@@ -5,7 +5,7 @@ anything, or unlocking a key.
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import typer
 
@@ -13,15 +13,15 @@ from tallystick.cli.pay.payment_file.payee_lookup import Directory
 from tallystick.cli.pay.payment_file.results import SHOWN_MAX, PaymentResult, build_payment_row
 from tallystick.cli.wallet_support.output import escape_controls, show_json, show_table
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.common.key_source import ExternalKey
+from tallystick.network.wire.ids import AccountId
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.payment_file import Line, PaymentFile
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import WalletError
-
-if TYPE_CHECKING:
-    from tallystick.network.wire.ids import AccountId
-    from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import BadKeystore, WalletError
+from tallystick.wallet.keys import keystore
 
 NEW = "new"
 PAID = "already paid"
@@ -32,14 +32,10 @@ to be paid, so they are never paid twice.
 """
 
 
-def find_payer_without_key(options: WalletOptions, wallet: "Wallet") -> "AccountId | None":
+def find_payer_without_key(options: WalletOptions, wallet: Wallet) -> AccountId | None:
     """Determine the paying account without unlocking the keystore, from the keystore's address or
     the --as name. Return None if that is not possible.
     """
-    from tallystick.common.key_source import ExternalKey
-    from tallystick.wallet.errors import BadKeystore, WalletError
-    from tallystick.wallet.keys import keystore
-
     if wallet.own_account is not None:
         return wallet.own_account
     key_source = options.key_source

@@ -3,18 +3,15 @@ that identifies it on the ledger.
 """
 
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 from msgspec import structs
 
 from tallystick.cli.pay.payment_file.journal import Key
+from tallystick.network.wire.transactions import Payment, Transfer
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import hold_builder
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.tx_builder import transfer
-
-if TYPE_CHECKING:
-    from tallystick.network.wire.transactions import Payment, Transfer
-    from tallystick.wallet.client import Wallet
 
 
 def line_key(line: Line) -> Key:
@@ -22,8 +19,8 @@ def line_key(line: Line) -> Key:
 
 
 def build_transfer(
-    wallet: "Wallet", line: Line, now_ms: int = 0, valid_for_ms: int | None = 1
-) -> "Transfer":
+    wallet: Wallet, line: Line, now_ms: int = 0, valid_for_ms: int | None = 1
+) -> Transfer:
     """Build the unsigned transfer for one line of a payment file.
 
     If `now_ms` is omitted, the transfer has no usable deadline and serves only for comparing
@@ -43,8 +40,8 @@ def build_transfer(
 
 
 def build_holdable_payment(
-    wallet: "Wallet", line: Line, now_ms: int, valid_for_ms: int | None
-) -> "Payment":
+    wallet: Wallet, line: Line, now_ms: int, valid_for_ms: int | None
+) -> Payment:
     """Build an unsigned payment that can be held for manual review, from one line of a payment
     file. It expires no later than the line's settlement deadline.
     """

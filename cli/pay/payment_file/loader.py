@@ -7,7 +7,6 @@ duplicates under other ids, and `command` sends the payments.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
 
 import typer
 
@@ -18,6 +17,7 @@ from tallystick.cli.pay.payment_file.duplicate_detection import (
 from tallystick.cli.pay.payment_file.id_conflicts import id_conflict_message, rejected_id_message
 from tallystick.cli.pay.payment_file.journal import Journal, Key
 from tallystick.cli.pay.payment_file.lines import build_transfer, line_key, to_local_time
+from tallystick.cli.pay.payment_file.network_lookup import NetworkLookup, look_up_lines
 from tallystick.cli.pay.payment_file.options import FileJob
 from tallystick.cli.pay.payment_file.payee_lookup import Directory
 from tallystick.cli.pay.payment_file.results import (
@@ -25,22 +25,20 @@ from tallystick.cli.pay.payment_file.results import (
     read_rejections,
     warn_not_written,
 )
+from tallystick.cli.pay.payment_file.retry_rejected import RetryPlan, plan_retries
 from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.card_numbers import card_number_error_message, find_texts_with_card_numbers
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.payment_file import Line, PayeeResolver, PaymentFile, parse_payment_file
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_for_attempt
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.core.tx_builder import has_same_intent, parse_account
+from tallystick.wallet.core.tx_builder import Terms, has_same_intent, parse_account
 from tallystick.wallet.errors import WalletError
-
-if TYPE_CHECKING:
-    from tallystick.cli.pay.payment_file.network_lookup import NetworkLookup
-    from tallystick.network.wire.ids import AccountId
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.tx_builder import Terms
-    from tallystick.wallet.history.payees import Meant
+from tallystick.wallet.history.payees import Meant
 
 
 @dataclass(slots=True)
@@ -49,7 +47,7 @@ class PaymentFileLoader:
 
     wallet_options: WalletOptions
     job: FileJob
-    wallet: "Wallet"
+    wallet: Wallet
     journal: Journal
     signed_elsewhere: dict[Key, Signed] = field(default_factory=dict)
     """Original signed transactions for the lines found in another file's journal."""
@@ -74,7 +72,7 @@ class PaymentFileLoader:
     directory: Directory = field(default_factory=Directory)
     """Directory entries for the payees that the file does not identify by account id."""
 
-    def load(self, content: bytes, account: "AccountId | None") -> PaymentFile:
+    def load(self, content: bytes, account: AccountId | None) -> PaymentFile:
         """Parse the payment file, and report as errors the lines that conflict with payments
         recorded by earlier runs.
         """
@@ -124,14 +122,12 @@ class PaymentFileLoader:
         """Return whether an earlier run signed a payment with the same id and details as this line,
         according to the journal.
         """
-        from tallystick.network.wire.transactions.codec import decode
-
         earlier = self.journal.signed.get(line_key(line))
         return earlier is not None and has_same_intent(
             decode(earlier.raw), build_transfer(self.wallet, line)
         )
 
-    def _parse_file(self, content: bytes, account: "AccountId | None") -> PaymentFile:
+    def _parse_file(self, content: bytes, account: AccountId | None) -> PaymentFile:
         """Parse the payment file, querying the network where necessary.
 
         Unknown assets are looked up among those added since genesis. Payees that are not given as
@@ -139,7 +135,7 @@ class PaymentFileLoader:
         """
         payee_names: set[str] = set()
 
-        def collect_payee_name(text: str) -> "AccountId":
+        def collect_payee_name(text: str) -> AccountId:
             payee_names.add(text)
             return parse_account(text)  # raises an error that explains the problem
 
@@ -157,7 +153,7 @@ class PaymentFileLoader:
         if not any(line_error.column == "asset" for line_error in payments.errors):
             return payments
 
-        async def fetch_terms(wallet: "Wallet") -> "Terms":
+        async def fetch_terms(wallet: Wallet) -> Terms:
             await wallet.learn_assets()
             return wallet.terms
 
@@ -168,8 +164,8 @@ class PaymentFileLoader:
             return replace(payments, remarks=(*payments.remarks, warning))
         return parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
 
-    def _look_up_payees(self, payee_names: Sequence[str]) -> "Mapping[str, Meant]":
-        async def find(wallet: "Wallet") -> "Mapping[str, Meant]":
+    def _look_up_payees(self, payee_names: Sequence[str]) -> Mapping[str, Meant]:
+        async def find(wallet: Wallet) -> Mapping[str, Meant]:
             return await wallet.books.payees.find(payee_names)
 
         return self.wallet_options.run(find, key=False)
@@ -180,8 +176,6 @@ class PaymentFileLoader:
 
         Raises `Unreachable` if no node responds.
         """
-        from tallystick.cli.pay.payment_file.network_lookup import look_up_lines
-
         unsent_lines = [
             line
             for line in payments.lines
@@ -190,7 +184,7 @@ class PaymentFileLoader:
         if self.job.new_payments or not unsent_lines:
             return add_line_errors(payments, _find_card_number_errors(unsent_lines))
 
-        async def run_lookup(wallet: "Wallet") -> "NetworkLookup":
+        async def run_lookup(wallet: Wallet) -> NetworkLookup:
             wallet.terms = self.wallet.terms
             await wallet.reader.greet()
             return await look_up_lines(
@@ -209,9 +203,8 @@ class PaymentFileLoader:
 
         The skipped lines are recorded in `skipped_lines`. Raises `Unreachable` if no node responds.
         """
-        from tallystick.cli.pay.payment_file.retry_rejected import RetryPlan, plan_retries
 
-        async def build_plan(wallet: "Wallet") -> RetryPlan:
+        async def build_plan(wallet: Wallet) -> RetryPlan:
             wallet.terms = self.wallet.terms
             await wallet.reader.greet()
             return await plan_retries(wallet, payments.lines)
@@ -226,8 +219,6 @@ class PaymentFileLoader:
         """Return an error message if the line's id was already used for a different payment, or an
         empty string otherwise.
         """
-        from tallystick.network.wire.transactions.codec import decode
-
         if (journal_entry := self.journal.signed.get(line_key(line))) is not None:
             earlier_payment = decode(journal_entry.raw)
             height = self.settled.get(journal_entry.reference.digest)

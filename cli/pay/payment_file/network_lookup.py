@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from tallystick.cli.pay.payment_file.id_conflicts import id_conflict_message, rejected_id_message
 from tallystick.cli.pay.payment_file.journal import Key
@@ -25,6 +25,7 @@ from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import (
     Interim,
@@ -38,9 +39,6 @@ from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_as_sent, line_fo
 from tallystick.wallet.core.tx_builder import has_same_intent, parse_id
 from tallystick.wallet.submission.used_ids import NoOutcome
 from tallystick.wallet.submission.used_ids_bulk import fetch_settled_payments, find_possibly_used
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
 
 CONCURRENT_LOOKUPS_MAX: Final = 16
 """Maximum number of concurrent lookups."""
@@ -65,7 +63,7 @@ class NetworkLookup:
 
 
 async def look_up_lines(
-    wallet: "Wallet", lines: Sequence[Line], file_keys: Collection[Key]
+    wallet: Wallet, lines: Sequence[Line], file_keys: Collection[Key]
 ) -> NetworkLookup:
     """Ask the network whether these payment file lines were already sent, under their own ids or
     under ids that a spreadsheet has since reformatted.
@@ -85,7 +83,7 @@ async def look_up_lines(
     return lookup
 
 
-async def fetch_outcomes(wallet: "Wallet", keys: Iterable[Key]) -> dict[Key, ReceiptOutcome]:
+async def fetch_outcomes(wallet: Wallet, keys: Iterable[Key]) -> dict[Key, ReceiptOutcome]:
     """Return the verified outcome of each (account, id) pair that has ever been used.
 
     Unused pairs are omitted. Raises `Unreachable` if no node can answer.
@@ -110,7 +108,7 @@ async def fetch_outcomes(wallet: "Wallet", keys: Iterable[Key]) -> dict[Key, Rec
 
 
 async def _look_up_in_bulk(
-    wallet: "Wallet", keys: Sequence[Key], outcomes: dict[Key, ReceiptOutcome]
+    wallet: Wallet, keys: Sequence[Key], outcomes: dict[Key, ReceiptOutcome]
 ) -> Sequence[Key]:
     """Look up many payments with bulk requests, and return the (account, id) pairs that still need
     an individual lookup.
@@ -138,7 +136,7 @@ async def _look_up_in_bulk(
 
 
 async def _find_paid_retries(
-    wallet: "Wallet", lines: Iterable[Line], outcomes: Mapping[Key, ReceiptOutcome]
+    wallet: Wallet, lines: Iterable[Line], outcomes: Mapping[Key, ReceiptOutcome]
 ) -> dict[Key, ReceiptOutcome]:
     """For each payment whose first attempt failed, find a retry under a new id that has settled or
     is held for review, and return its outcome.
@@ -168,7 +166,7 @@ def _has_failed(outcome: ReceiptOutcome | None) -> bool:
     return outcome is not None and not isinstance(outcome, Settled | Interim)
 
 
-def _matches_line(wallet: "Wallet", line: Line, outcome: ReceiptOutcome) -> bool:
+def _matches_line(wallet: Wallet, line: Line, outcome: ReceiptOutcome) -> bool:
     """Return whether `outcome` belongs to a payment with the same details as `line`, ignoring the
     id.
     """
@@ -177,7 +175,7 @@ def _matches_line(wallet: "Wallet", line: Line, outcome: ReceiptOutcome) -> bool
 
 
 def _choose_outcome(
-    wallet: "Wallet", line: Line, earlier: ReceiptOutcome, retry: ReceiptOutcome | None
+    wallet: Wallet, line: Line, earlier: ReceiptOutcome, retry: ReceiptOutcome | None
 ) -> ReceiptOutcome:
     """Choose which outcome to report for a payment file line that may have been sent twice.
 
@@ -192,7 +190,7 @@ def _choose_outcome(
 
 
 def _record_earlier_id_use(
-    wallet: "Wallet", line: Line, outcome: ReceiptOutcome, lookup: NetworkLookup
+    wallet: Wallet, line: Line, outcome: ReceiptOutcome, lookup: NetworkLookup
 ) -> None:
     """Record in `lookup` what an earlier use of a line's id means: an error or its outcome."""
     transaction = decode_transaction(outcome)
@@ -213,7 +211,7 @@ def _record_earlier_id_use(
 
 
 async def _flag_reformatted_ids(
-    wallet: "Wallet", lines: Sequence[Line], file_keys: Collection[Key], lookup: NetworkLookup
+    wallet: Wallet, lines: Sequence[Line], file_keys: Collection[Key], lookup: NetworkLookup
 ) -> None:
     """Flag lines that were already sent under an id that a spreadsheet has since reformatted, such
     as 0001 to 1.
@@ -288,7 +286,7 @@ def to_line_result(earlier: ReceiptOutcome) -> PaymentResult:
     return mark_as_earlier_attempt(earlier)
 
 
-def describe_id_conflict(wallet: "Wallet", line: Line, earlier: ReceiptOutcome) -> str:
+def describe_id_conflict(wallet: Wallet, line: Line, earlier: ReceiptOutcome) -> str:
     """Return the error message for a line whose id was already used by a different payment."""
     if not isinstance(earlier, Settled | Interim):
         return rejected_id_message(line.id_text, earlier.reason.code)

@@ -9,7 +9,7 @@ code changes whenever any resolved account changes.
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import typer
 
@@ -21,12 +21,10 @@ from tallystick.cli.wallet_support.output import (
     show_table,
 )
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.errors import BadFile
-
-if TYPE_CHECKING:
-    from tallystick.network.wire.ids import AccountId
-    from tallystick.wallet.history.payees import Meant
+from tallystick.wallet.history.payees import Meant
 
 CODE_DIGITS: Final = 10
 SHOWN_MAX: Final = 200
@@ -40,9 +38,9 @@ _NO_ACCOUNT: Final = (
 class Directory:
     """Results of looking up one payment file's payees in the bank's directory."""
 
-    matches: "Mapping[str, Meant]" = field(default_factory=dict)
+    matches: Mapping[str, Meant] = field(default_factory=dict)
 
-    def resolve_account(self, text: str) -> "AccountId":
+    def resolve_account(self, text: str) -> AccountId:
         """Return the account of the payee named `text`. Raises `Refused` if no payee or more than
         one matches.
         """

@@ -29,6 +29,7 @@ from tallystick.cli.wallet_support.output import (
     show_table,
 )
 from tallystick.common.atomic_files import write_output
+from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.account_limits import Bound
@@ -214,8 +215,6 @@ def read_result_rows(results_file: Path) -> list[dict[str, str]]:
 
 def write_receipts(folder: Path, results: Sequence[PaymentResult]) -> None:
     """Write each receipt to `folder`, in a file named after the payment id."""
-    from tallystick.network.proofs.json_format import receipt_to_bytes
-
     path = folder
     try:
         for result in results:

@@ -7,7 +7,6 @@ command runs.
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from tallystick.cli.pay.payment_file.journal import Key
 from tallystick.cli.pay.payment_file.lines import build_transfer, line_key
@@ -18,13 +17,11 @@ from tallystick.cli.pay.payment_file.network_lookup import (
     to_line_result,
 )
 from tallystick.cli.pay.payment_file.results import PaymentResult
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Interim, Settled
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_for_attempt
 from tallystick.wallet.core.tx_builder import has_same_intent
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
 
 NOT_SENT = "has not been paid or rejected yet; run the command without --pay-rejected to pay it"
 
@@ -43,7 +40,7 @@ class RetryPlan:
     """Messages by line number, for lines that have never been sent."""
 
 
-async def plan_retries(wallet: "Wallet", lines: Sequence[Line]) -> RetryPlan:
+async def plan_retries(wallet: Wallet, lines: Sequence[Line]) -> RetryPlan:
     """Find the rejected lines and give each the first retry id that has not been used on the
     ledger.
     """

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
-from tallystick.common.address import HostPort
+from tallystick.common.address import HostPort, is_ip_address
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 
@@ -55,7 +55,7 @@ def validate_webhook_url(url: str, allowlist: Sequence[str]) -> Target:
         raise _bad_field_error(
             f"the webhook URL must be at most {URL_MAX} printable ASCII characters, without spaces"
         )
-    if not (_HOST.fullmatch(host) or _is_ip_literal(host)):
+    if not (_HOST.fullmatch(host) or is_ip_address(host)):
         raise _bad_field_error(f"{host!r} is not a valid host name")
     host_port = _format_host_port(host, port)
     allowed_hosts = {entry.strip().lower() for entry in allowlist}
@@ -75,7 +75,7 @@ async def resolve_allowed_addresses(
     Raises `Refused` if any of them is a non-public address that is not itself on the allowlist.
     """
     addresses = (
-        [target.host] if _is_ip_literal(target.host) else await resolve(target.host, target.port)
+        [target.host] if is_ip_address(target.host) else await resolve(target.host, target.port)
     )
     for address in addresses:
         ip = ipaddress.ip_address(address)
@@ -100,18 +100,10 @@ def _allowed_ips(allowlist: Sequence[str]) -> set[str]:
     ips = set()
     for entry in allowlist:
         text = entry.strip()
-        host = text if _is_ip_literal(text) else text.rpartition(":")[0].strip("[]")
-        if _is_ip_literal(host):
+        host = text if is_ip_address(text) else text.rpartition(":")[0].strip("[]")
+        if is_ip_address(host):
             ips.add(str(ipaddress.ip_address(host)))
     return ips
-
-
-def _is_ip_literal(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def _format_host_port(host: str, port: int) -> str:

@@ -17,6 +17,20 @@ atexit.register(lambda: print(json.dumps(list(sys.modules))))
 from tallystick.__main__ import main
 main()
 """
+LOAD_ALL_COMMANDS = """
+import sys, typer
+sys.modules.update(dict.fromkeys(sys.argv[1:]))
+from tallystick.__main__ import app
+def load(group):
+    for command in getattr(group, "commands", {}).values():
+        print(f"{group.name}.{command.name}")
+        load(command)
+load(typer.main.get_command(app))
+"""
+OPTIONAL_LIBRARIES = """
+aiokafka alembic asyncpg cloudevents duckdb eth_account isal jinja2 lightgbm lxml numpy PIL pkcs11
+plyvel pyarrow rapidfuzz ray redis river sqlalchemy web3
+"""
 GROUP_PACKAGES = {entry.target.partition(".")[0] for entry in COMMANDS.values()}
 HEAVY_LIBRARIES = {"aiohttp", "lightgbm", "numpy", "plyvel", "sqlalchemy", "web3"}
 
@@ -27,6 +41,8 @@ HEAVY_LIBRARIES = {"aiohttp", "lightgbm", "numpy", "plyvel", "sqlalchemy", "web3
         ("--help", set()),
         ("kyes", set()),
         ("keys new --help", {"keys"}),
+        ("receipt verify --help", {"receipt"}),
+        ("cases verify --help", {"cases"}),
         ("node status --help", {"node"}),
     ],
 )
@@ -36,6 +52,14 @@ def test_light_command_imports_no_other_group_and_no_heavy_library(line, groups)
     modules = set(json.loads(output.splitlines()[-1]))
     assert {name for name in GROUP_PACKAGES if f"tallystick.cli.{name}" in modules} == groups
     assert modules.isdisjoint(HEAVY_LIBRARIES)
+
+
+def test_commands_load_without_optional_libraries() -> None:
+    """Only a group whose table entry names an extra may import that extra when it is loaded."""
+    command = [sys.executable, "-c", LOAD_ALL_COMMANDS, *OPTIONAL_LIBRARIES.split()]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
+    assert {"iso.check", "cases.verify", "level.show", "node.install"} <= set(result.stdout.split())
 
 
 def test_summaries_match_command_help() -> None:

@@ -1,5 +1,6 @@
 """The help of `tallystick` groups commands by audience and lists only their current names."""
 
+import inspect
 import re
 import subprocess
 import sys
@@ -32,7 +33,9 @@ def test_every_top_level_command_is_in_exactly_one_section() -> None:
 
 def test_release_command_keeps_its_old_name_as_hidden_alias() -> None:
     commands = {command.name: command for command in holds.app.registered_commands}
-    assert commands["let-go"].callback.__wrapped__ is commands["release"].callback.__wrapped__
+    assert inspect.unwrap(commands["let-go"].callback) is inspect.unwrap(
+        commands["release"].callback
+    )
     assert not commands["let-go"].deprecated
     output = CliRunner().invoke(holds.app, ["--help"]).output
     assert "release" in output
