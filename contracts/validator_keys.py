@@ -8,6 +8,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.contracts.state import WorkingSet, decode_record
 from tallystick.network.wire.blocks import U64
 from tallystick.network.wire.codec import Codec
@@ -21,8 +22,6 @@ REKEYED: Final = b"rekeyed/"
 """+ a validator id in decimal → the UTC day on which its bank last gave it new keys."""
 EPOCH_LIMIT_LIFTED_KEY: Final = b"epoch-limit-lifted"
 """→ the epoch in which the governor permitted more than 64 validator set changes."""
-
-_DAY_MS: Final = 86_400_000
 
 
 class NumberRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -51,9 +50,9 @@ def retire_keys(
 
 def was_rekeyed_today(working_set: WorkingSet, member: int) -> bool:
     record = decode_record(NUMBER_RECORD, working_set.record(REKEYED + b"%d" % member))
-    return record is not None and record.number == working_set.time_ms // _DAY_MS
+    return record is not None and record.number == working_set.time_ms // DAY_MS
 
 
 def record_rekeying(working_set: WorkingSet, member: int) -> None:
-    today = NumberRecord(1, working_set.time_ms // _DAY_MS)
+    today = NumberRecord(1, working_set.time_ms // DAY_MS)
     working_set.written_records[REKEYED + b"%d" % member] = NUMBER_RECORD.encode(today)

@@ -8,7 +8,8 @@ from itertools import pairwise
 from typing import Final
 
 from tallystick.cli.alerts.alert_rule import AlertRule, Severity
-from tallystick.server.process.credential_expiry import DAY_S, WARNING_DAYS
+from tallystick.common.time_units import DAY_S
+from tallystick.server.process.credential_expiry import WARNING_DAYS
 
 _EXPIRY_TIME: Final = "min by (network, kind, name) (tallystick_expires_seconds)"
 _SUMMARY: Final = "The {{ $labels.kind }} of {{ $labels.name }} expires within %d days"

@@ -17,8 +17,6 @@ from tallystick.network.wire.ids import ParticipantId
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Scope, parse_readable_accounts
 
-DAYS_MAX = 3_650
-"""Maximum validity of a test network token: ten years."""
 SUPERVISOR_ISSUERS = "supervisors.toml"
 
 

@@ -8,7 +8,8 @@ from collections.abc import Set as AbstractSet
 from hashlib import sha256
 from typing import Final, NamedTuple
 
-from tallystick.cli.liquidity.payment_day import DAY_MS, DayPayment
+from tallystick.cli.liquidity.payment_day import DayPayment
+from tallystick.common.time_units import DAY_MS
 from tallystick.contracts import Account, BlockInput, BlockResult, execute_block
 from tallystick.contracts.genesis_state import build_genesis_state
 from tallystick.contracts.protocol_levels import LEVELS, NEWEST

@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from tallystick.cli.liquidity.payment_times import build_timeline, parse_row_time
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.iso20022.identifier_codes import normalize_bic
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.money import asset_decimals, parse_amount
@@ -42,7 +43,6 @@ BANKS_MAX: Final = 200
 """The most banks in a file, so that one netting pass can read every queue."""
 TOTAL_MINOR_MAX: Final = 10**18
 """The most value in a file, so that every balance fits the ledger's 63 bits."""
-DAY_MS: Final = 86_400_000
 OWN_BANK: Final = "own bank"
 """The name of the bank whose file lists only counterparties."""
 

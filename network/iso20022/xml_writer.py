@@ -8,11 +8,9 @@ import re
 from datetime import date, datetime
 from typing import Final
 
-from tallystick.network.iso20022 import amounts
 from tallystick.network.iso20022.canonical_form import escape_text
 from tallystick.network.iso20022.messages import NAMESPACE
 from tallystick.network.iso20022.values import Account, Agent, Party
-from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.errors import invariant
 
 _DECLARATION: Final = '<?xml version="1.0" encoding="UTF-8"?>\n'
@@ -59,12 +57,6 @@ def datetime_element(tag: str, timestamp: datetime | None) -> str:
 
 def date_element(tag: str, on: date | None) -> str:
     return "" if on is None else f"<{tag}>{on.isoformat()}</{tag}>"
-
-
-def amount_element(tag: str, money: Amount | None) -> str:
-    if money is None:
-        return ""
-    return f'<{tag} Ccy="{money.currency}">{amounts.format_canonical_amount(money)}</{tag}>'
 
 
 def code_element(tag: str, text: str | None) -> str:

@@ -19,6 +19,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
+from tallystick.common.time_units import DAY_S
 from tallystick.network.wire.blocks import U64
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.hashing import leaf_hashes
@@ -37,7 +38,6 @@ BLIND_BYTES: Final = 16
 DECISIONS: Final = ("ALLOW", "REPORT", "HOLD", "REJECT")
 """The names of the AML rule outcomes, indexed by their number."""
 
-DAY_S: Final = 86_400
 EVER_S: Final = 2**32 - 1
 """The `window_s` value for a rule that looks back to the opening of the account."""
 

@@ -8,6 +8,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
+from tallystick.common.time_units import HOUR_MS
 from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.proofs.state_records import SIGNING_LIMITS_KEY
 from tallystick.network.wire import bounds
@@ -19,8 +20,6 @@ from tallystick.network.wire.transactions import (
     TimeMs,
     Transaction,
 )
-
-HOUR_MS: Final = 3_600_000
 
 HOURS_COUNTED: Final = 25
 """The current hour is incomplete, so a debit counts for between 24 and 25 hours."""

@@ -8,7 +8,7 @@ payments between them. Shared data appears only once. Verification is in
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import groupby
-from typing import Annotated, Final, Literal, TypeVar
+from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
@@ -43,7 +43,6 @@ STATEMENT_BYTES_MAX: Final = 32 * 1024 * 1024
 A longer statement is split into files, each starting with the last record of the previous one.
 """
 
-T = TypeVar("T")
 Minor = Annotated[int, Meta(ge=0, le=bounds.AMOUNT_MINOR_MAX)]
 Hour = Annotated[int, Meta(ge=0, le=2**53 - 1)]
 

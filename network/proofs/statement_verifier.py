@@ -18,6 +18,7 @@ from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
+from tallystick.common.time_units import HOUR_MS
 from tallystick.network.proofs.epoch_steps import get_start_epoch
 from tallystick.network.proofs.outcome_checks import resolves_pending_payment
 from tallystick.network.proofs.postings import Posting
@@ -65,7 +66,6 @@ from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, unknown_k
 
 RECORD_INTERVAL_MS_MAX: Final = 86_400_000
 """The maximum time between two consecutive records, because a record keeps only recent totals."""
-HOUR_MS: Final = 3_600_000
 
 _KNOWN_CAUSES: Final = frozenset(
     {Cause.TRANSACTION, Cause.RELEASED, Cause.DENIED, Cause.LAPSED, Cause.CANCELLED}

@@ -15,7 +15,7 @@ from dataclasses import replace
 from decimal import Decimal
 from hashlib import sha256
 from itertools import pairwise
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace as replace_fields
 
@@ -84,7 +84,6 @@ from tallystick.network.wire.transactions.codec import (
 ACCOUNT_KEY_PREFIX: Final = b"account/"
 """The prefix of an account's state key, which is followed by the 20-byte account id."""
 
-T = TypeVar("T")
 _ASSURANCE: Final = {"pbft": "BFT", "raft": "CFT"}
 
 

@@ -308,14 +308,6 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         return self._halt_reason or ""
 
     @property
-    def queued_check_count(self) -> int:
-        """Number of queued signature check requests.
-
-        The queue is bounded, because the core limits the number of transactions that it admits.
-        """
-        return self._checks.qsize()
-
-    @property
     def pending_batch_count(self) -> int:
         """Number of database write batches that are not yet durable."""
         return len(self._pending)

@@ -18,10 +18,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.payment_record import LabelledPayment, ObservedPayment, PaymentResult
 from tallystick.services.fraud.synthetic.dataset import BEGIN_MS
-from tallystick.services.fraud.synthetic.population import DAY_MS, derive_account_id
+from tallystick.services.fraud.synthetic.population import derive_account_id
 
 STEP_MS: Final = DAY_MS
 LIMIT_MINOR: Final = 1_000_00

@@ -32,8 +32,9 @@ from localnet.backdated_network import (
 from localnet.bulk_client import load_root_signer
 from localnet.network import LocalNetwork, ScriptError, tallystick_command
 from tallystick.common.clock import unix_ms
+from tallystick.common.time_units import DAY_MS
 from tallystick.contracts.protocol_levels import NEWEST
-from tallystick.node.maintenance.export.tables import DAY_MS, utc_date
+from tallystick.node.maintenance.export.tables import utc_date
 from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import generate_population
 

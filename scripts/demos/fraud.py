@@ -33,15 +33,11 @@ from localnet.bulk_client import NodeClient, TransactionFactory, submit_until_fi
 from localnet.fraud_network import FRAUD, GOVERNOR, ScoredNetwork, signer_args
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, ScriptError
 from tallystick.common.clock import unix_ms
+from tallystick.common.time_units import DAY_MS, MINUTE_MS
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.services.fraud.synthetic.held_out_patterns import BLIND_PATTERNS
 from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
-from tallystick.services.fraud.synthetic.population import (
-    DAY_MS,
-    MINUTE_MS,
-    PaymentAttempt,
-    generate_population,
-)
+from tallystick.services.fraud.synthetic.population import PaymentAttempt, generate_population
 
 SEED = 2_000_000
 """A seed that is used neither for training nor for evaluation."""

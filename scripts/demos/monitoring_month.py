@@ -5,12 +5,11 @@ from itertools import count
 from random import Random
 from typing import Final
 
+from tallystick.common.time_units import DAY_MS, HOUR_MS
 from tallystick.services.fraud.payment_record import CustomerKind
 from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import (
-    DAY_MS,
     FIRM_LIMIT_MINOR,
-    HOUR_MS,
     PaymentAttempt,
     Population,
     generate_population,

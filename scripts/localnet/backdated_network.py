@@ -19,6 +19,7 @@ from localnet.bulk_client import TransactionFactory, load_root_signer
 from localnet.network import LocalNetwork, ScriptError, find_free_ports
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.common.clock import unix_ms
+from tallystick.common.time_units import DAY_MS, MINUTE_MS
 from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard
 from tallystick.consensus.pbft.state import RECORD, EngineRecord
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
@@ -40,9 +41,7 @@ from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.store_factory import NodeStore, open_store
 from tallystick.services.fraud.synthetic.population import (
-    DAY_MS,
     FIRM_LIMIT_MINOR,
-    MINUTE_MS,
     PERSON_LIMIT_MINOR,
     PaymentAttempt,
     Population,

@@ -11,8 +11,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from tallystick.common.time_units import DAY_S
 from tallystick.network.proofs.aml_findings import (
-    DAY_S,
     EVER_S,
     SHOWN_FINDINGS,
     Finding2,

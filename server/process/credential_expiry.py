@@ -22,7 +22,8 @@ from cryptography import x509
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-DAY_S: Final = 86_400
+from tallystick.common.time_units import DAY_S
+
 WARNING_DAYS: Final = (90, 30, 7, 0)
 """Days before expiry at which a warning is logged; 0 means expired. Some banks need weeks to obtain
 a CA-issued certificate.

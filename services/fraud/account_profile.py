@@ -12,8 +12,7 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-HOUR_MS: Final = 3_600_000
-DAY_MS: Final = 24 * HOUR_MS
+from tallystick.common.time_units import DAY_MS, HOUR_MS
 
 HOURS: Final = 25
 DAYS: Final = 31

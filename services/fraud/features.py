@@ -18,11 +18,10 @@ import msgspec
 from msgspec import Struct, field
 from msgspec.structs import astuple
 
+from tallystick.common.time_units import DAY_MS, HOUR_MS
 from tallystick.network.wire.errors import OperationalError, invariant
 from tallystick.services.fraud.account_profile import (
-    DAY_MS,
     DAYS,
-    HOUR_MS,
     SUM_MAX,
     WEEK_DAYS,
     AccountActivity,

@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 from sqlalchemy import select
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.fraud_dispositions import (
@@ -22,7 +23,6 @@ from tallystick.services.books.database.store.fraud_dispositions import (
 )
 from tallystick.services.books.database.store.fraud_tables import NOTICES, SUPERVISOR
 from tallystick.services.books.queries.reserved_funds import review_case_condition
-from tallystick.services.fraud.account_profile import DAY_MS
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.payment_source import iter_payment_batches

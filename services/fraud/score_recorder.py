@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Struct
 from sqlalchemy import Connection, delete, func, insert, select
 
+from tallystick.common.time_units import HOUR_MS
 from tallystick.services.books.compliance.alerts.store import NewAlert, raise_alerts
 from tallystick.services.books.database.store.fraud_dispositions import has_fraud_tables
 from tallystick.services.books.database.store.fraud_tables import (
@@ -22,7 +23,6 @@ from tallystick.services.books.database.store.fraud_tables import (
     SCORED_RANGES,
     Health,
 )
-from tallystick.services.fraud.account_profile import HOUR_MS
 from tallystick.services.fraud.features import feature_values
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.payment_source import BEFORE_ALL

@@ -6,6 +6,7 @@ from typing import Any, Final
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.errors import TopicAlreadyExistsError, for_code
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.services.relay.broker_connection import close_kafka_client
 from tallystick.services.relay.config import RelayConfig
 from tallystick.services.relay.errors import RelayMisconfigured
@@ -14,9 +15,6 @@ POSITION_SETTINGS: Final = {"cleanup.policy": "compact", "segment.bytes": "16777
 """Settings for the position topic, in which only the latest record matters. Segments are small
 because Kafka compacts only full segments.
 """
-
-
-DAY_MS: Final = 86_400_000
 
 
 def event_topic_settings(config: RelayConfig) -> dict[str, str]:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD, StoredLimitSet
 from tallystick.network.proofs.governance_records import (
@@ -60,8 +60,6 @@ from tallystick.wallet.reads.controls import read_controls
 from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
 from tallystick.wallet.submission.retry import Wait
 from tallystick.wallet.transport.network_file import read_size_limited_file
-
-T = TypeVar("T")
 
 CONTROLS_LEVEL: Final = 4
 """The protocol level that adds limit rows."""

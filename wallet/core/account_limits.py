@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
+from tallystick.common.time_units import HOUR_MS
 from tallystick.network.proofs.governance_records import Limit, decode_limits, limits_in_force
 from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.proofs.state_records import ProvenRecord
@@ -29,7 +30,6 @@ from tallystick.wallet.core.tx_builder import Terms
 if TYPE_CHECKING:
     from tallystick.contracts.aml.measures.definition import Measure
 
-HOUR_MS: Final = 3_600_000
 WINDOW_HOURS: Final = 25
 """Number of hourly buckets that count towards the 24-hour limit, including the current partial
 hour.

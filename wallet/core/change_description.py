@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Final, TypeAlias
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.admissions import list_known_banks
 from tallystick.network.proofs.control_records import StoredLimitSet
 from tallystick.network.proofs.governance_records import (
@@ -38,8 +39,6 @@ from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolic
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tallystick.wallet.core.account_record import AccountRecord
 from tallystick.wallet.core.tx_builder import Terms
-
-DAY_MS: Final = 86_400_000
 
 _PER_PAYMENT_RULE: Final = 1
 _ROLLING_RULE: Final = 4

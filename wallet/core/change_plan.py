@@ -10,6 +10,7 @@ governance API fetches the records.
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.governance_records import (
     COMPLIANCE,
     FREEZE_AUTHORITY,
@@ -36,7 +37,6 @@ from tallystick.network.wire.text_checks import is_valid_code
 from tallystick.network.wire.transactions import NO_ACCOUNT, NewAsset, NewLimit, NewRole, NewTier
 from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.wallet.core.change_description import (
-    DAY_MS,
     FRAUD_SCORE,
     GovernanceState,
     format_grouped_amount,

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions.envelope import (
     NO_ACCOUNT,
@@ -23,7 +24,6 @@ from tallystick.network.wire.transactions.envelope import (
 BusinessDate = Annotated[int, Meta(ge=1970_01_01, le=9999_12_31)]
 """A date as the decimal number YYYYMMDD."""
 
-_DAY_MS: Final = 86_400_000
 _EPOCH: Final = date(1970, 1, 1)
 
 
@@ -145,7 +145,7 @@ def _find_closing_time_error(day: BusinessDay | ExtendDay) -> str | None:
         )
     if day.interbank_cutoff_ms > day.close_ms:
         return f"the interbank cut-off of {business_date} must not be later than its close"
-    close_offset_days = day.close_ms // _DAY_MS - (business_date - _EPOCH).days
+    close_offset_days = day.close_ms // DAY_MS - (business_date - _EPOCH).days
     if abs(close_offset_days) > bounds.CLOSE_OFFSET_DAYS_MAX:
         return (
             f"business day {business_date} must close within {bounds.CLOSE_OFFSET_DAYS_MAX} days "

@@ -6,13 +6,14 @@ from typing import Final
 
 import msgspec
 
+from tallystick.common.time_units import DAY_MS, DAY_S
 from tallystick.contracts.aml.measures import RESTRICTION_RULE, decode_rule_number
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.rules.per_payment import R01, R02
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.contracts.protocol_levels import LEVEL_KEY, decode_level
 from tallystick.contracts.queue_book import QueueBook
-from tallystick.network.proofs.aml_findings import DAY_S, DECISIONS, SHOWN_FINDINGS
+from tallystick.network.proofs.aml_findings import DECISIONS, SHOWN_FINDINGS
 from tallystick.network.proofs.incoming_findings import INCOMING_BATCH
 from tallystick.network.proofs.payment_events import PaymentKind, decode_payment_event
 from tallystick.network.proofs.postings import derive_postings
@@ -35,7 +36,7 @@ from tallystick.network.wire.transactions.queues import date_from_number
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.maintenance.export import tables
-from tallystick.node.maintenance.export.tables import DAY_MS, EPOCH, Row, Table
+from tallystick.node.maintenance.export.tables import EPOCH, Row, Table
 
 CERTIFICATE: Final = Codec(Certificate, bytes_max=8_192)
 

@@ -8,6 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from tallystick.common.time_units import DAY_S
 from tallystick.contracts.aml.measures import MEASURES, Source, encode_rule_number
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.state import (
@@ -18,7 +19,7 @@ from tallystick.contracts.state import (
     asset_key,
     participant_key,
 )
-from tallystick.network.proofs.aml_findings import DAY_S, DECISIONS
+from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.proofs.control_records import (
     CONTROLS_RECORD,
     POLICY_RECORD,

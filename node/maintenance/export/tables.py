@@ -7,12 +7,13 @@ rows requires a new `FORMAT`. `docs/reference/audit-tables.md` describes the col
 from datetime import date, timedelta
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, cast
 
+from tallystick.common.time_units import DAY_MS
+
 FORMAT: Final = "tallystick-export/2"
 FORMAT_1: Final = "tallystick-export/1"
 """Still read and verified. It has the same rows, but its timestamps have no time zone and its
 manifests have no `rows_sha256`.
 """
-DAY_MS: Final = 86_400_000
 EPOCH: Final = date(1970, 1, 1)
 
 Row: TypeAlias = tuple[Any, ...]

@@ -16,6 +16,7 @@ from typing import Final
 
 from duckdb import DuckDBPyConnection
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.merkle import merkle_root
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote, Verify
 from tallystick.network.wire import bounds
@@ -44,7 +45,6 @@ from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
 from tallystick.node.maintenance.export.parquet_files import TableReader
 from tallystick.node.maintenance.export.tables import (
     BLOCKS,
-    DAY_MS,
     EPOCH,
     TABLES,
     TRANSACTIONS,

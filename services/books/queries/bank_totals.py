@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Row, select
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -28,7 +29,6 @@ DAYS_MAX: Final = 7
 """Maximum length of a period, in days."""
 BASELINE_DAYS: Final = 7
 """Number of preceding days that are averaged to get the baseline."""
-_DAY_MS: Final = 86_400_000
 _DAY_QUARTERS: Final = 96
 _MISSED_DEADLINE_REASONS: Final = frozenset(
     reason.number
@@ -194,11 +194,11 @@ def _period_conditions(
 
     `days_before` extends the period back by that many days.
     """
-    if not 0 <= to_ms - from_ms <= DAYS_MAX * _DAY_MS:
+    if not 0 <= to_ms - from_ms <= DAYS_MAX * DAY_MS:
         raise Refused(
             RejectReason.BAD_REQUEST,
             f"The period for bank totals must be between 0 and {DAYS_MAX} days long.",
         )
     quarter = snapshot.tables.flows.c.quarter
-    begin_ms = from_ms - days_before * _DAY_MS
+    begin_ms = from_ms - days_before * DAY_MS
     return quarter >= begin_ms // QUARTER_MS, quarter < _round_up_to_quarter_hour(to_ms)

@@ -12,6 +12,7 @@ from zoneinfo import ZoneInfo
 
 from aiohttp import web
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
@@ -68,7 +69,7 @@ from tallystick.services.books.queries.statements import (
 )
 from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 from tallystick.services.books.treasury.queues.pages import QueueTotal, load_queue_totals
-from tallystick.services.books.web.formatting import DAY_MS, Day, active_hours
+from tallystick.services.books.web.formatting import Day, active_hours
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 

@@ -11,11 +11,10 @@ from datetime import UTC, date, datetime, time, timedelta
 from typing import Final
 from zoneinfo import ZoneInfo
 
+from tallystick.common.time_units import HOUR_MS
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.books.queries.rejection_advice import format_money
 
-HOUR_MS: Final = 3_600_000
-DAY_MS: Final = 24 * HOUR_MS
 _YEAR_MAX: Final = 9998
 _GERMAN: Final = re.compile(r"(\d{1,2})\.\s?(\d{1,2})\.\s?(\d{4})", re.ASCII)
 """Matches a date in the day.month.year format that is common in Europe."""

@@ -12,6 +12,7 @@ from typing import Final
 import structlog
 
 from tallystick.common.bounded_cache import BoundedCache
+from tallystick.common.time_units import HOUR_MS
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
@@ -21,7 +22,6 @@ from tallystick.services.books.compliance.alerts.store import (
     AlertSource,
     NewAlert,
 )
-from tallystick.services.fraud.account_profile import HOUR_MS
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.features import Features, PaymentHistory
 from tallystick.services.fraud.monitoring.rule_store import (

@@ -8,17 +8,16 @@ from decimal import Decimal
 from enum import Enum
 from typing import Final, NamedTuple
 
+from tallystick.common.time_units import DAY_MS, HOUR_MS, MINUTE_MS
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import format_amount, parse_amount
-from tallystick.services.fraud.account_profile import DAY_MS, HOUR_MS
 from tallystick.wallet.tabular.amount_parser import infer_decimal_separator, normalize_amount
 
-_MINUTE_MS: Final = 60_000
 _DURATION_UNITS: Final = {
     name: length_ms
     for length_ms, names in (
         (1_000, "s sec secs second seconds"),
-        (_MINUTE_MS, "min mins minute minutes"),
+        (MINUTE_MS, "min mins minute minutes"),
         (HOUR_MS, "h hr hrs hour hours"),
         (DAY_MS, "d day days"),
         (7 * DAY_MS, "w week weeks"),
@@ -88,8 +87,8 @@ def format_quantity(value: int, unit: Unit, asset: Asset) -> str:
     parts = [
         (value // DAY_MS, "day"),
         (value % DAY_MS // HOUR_MS, "hour"),
-        (value % HOUR_MS // _MINUTE_MS, "minute"),
-        (value % _MINUTE_MS // 1_000, "second"),
+        (value % HOUR_MS // MINUTE_MS, "minute"),
+        (value % MINUTE_MS // 1_000, "second"),
     ]
     first_nonzero = next((index for index, (count, _) in enumerate(parts) if count), 0)
     largest_parts = [

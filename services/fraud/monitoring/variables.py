@@ -13,9 +13,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Literal
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.services.fraud.account_profile import (
     COUNTERPARTIES_MAX,
-    DAY_MS,
     DAYS,
     RECENT_PAYMENTS_MAX,
     AccountActivity,

@@ -1,10 +1,8 @@
 """The town's calendar and daily rhythms. Day 0 starts at local midnight; the town is at UTC-5."""
 
+from tallystick.common.time_units import DAY_MS, HOUR_MS, MINUTE_MS
 from tallystick.services.fraud.reference_month.draws import RandomSource
 
-MINUTE_MS = 60_000
-HOUR_MS = 60 * MINUTE_MS
-DAY_MS = 24 * HOUR_MS
 WARM_UP_DAYS = 60
 TOTAL_DAYS = 90
 START_MS = 1_738_299_600_000  # Friday, 2025-01-31 05:00 UTC

@@ -2,10 +2,10 @@
 
 from typing import NamedTuple
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.services.fraud.reference_month.draws import RandomSource
 from tallystick.services.fraud.reference_month.records import Kind
 from tallystick.services.fraud.reference_month.timeline import (
-    DAY_MS,
     END_MS,
     START_MS,
     TOTAL_DAYS,

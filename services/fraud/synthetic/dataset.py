@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from random import Random
 from typing import Final
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.fraud.payment_record import (
     CustomerKind,
@@ -19,7 +20,6 @@ from tallystick.services.fraud.payment_record import (
 from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS, Pattern
 from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import (
-    DAY_MS,
     THRESHOLD_MINOR,
     PaymentAttempt,
     Population,

@@ -13,10 +13,8 @@ from collections.abc import Callable, Iterator
 from random import Random
 from typing import Final
 
+from tallystick.common.time_units import DAY_MS, HOUR_MS, MINUTE_MS
 from tallystick.services.fraud.synthetic.population import (
-    DAY_MS,
-    HOUR_MS,
-    MINUTE_MS,
     PERSON_LIMIT_MINOR,
     PaymentAttempt,
     Population,

@@ -9,13 +9,8 @@ from collections.abc import Callable, Iterator
 from random import Random
 from typing import Final
 
-from tallystick.services.fraud.synthetic.population import (
-    DAY_MS,
-    HOUR_MS,
-    MINUTE_MS,
-    PaymentAttempt,
-    Population,
-)
+from tallystick.common.time_units import DAY_MS, HOUR_MS, MINUTE_MS
+from tallystick.services.fraud.synthetic.population import PaymentAttempt, Population
 
 
 def generate_layered_mules(

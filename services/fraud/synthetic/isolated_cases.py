@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.services.fraud.payment_record import LabelledPayment
 from tallystick.services.fraud.synthetic.dataset import (
     BEGIN_MS,
@@ -19,7 +20,7 @@ from tallystick.services.fraud.synthetic.dataset import (
     simulate_days,
 )
 from tallystick.services.fraud.synthetic.fraud_patterns import Pattern
-from tallystick.services.fraud.synthetic.population import DAY_MS, generate_population
+from tallystick.services.fraud.synthetic.population import generate_population
 
 CASE_DAYS: Final = 5
 """Duration of the longest cases. No case starts within this many days of the end."""

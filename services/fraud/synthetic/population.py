@@ -9,10 +9,6 @@ from typing import Final
 
 from tallystick.services.fraud.payment_record import CustomerKind
 
-MINUTE_MS: Final = 60_000
-HOUR_MS: Final = 60 * MINUTE_MS
-DAY_MS: Final = 24 * HOUR_MS
-
 PERSON_LIMIT_MINOR: Final = 5_000_00
 FIRM_LIMIT_MINOR: Final = 1_000_000_00
 THRESHOLD_MINOR: Final = 10_000_00

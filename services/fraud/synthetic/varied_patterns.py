@@ -7,11 +7,9 @@ The labels are model-labelled. Transfers that move the proceeds onward are label
 from random import Random
 from typing import Final
 
+from tallystick.common.time_units import DAY_MS, HOUR_MS, MINUTE_MS
 from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS, Pattern
 from tallystick.services.fraud.synthetic.population import (
-    DAY_MS,
-    HOUR_MS,
-    MINUTE_MS,
     THRESHOLD_MINOR,
     PaymentAttempt,
     Population,

@@ -12,12 +12,12 @@ from typing import Final
 
 from msgspec import structs
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.services.fraud.payment_record import NO_THRESHOLD, CustomerKind, LabelledPayment
 from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, build_ledger_payments
 from tallystick.services.fraud.synthetic.fraud_patterns import Pattern
 from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import (
-    DAY_MS,
     FIRM_LIMIT_MINOR,
     PERSON_LIMIT_MINOR,
     PaymentAttempt,

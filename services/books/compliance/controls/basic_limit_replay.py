@@ -1,12 +1,13 @@
 """Adds rules R01, R02 and R04 to a replay of limit rows, for changes of limits or tiers."""
 
+from tallystick.common.time_units import DAY_S
 from tallystick.contracts.aml.active_limits import NO_LIMITS, ActiveRules
 from tallystick.contracts.aml.evaluation import apply_review_rule, evaluate
 from tallystick.contracts.aml.rolling_window import Window, hours_since_epoch
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.contracts.aml.what_if import PastPayment, RowResult, RowSimulation
-from tallystick.network.proofs.aml_findings import DAY_S, Finding2, Unit
+from tallystick.network.proofs.aml_findings import Finding2, Unit
 
 
 class BasicLimitSimulation:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from sqlalchemy import ColumnElement, and_, func, or_, select
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -45,8 +46,6 @@ CASES_MAX: Final = 200
 TYPICAL_ACTIVITY_DAYS: Final = 30
 TYPICAL_PAYMENTS_MAX: Final = 200
 """Maximum number of recent payments used to summarize a payer's typical activity."""
-
-_DAY_MS: Final = 86_400_000
 
 
 def query_held_payments(
@@ -250,7 +249,7 @@ def _summarize_typical_activity(snapshot: ReadSnapshot, hold: Any) -> TypicalAct
     )
     first_block_query = (
         select(blocks.height)
-        .where(blocks.time_ms >= (held_at_ms or 0) - TYPICAL_ACTIVITY_DAYS * _DAY_MS)
+        .where(blocks.time_ms >= (held_at_ms or 0) - TYPICAL_ACTIVITY_DAYS * DAY_MS)
         .order_by(blocks.time_ms)
         .limit(1)
     )

@@ -12,12 +12,12 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from sqlalchemy import Connection, Select, delete, func, insert, select, update
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.services.books.compliance.screening.tables import LISTS, PROGRESS
 
 REPORT_INTERVAL_MS: Final = 5_000
 SILENT_MS: Final = 30_000
 """The fraud service is considered down if it has not reported for this long."""
-DAY_MS: Final = 24 * 3_600_000
 STALE_MS: Final = 3 * DAY_MS
 """A list is out of date at this age. The alert SanctionsListStale uses the same limit."""
 EMBARGO_LIST: Final = "embargoed countries"

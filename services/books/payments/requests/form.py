@@ -13,6 +13,7 @@ from typing import Final
 from aiohttp import web
 from msgspec import DecodeError, json, msgpack, structs
 
+from tallystick.common.time_units import DAY_S
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
@@ -47,7 +48,6 @@ from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Denied, Unreachable
 
 DAYS_MAX: Final = 3_650
-DAY_S: Final = 86_400
 FORM_AGE_S_MAX: Final = 3_600
 """For this long, a request counts as created when its form was opened."""
 _SECRET_TAG: Final = Tag(b"tallystick/request-form")

@@ -9,6 +9,7 @@ from zoneinfo import ZoneInfo
 
 from aiohttp import web
 
+from tallystick.common.time_units import HOUR_MS
 from tallystick.network.proofs.business_calendar import Phase
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -33,7 +34,6 @@ from tallystick.services.books.treasury.queues.queries import (
     require_asset,
     require_readable_bank,
 )
-from tallystick.services.books.web.formatting import HOUR_MS
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 

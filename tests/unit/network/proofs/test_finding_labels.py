@@ -1,6 +1,7 @@
 """Findings that share a rule number get distinct labels."""
 
-from tallystick.network.proofs.aml_findings import DAY_S, Finding2, label_findings
+from tallystick.common.time_units import DAY_S
+from tallystick.network.proofs.aml_findings import Finding2, label_findings
 
 
 def test_labels_include_period_and_repeat_count() -> None:

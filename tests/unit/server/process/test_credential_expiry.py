@@ -13,11 +13,11 @@ from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from tallystick.common.time_units import DAY_S
 from tallystick.network.transport.tls import VALID_DAYS, create_tls_identity, spki_hash
 from tallystick.node.api.credential_expiry import parse_peer_certificate_expiry
 from tallystick.server.http.expiry_monitor import iter_client_certificate_expiries
 from tallystick.server.process.credential_expiry import (
-    DAY_S,
     CredentialKind,
     Expiry,
     ExpiryMonitor,

@@ -7,6 +7,7 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.services.fraud.evaluation import (
     compute_ranking_metrics,
     evaluate_ranking,
@@ -35,7 +36,6 @@ from tallystick.services.fraud.scenario_evaluation import (
 from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, generate_payments
 from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS
 from tallystick.services.fraud.synthetic.isolated_cases import EvaluationPopulation, merge_payments
-from tallystick.services.fraud.synthetic.population import DAY_MS
 from tallystick.services.fraud.training_examples import build_examples
 from tests.unit.services.fraud.trained_models import training_examples
 

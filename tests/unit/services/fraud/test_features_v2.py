@@ -3,14 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
+from tallystick.common.time_units import DAY_MS, HOUR_MS
 from tallystick.services.fraud import features
-from tallystick.services.fraud.account_profile import (
-    COUNTERPARTIES_MAX,
-    DAY_MS,
-    DAYS,
-    HOUR_MS,
-    RECENT_PAYMENTS_MAX,
-)
+from tallystick.services.fraud.account_profile import COUNTERPARTIES_MAX, DAYS, RECENT_PAYMENTS_MAX
 from tallystick.services.fraud.features import UNKNOWN, Features, PaymentHistory
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment, PaymentResult
 from tallystick.services.fraud.synthetic.varied_patterns import VARIED_PATTERNS

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from tallystick.services.fraud.account_profile import DAY_MS, HOUR_MS
+from tallystick.common.time_units import DAY_MS, HOUR_MS
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.monitoring.monitor import HOURLY_MAX, RuleMonitor
 from tallystick.services.fraud.monitoring.quantities import Asset

@@ -8,7 +8,8 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.aml_findings import DAY_S, Finding2, Unit
+from tallystick.common.time_units import DAY_S
+from tallystick.network.proofs.aml_findings import Finding2, Unit
 from tallystick.network.proofs.json_format import receipt_from_bytes, receipt_to_bytes
 from tallystick.network.proofs.receipts import (
     BUNDLE,

@@ -8,13 +8,14 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.cli.audit.query import connect_to_export
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.export import parquet_files
 from tallystick.node.maintenance.export.exporter import Exporter
 from tallystick.node.maintenance.export.mismatch import Mismatch
-from tallystick.node.maintenance.export.tables import DAY_MS, utc_date
+from tallystick.node.maintenance.export.tables import utc_date
 from tallystick.node.maintenance.export.verifier import ExportVerifier
 from tallystick.node.maintenance.replay.problems import ReplayError
 from tallystick.node.storage.folder_lock import FolderLock
