@@ -118,11 +118,7 @@ class Campaign:
             stop_event.set()
             await asyncio.gather(*payers)
         self.confirmed_payments += await workload.confirm_accepted_settled()
-        roots = await asyncio.to_thread(
-            self.network.wait_for_same_state, self.network.members, 120.0
-        )
-        if len(set(roots.values())) != 1:
-            raise ScriptError(f"the validators have different state roots: {roots}")
+        await asyncio.to_thread(self.network.wait_for_same_state, self.network.members)
 
     async def _inject_failure(self, kind: str) -> None:
         """Take one node down and restart it."""

@@ -1,1 +1,1 @@
-"""The benchmarks that `./scripts/bench` runs, one per module, and their shared helpers."""
+"""The benchmarks that `./scripts/bench` runs, and their shared helpers."""

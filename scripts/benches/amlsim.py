@@ -17,7 +17,7 @@ from typing import Any, Final
 from rich.table import Table
 
 from benches.amlsim_file import keep_first_per_pair, read_payments, with_shuffled_amounts
-from benches.runner import run_and_report
+from benches.runner import BenchParser, run_and_report
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.evaluation import (
     Rank,
@@ -192,7 +192,6 @@ def _format_percent(part: int, total: int) -> str:
 
 
 def main(words: list[str]) -> int:
-    parser = argparse.ArgumentParser("bench amlsim", description=__doc__)
+    parser = BenchParser("amlsim", __doc__)
     parser.add_argument("file", type=Path, help="an AMLSim sample, such as 20K_fanin200.tgz")
-    parser.add_argument("--json", type=Path, help="write the results to this file as JSON")
     return run_and_report(measure, build_table, parser.parse_args(words))

@@ -9,10 +9,8 @@ their memory use can be measured.
 
 import asyncio
 import json
-import os
 import resource
 import sqlite3
-import subprocess
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import closing
@@ -21,7 +19,7 @@ from time import perf_counter
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
-from benches.load import percentile
+from benches.measurement import BenchProcess, percentile
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.database.cursor import INDEX_BITS
@@ -61,17 +59,12 @@ def measure_busy_account(payments: int, folder: Path) -> dict[str, Any]:
     payments = max(CUSTOMERS, payments - payments % CUSTOMERS)
     asyncio.run(create_empty_database(path, example_genesis()))
     fill_database(path, payments)
-    # -P: do not import from the current directory
-    process = subprocess.run(
-        [sys.executable, "-P", "-m", "benches.busy_books", str(path)],
-        check=True,
-        stdout=subprocess.PIPE,
-        env=os.environ | {"PYTHONPATH": str(Path(__file__).parent.parent)},
-    )
+    with BenchProcess("benches.busy_books", path) as process:
+        timings = process.read_reply()
     size_mb = path.stat().st_size / 1e6
     return {
         "payments": payments,
-        **json.loads(process.stdout),
+        **timings,
         "disk_mb_per_million": round(size_mb * 1e6 / payments),
     }
 
@@ -94,20 +87,9 @@ def fill_database(path: Path, payments: int) -> None:
     `CUSTOMERS`, so every running total is a function of x.
     """
     blocks = payments // PAYMENTS_PER_BLOCK
-    created_ms = example_genesis().created_ms
-    params = {
-        "n": payments,
-        "blocks": blocks,
-        "apart_ms": DAYS * 86_400_000 // blocks,
-        "created_ms": created_ms,
-        "busy": BUSY_NUMBER,
-        "customers": CUSTOMERS,
-        "turns": payments // CUSTOMERS,
-        "spare": SPARE_MINOR,
-        "stretch": CHUNK_ENTRIES,
-        "account": busy_account(),
-    }
-    position_sql = f"(((1 + x / {PAYMENTS_PER_BLOCK}) << {INDEX_BITS}) + x % {PAYMENTS_PER_BLOCK})"
+    params = _build_params(0, payments, 1, PAYMENTS_PER_BLOCK) | {"account": busy_account()}
+    apart_ms = DAYS * 86_400_000 // blocks
+    params |= {"apart_ms": apart_ms, "first_ms": example_genesis().created_ms + apart_ms}
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute("PRAGMA journal_mode=OFF")
         connection.execute("PRAGMA synchronous=OFF")
@@ -117,43 +99,63 @@ def fill_database(path: Path, payments: int) -> None:
         for name, _ in indexes:
             connection.execute(f"DROP INDEX {name}")
         connection.execute("BEGIN")
-        for sql in _INSERT_ROWS_SQL.replace("PLACE", position_sql).split(";"):
+        for sql in (_ACCOUNTS_SQL, *_PAYMENTS_SQL, _STRETCHES_SQL):
             connection.execute(sql, params)
         for _, create_sql in indexes:
             connection.execute(create_sql)
         connection.execute("COMMIT")
 
 
-_INSERT_ROWS_SQL: Final = """
-WITH RECURSIVE h(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM h WHERE x < :blocks)
-INSERT INTO blocks_1 (height, time_ms, link, transactions) SELECT x, :created_ms + x * :apart_ms, zeroblob(32), 500 FROM h;
+def append_block(
+    connection: sqlite3.Connection, height: int, time_ms: int, first: int, count: int
+) -> None:
+    """Add a block with `count` more payments to a filled database that has `first` payments."""
+    params = _build_params(first, count, height, count) | {"apart_ms": 0, "first_ms": time_ms}
+    with connection:
+        connection.execute("BEGIN")
+        for sql in _PAYMENTS_SQL:
+            connection.execute(sql, params)
 
+
+def _build_params(first: int, count: int, height: int, per_block: int) -> dict[str, int | bytes]:
+    block = {"first": first, "n": count, "height": height, "per_block": per_block}
+    return {"busy": BUSY_NUMBER, "customers": CUSTOMERS, "spare": SPARE_MINOR, **block}
+
+
+_ACCOUNTS_SQL: Final = """
 WITH RECURSIVE c(x) AS (SELECT 0 UNION ALL SELECT x + 1 FROM c WHERE x < :customers)
 INSERT INTO accounts_1 (number, account, participant, serial, tier, opened, address)
-SELECT :busy + x, CASE x WHEN 0 THEN :account ELSE randomblob(20) END, 2, x + 1, 2, 0, randomblob(20) FROM c;
+SELECT :busy + x, CASE x WHEN 0 THEN :account ELSE randomblob(20) END, 2, x + 1, 2, 0, randomblob(20) FROM c
+"""
+_POSITION_SQL: Final = (
+    f"((:height + (x - :first) / :per_block) << {INDEX_BITS}) + (x - :first) % :per_block"
+)
+_PAYMENTS_SQL: Final = f"""
+WITH RECURSIVE h(x) AS (SELECT 0 UNION ALL SELECT x + 1 FROM h WHERE x < :n / :per_block - 1)
+INSERT INTO blocks_1 (height, time_ms, link, transactions) SELECT :height + x, :first_ms + x * :apart_ms, randomblob(32), :per_block FROM h;
 
-WITH RECURSIVE p(x) AS (SELECT 0 UNION ALL SELECT x + 1 FROM p WHERE x < :n - 1)
+WITH RECURSIVE p(x) AS (SELECT :first UNION ALL SELECT x + 1 FROM p WHERE x < :first + :n - 1)
 INSERT INTO payments_1 (position, leg, kind, payer, payee, asset, amount_minor, status, reason, cause, id, id_end, digest_end, findings)
-SELECT PLACE, 0, 3, iif(x % 2, :busy, :busy + 1 + x % :customers), iif(x % 2, :busy + 1 + x % :customers, :busy), 1, 100, 1, 0, 0,
+SELECT {_POSITION_SQL}, 0, 3, iif(x % 2, :busy, :busy + 1 + x % :customers), iif(x % 2, :busy + 1 + x % :customers, :busy), 1, 100, 1, 0, 0,
 randomblob(32), random(), random(), NULL FROM p;
 
-WITH RECURSIVE p(x) AS (SELECT 0 UNION ALL SELECT x + 1 FROM p WHERE x < :n - 1)
+WITH RECURSIVE p(x) AS (SELECT :first UNION ALL SELECT x + 1 FROM p WHERE x < :first + :n - 1)
 INSERT INTO entries_1 (account, asset, position, side, other, amount_minor, balance_minor, number, out_minor, out_turns)
-SELECT :busy, 1, PLACE, 1 - x % 2, :busy + 1 + x % :customers, iif(x % 2, -100, 100), :spare + iif(x % 2, 0, 100), x + 1,
+SELECT :busy, 1, {_POSITION_SQL}, 1 - x % 2, :busy + 1 + x % :customers, iif(x % 2, -100, 100), :spare + iif(x % 2, 0, 100), x + 1,
 100 * ((x + 1) / 2), 0 FROM p;
 
-WITH RECURSIVE c(k) AS (SELECT 0 UNION ALL SELECT k + 1 FROM c WHERE k < :customers - 1),
-t(j) AS (SELECT 0 UNION ALL SELECT j + 1 FROM t WHERE j < :turns - 1),
-p(k, j, x) AS (SELECT k, j, j * :customers + k FROM c CROSS JOIN t)
+WITH RECURSIVE p(x) AS (SELECT :first UNION ALL SELECT x + 1 FROM p WHERE x < :first + :n - 1),
+c(x, k, j) AS (SELECT x, x % :customers, x / :customers FROM p)
 INSERT INTO entries_1 (account, asset, position, side, other, amount_minor, balance_minor, number, out_minor, out_turns)
-SELECT :busy + 1 + k, 1, PLACE, k % 2, :busy, iif(k % 2, 100, -100), iif(k % 2, 100 * (j + 1), :spare - 100 * (j + 1)), j + 1,
-iif(k % 2, 0, 100 * (j + 1)), 0 FROM p;
+SELECT :busy + 1 + k, 1, {_POSITION_SQL}, k % 2, :busy, iif(k % 2, 100, -100), iif(k % 2, 100 * (j + 1), :spare - 100 * (j + 1)), j + 1,
+iif(k % 2, 0, 100 * (j + 1)), 0 FROM c ORDER BY k, j;
 
+UPDATE generations SET height = :height + :n / :per_block - 1
+""".split(";")  # noqa: S608  # only our own text is inserted
+_STRETCHES_SQL: Final = f"""
 INSERT INTO stretches_1 (account, asset, position, lowest_minor, lowest_at)
-SELECT account, asset, position, :spare, position FROM entries_1 WHERE account = :busy AND number % :stretch = 0;
-
-UPDATE generations SET height = :blocks
-"""
+SELECT account, asset, position, :spare, position FROM entries_1 WHERE account = :busy AND number % {CHUNK_ENTRIES} = 0
+"""  # noqa: S608  # a constant
 
 
 async def _time_queries(path: Path) -> dict[str, float]:

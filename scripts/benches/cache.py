@@ -10,38 +10,34 @@ import argparse
 import asyncio
 import shutil
 import sqlite3
+import tomllib
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from itertools import product
 from pathlib import Path
 from random import Random
 from statistics import fmean, median
 from threading import Event, Thread
-from typing import Any, Final
+from typing import Final
 
-from rich.table import Table
+from rich.console import Group
 
 from benches.busy_books import (
-    BUSY_NUMBER,
     CUSTOMERS,
-    SPARE_MINOR,
+    append_block,
     busy_account,
     create_empty_database,
     fill_database,
 )
-from benches.measurement import BenchProcess, describe_machine
-from benches.runner import run_and_report
-from localnet.network import (
-    BOOKS,
-    LocalNetwork,
-    ScriptError,
-    find_free_ports,
-    tallystick_command,
-)
+from benches.http_load import HttpLoad
+from benches.measurement import alternate
+from benches.runner import BenchParser, Result, build_run_table, run_and_report
+from localnet.gateway import format_toml
+from localnet.network import BOOKS, LocalNetwork, ScriptError, find_free_ports, tallystick_command
 from servers.redis_server import start_server
 from servers.server_folder import ServerDirectory, servers_root
-from tallystick.services.books.database.cursor import INDEX_BITS
 from tallystick.wallet.transport.network_file import NetworkFile
 
 SERVERS: Final = {
@@ -57,92 +53,55 @@ QUERIES_PER_KIND: Final = 100
 """The number of distinct queries of each kind. The n-th is sent 1/n as often as the first."""
 QUOTA: Final = 50
 """The per-bank limit of the rate-limited server, in requests per second."""
+ROWS: Final = {
+    "p50": "{p50_ms} ms",
+    "p95": "{p95_ms} ms",
+    "per second": "{per_s:,.0f}",
+    "CPU": "{cpu_ms} ms",
+}
 
 
-@dataclass(slots=True)
-class GrowingLedger:
-    """Appends small blocks of payments to databases created by `busy_books.fill_database`."""
+@contextmanager
+def keep_growing(paths: Sequence[Path], payments: int) -> Iterator[list[int]]:
+    """Append small blocks to databases that `busy_books.fill_database` filled with `payments`
+    payments. Yield the list of the appended blocks' heights.
+    """
+    heights, stopped = list[int](), Event()
 
-    paths: Sequence[Path]
-    payments: int
-    height: int
-    time_ms: int
-    stopped: Event = field(default_factory=Event)
+    def append_blocks() -> None:
+        with ExitStack() as stack:
+            databases = [stack.enter_context(closing(sqlite3.connect(path, 30))) for path in paths]
+            last_block = databases[0].execute("SELECT max(height), max(time_ms) FROM blocks_1")
+            height, time_ms = last_block.fetchone()
+            while not stopped.wait(1 / BLOCKS_PER_S):
+                height, time_ms = height + 1, time_ms + 1000 // BLOCKS_PER_S
+                for database in databases:
+                    append_block(
+                        database, height, time_ms, payments + PER_BLOCK * len(heights), PER_BLOCK
+                    )
+                heights.append(height)
 
-    @contextmanager
-    def keep_growing(self) -> Iterator[None]:
-        writer = Thread(target=self._append_blocks)
-        writer.start()
-        try:
-            yield
-        finally:
-            self.stopped.set()
-            writer.join()
-            self.stopped.clear()
-
-    def _append_blocks(self) -> None:
-        connections = [sqlite3.connect(path, timeout=30) for path in self.paths]
-        while not self.stopped.wait(1 / BLOCKS_PER_S):
-            self.height += 1
-            self.time_ms += 1000 // BLOCKS_PER_S
-            for connection in connections:
-                with connection:
-                    self._write_block(connection)
-            self.payments += PER_BLOCK
-        for connection in connections:
-            connection.close()
-
-    def _write_block(self, connection: sqlite3.Connection) -> None:
-        payments = []
-        entries = []
-        rng = Random(self.height)
-        for index in range(PER_BLOCK):
-            payment_index, position = self.payments + index, (self.height << INDEX_BITS) + index
-            is_outgoing, turn = payment_index % 2, payment_index // CUSTOMERS
-            customer = BUSY_NUMBER + 1 + payment_index % CUSTOMERS
-            parties = (BUSY_NUMBER, customer) if is_outgoing else (customer, BUSY_NUMBER)
-            ids = rng.randbytes(32), rng.getrandbits(60), rng.getrandbits(60)
-            payments.append((position, 0, 3, *parties, 1, 100, 1, 0, 0, *ids))
-            moved, balance = (-100, SPARE_MINOR) if is_outgoing else (100, SPARE_MINOR + 100)
-            sums = payment_index + 1, 100 * ((payment_index + 1) // 2)
-            entries.append(
-                (BUSY_NUMBER, 1, position, 1 - is_outgoing, customer, moved, balance, *sums)
-            )
-            paid = 100 * (turn + 1)
-            balance, out = (paid, 0) if is_outgoing else (SPARE_MINOR - paid, paid)
-            entries.append(
-                (customer, 1, position, is_outgoing, BUSY_NUMBER, -moved, balance, turn + 1, out)
-            )
-        block = self.height, self.time_ms, rng.randbytes(32), PER_BLOCK
-        connection.execute("INSERT INTO blocks_1 VALUES (?, ?, ?, ?)", block)
-        connection.executemany(
-            "INSERT INTO payments_1 (position, leg, kind, payer, payee, asset, amount_minor, "
-            "status, reason, cause, id, id_end, digest_end) "
-            "VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
-            payments,
-        )
-        connection.executemany(
-            "INSERT INTO entries_1 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 0)", entries
-        )
-        connection.execute("UPDATE generations SET height = ?", (self.height,))
+    writer = Thread(target=append_blocks)
+    writer.start()
+    try:
+        yield heights
+    finally:
+        stopped.set()
+        writer.join()
 
 
-def create_databases(network: LocalNetwork, payments: int) -> GrowingLedger:
+def create_databases(network: LocalNetwork, payments: int) -> tuple[Path, Path]:
     """Create two databases with the same data, one with indexes and one without. Every third
     customer belongs to bank B.
     """
     folder = network.node_folder(BOOKS)
     indexed, plain = folder / "indexed.sqlite", folder / "plain.sqlite"
     asyncio.run(create_empty_database(indexed, NetworkFile.load(network.folder).genesis))
-    payments -= payments % CUSTOMERS
     fill_database(indexed, payments)
     with closing(sqlite3.connect(indexed)) as connection, connection:
         connection.execute(
             "UPDATE accounts_1 SET participant = 3 WHERE number > 1000 AND number % 3 = 0"
         )
-        height, time_ms = connection.execute(
-            "SELECT max(height), max(time_ms) FROM blocks_1"
-        ).fetchone()
     shutil.copy(indexed, plain)
     with closing(sqlite3.connect(plain, isolation_level=None)) as connection:
         names = connection.execute(
@@ -150,19 +109,16 @@ def create_databases(network: LocalNetwork, payments: int) -> GrowingLedger:
         )
         for (name,) in names.fetchall():
             connection.execute(f"DROP INDEX {name}")
-    return GrowingLedger((indexed, plain), payments, height, time_ms)
+    return indexed, plain
 
 
 def list_accounts(network: LocalNetwork, bank: int) -> list[str]:
     """Return some of a bank's accounts in arbitrary order. Bank A's list starts with the busy
     account.
     """
+    sql = "SELECT account FROM accounts_1 WHERE participant = ? AND number > 1000 LIMIT ?"
     with closing(sqlite3.connect(network.node_folder(BOOKS) / "indexed.sqlite")) as connection:
-        rows = connection.execute(
-            "SELECT account FROM accounts_1 WHERE participant = ? AND number > 1000 LIMIT ?",
-            (bank, QUERIES_PER_KIND),
-        )
-        account_ids = [account.hex() for (account,) in rows]
+        account_ids = [row[0].hex() for row in connection.execute(sql, (bank, QUERIES_PER_KIND))]
     return [busy_account().hex(), *account_ids] if bank == 2 else account_ids
 
 
@@ -194,191 +150,139 @@ def build_query_paths(network: LocalNetwork) -> dict[str, list[str]]:
     }
 
 
+def format_requests(network: LocalNetwork, bank: str, paths: Iterable[str]) -> list[str]:
+    head = f"HTTP/1.1\r\nHost: books\r\nAuthorization: Bearer {network.token(bank)}"
+    return [f"GET {path} {head}\r\n\r\n" for path in paths]
+
+
 def start_books_server(network: LocalNetwork, name: str, port: int, **settings: str | int) -> None:
     """Start a books service with the given settings, and wait until it responds."""
     config = network.node_folder(BOOKS) / f"{name}.toml"
-    log = network.folder / f"{name}.log"
-    base_lines = [
-        line
-        for line in (network.node_folder(BOOKS) / "books.toml").read_text().splitlines()
-        if not line.startswith(("api_port", "database"))
-    ]
-    settings = {"api_port": port, "requests_per_s": 1_000_000, **settings}
-    setting_lines = (
-        f'{key} = "{value}"' if isinstance(value, str) else f"{key} = {value}"
-        for key, value in settings.items()
-    )
-    config.write_text("\n".join([*base_lines, *setting_lines]) + "\n")
+    base = tomllib.loads(config.with_name("books.toml").read_text())
+    base |= {"api_port": port, "requests_per_s": 1_000_000, "database": "sqlite:///indexed.sqlite"}
+    config.write_text(format_toml(base | settings))
     command = tallystick_command("books", "run", "--no-follow", "--config", str(config))
-    network.launch(name, command, log, announces=True).wait_for_announcement()
+    network.launch(
+        name, command, config.with_suffix(".log"), announces=True
+    ).wait_for_announcement()
+
+
+def summarize_samples(samples: list[Result]) -> Result:
+    return {
+        "p50_ms": round(median(sample["p50_ms"] for sample in samples), 1),
+        "p95_ms": round(median(sample["p95_ms"] for sample in samples), 1),
+        "per_s": round(fmean(sample["per_s"] for sample in samples), 1),
+        "cpu_ms": round(fmean(sample.get("cpu_ms", 0) for sample in samples), 2),
+    }
 
 
 def measure_servers(
-    network: LocalNetwork, readers: dict[str, BenchProcess], options: argparse.Namespace
-) -> dict[str, dict[str, dict[str, float]]]:
-    """Measure each server in turn, and return the results over all rounds by kind of query and
-    server.
-    """
-    queries = build_query_paths(network)
-    results = defaultdict[tuple[str, str], list[dict[str, Any]]](list)
-    for reader in readers.values():
-        for paths in queries.values():
-            # Warm up with every query, as on a server that has been running for a while.
-            common = {"paths": sorted(set(paths)), "principal": "bank-a", "per_s": 0}
-            reader.ask("ask", connections=CONNECTIONS, seconds=0, **common)
-    for _ in range(options.rounds):
-        for kind, paths in queries.items():
-            for name, reader in readers.items():
-                common = {"paths": paths, "principal": "bank-a", "per_s": 0}
-                cpu_s = network.cpu_s(name)
-                concurrent = reader.ask(
-                    "ask", connections=CONNECTIONS, seconds=options.seconds, **common
-                )
-                cpu_s = network.cpu_s(name) - cpu_s
-                sequential = reader.ask("ask", connections=1, seconds=options.seconds, **common)
-                if name != "plain" and (concurrent["failed"] or sequential["failed"]):
-                    raise ScriptError(
-                        f"{name} failed some requests of the kind '{kind}': {concurrent}, {sequential}"
-                    )
-                cpu_ms = 1_000 * cpu_s / max(1, concurrent["answers"])
-                results[kind, name].append(
-                    {**sequential, "per_s": concurrent["per_s"], "cpu_ms": cpu_ms}
-                )
+    network: LocalNetwork, clients: dict[str, HttpLoad], options: argparse.Namespace
+) -> Result:
+    """Measure each server in turn, and return the results by kind of query and server."""
+    queries = {
+        kind: format_requests(network, "bank-a", paths)
+        for kind, paths in build_query_paths(network).items()
+    }
+    samples = defaultdict[tuple[str, str], list[Result]](list)
+    for client, requests in product(clients.values(), queries.values()):
+        # Warm up with every query, as on a server that has been running for a while.
+        client.ask("run", requests=sorted(set(requests)), connections=CONNECTIONS, seconds=0)
+    for _, kind, name in product(range(options.rounds), queries, clients):
+        run = partial(clients[name].ask, "run", requests=queries[kind], seconds=options.seconds)
+        started_cpu_s = network.cpu_s(name)
+        concurrent = run(connections=CONNECTIONS)
+        cpu_ms = 1_000 * (network.cpu_s(name) - started_cpu_s) / max(1, concurrent["answers"])
+        sequential = run(connections=1)
+        if name != "plain" and (concurrent["failed"] or sequential["failed"]):
+            raise ScriptError(f"{name} failed some requests ({kind}): {concurrent}, {sequential}")
+        samples[kind, name].append(sequential | {"per_s": concurrent["per_s"], "cpu_ms": cpu_ms})
     return {
-        kind: {
-            name: {
-                "p50_ms": round(median(sample["p50_ms"] for sample in results[kind, name]), 1),
-                "p95_ms": round(median(sample["p95_ms"] for sample in results[kind, name]), 1),
-                "per_s": round(fmean(sample["per_s"] for sample in results[kind, name])),
-                "cpu_ms": round(fmean(sample["cpu_ms"] for sample in results[kind, name]), 2),
-            }
-            for name in readers
-        }
-        for kind in queries
+        kind: {name: summarize_samples(samples[kind, name]) for name in clients} for kind in queries
     }
 
 
-def measure_noisy_neighbour(network: LocalNetwork, port: int, seconds: float) -> dict[str, float]:
+def measure_noisy_neighbour(network: LocalNetwork, port: int, seconds: float) -> Result:
     """Measure bank B's throughput just below its quota, first while bank A does the same and then
     while A sends ten times its quota.
     """
-    paths = [f"/v1/accounts/{account_id}/history" for account_id in list_accounts(network, 3)]
-    flood = [f"/v1/accounts/{account_id}/history" for account_id in list_accounts(network, 2)]
-    helpers = [BenchProcess("benches.http_load", network.folder, str(port)) for _ in range(2)]
-    steady_client, greedy_client = helpers
-    try:
-        common = {"connections": CONNECTIONS, "seconds": seconds}
-        steady = {"paths": paths, "principal": "bank-b", "per_s": 0.9 * QUOTA, **common}
-        steady_client.ask("ask", **steady)
-        results: dict[float, list[dict[str, Any]]] = {0.9: [], 10.0: []}
-        admitted = []
-        for quota_multiple in (0.9, 10.0, 10.0, 0.9):
-            greedy_client.send(
-                "ask", paths=flood, principal="bank-a", per_s=quota_multiple * QUOTA, **common
-            )
-            results[quota_multiple].append(steady_client.ask("ask", **steady))
-            admitted.append(greedy_client.read_reply())
-    finally:
-        for helper in helpers:
-            helper.close()
-    baseline, contended = results.values()
-    response_counts = [
-        sum(sample["answers"] for sample in samples) for samples in (baseline, contended)
-    ]
+
+    def build_job(bank: str, quota_share: float) -> Result:
+        paths = map(
+            "/v1/accounts/{}/history".format, list_accounts(network, network.bank_ids[bank])
+        )
+        load = {"connections": CONNECTIONS, "seconds": seconds, "per_s": quota_share * QUOTA}
+        return {"requests": format_requests(network, bank, paths), **load}
+
+    def measure_interval(is_greedy: bool) -> Result:
+        neighbour.send("run", **build_job("bank-a", 10.0 if is_greedy else 0.9))
+        sample = client.ask("run", **steady_job)
+        neighbour_samples.append(neighbour.read_reply())
+        return sample
+
+    steady_job, neighbour_samples = build_job("bank-b", 0.9), list[Result]()
+    with HttpLoad(network, port) as client, HttpLoad(network, port) as neighbour:
+        client.ask("run", **steady_job)
+        results = alternate(measure_interval, 1)
+    baseline, contended = map(summarize_samples, results)
+    counts = [sum(sample["answers"] for sample in samples) for samples in results]
     return {
-        "modest_per_s": round(fmean(sample["per_s"] for sample in baseline), 1),
-        "beside_per_s": round(fmean(sample["per_s"] for sample in contended), 1),
-        "kept": round(response_counts[1] / max(1, response_counts[0]), 3),
-        "modest_p95_ms": round(median(sample["p95_ms"] for sample in baseline), 1),
-        "beside_p95_ms": round(median(sample["p95_ms"] for sample in contended), 1),
-        "greedy_per_s": round(max(sample["per_s"] for sample in admitted), 1),
-        "refused": sum(sample["refused"] for sample in admitted),
+        "modest_per_s": baseline["per_s"],
+        "beside_per_s": contended["per_s"],
+        "kept": round(counts[1] / max(1, counts[0]), 3),
+        "modest_p95_ms": baseline["p95_ms"],
+        "beside_p95_ms": contended["p95_ms"],
+        "greedy_per_s": round(max(sample["per_s"] for sample in neighbour_samples), 1),
+        "refused": sum(sample["refused"] for sample in neighbour_samples),
     }
 
 
-def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    machine_info = describe_machine()
-    network = LocalNetwork.init(folder / "network")
+def measure(folder: Path, options: argparse.Namespace) -> Result:
+    network, payments = (
+        LocalNetwork.init(folder / "network"),
+        options.payments // CUSTOMERS * CUSTOMERS,
+    )
     redis_dir = ServerDirectory(servers_root(None) / "redis-of-a-bench")
-    readers: dict[str, BenchProcess] = {}
-    try:
-        redis = start_server(redis_dir, find_free_ports(2, first=20_000))
-        ledger = create_databases(network, options.payments)
+    with ExitStack() as stack:
+        stack.callback(redis_dir.remove)
+        stack.callback(network.stop)
+        redis = start_server(redis_dir, find_free_ports(2, first=20_000)).url
+        databases = create_databases(network, payments)
         port = find_free_ports(len(SERVERS) + 1, first=20_100)
-        indexed = {"database": "sqlite:///indexed.sqlite"}
         start_books_server(network, "plain", port, database="sqlite:///plain.sqlite", cache_mb=0)
-        start_books_server(network, "indexes", port + 1, cache_mb=0, **indexed)
-        start_books_server(network, "memory", port + 2, **indexed)
-        start_books_server(network, "redis", port + 3, cache_mb=0, cache=redis.url, **indexed)
+        start_books_server(network, "indexes", port + 1, cache_mb=0)
+        start_books_server(network, "memory", port + 2)
+        start_books_server(network, "redis", port + 3, cache_mb=0, cache=redis)
         start_books_server(
-            network,
-            "limited",
-            port + 4,
-            bank_requests_per_s=QUOTA,
-            limits_store=redis.url,
-            **indexed,
+            network, "limited", port + 4, bank_requests_per_s=QUOTA, limits_store=redis
         )
-        for number, name in enumerate(SERVERS):
-            readers[name] = BenchProcess("benches.http_load", network.folder, str(port + number))
-        with ledger.keep_growing():
-            latencies = measure_servers(network, readers, options)
+        clients = {
+            name: stack.enter_context(HttpLoad(network, port + n)) for n, name in enumerate(SERVERS)
+        }
+        with keep_growing(databases, payments) as heights:
+            latencies = measure_servers(network, clients, options)
             fairness = measure_noisy_neighbour(network, port + 4, 2 * options.seconds)
-    finally:
-        for helper in readers.values():
-            helper.close()
-        network.stop()
-        redis_dir.remove()
     return {
-        "payments": ledger.payments,
+        "payments": payments + PER_BLOCK * len(heights),
         "answers": latencies,
         "crowded": fairness,
-        "machine": machine_info,
     }
 
 
-def build_table(result: dict[str, Any]) -> Table:
-    result_table = Table(
-        "query",
-        "server",
-        "p50",
-        "p95",
-        "responses/s",
-        "CPU time",
-        title="books service, repeated queries",
-        title_justify="left",
+def render(result: Result) -> Group:
+    tables = (
+        build_run_table(kind, {SERVERS[name]: run for name, run in runs.items()}, ROWS)
+        for kind, runs in result["answers"].items()
     )
-    for kind, servers in result["answers"].items():
-        for name, stats in servers.items():
-            result_table.add_row(
-                kind,
-                SERVERS[name],
-                f"{stats['p50_ms']:.1f} ms",
-                f"{stats['p95_ms']:.1f} ms",
-                f"{stats['per_s']:,}",
-                f"{stats['cpu_ms']:.2f} ms",
-            )
-            kind = ""
-    fairness = result["crowded"]
-    result_table.add_row(
-        "a bank, while another sends 10 times its quota",
-        "keeps",
-        "",
-        f"{fairness['beside_p95_ms']:.1f} ms",
-        f"{fairness['kept']:.0%}",
-        "",
+    fairness = "Beside a bank that sends 10 times its quota, a bank keeps {kept:.0%} of its rate"
+    return Group(
+        *tables, (fairness + ", at a p95 of {beside_p95_ms} ms.").format_map(result["crowded"])
     )
-    return result_table
 
 
-def main(arguments: list[str]) -> int:
-    parser = argparse.ArgumentParser(
-        "bench cache", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument(
-        "--payments", type=int, default=1_000_000, help="number of payments in the ledger"
-    )
-    parser.add_argument("--seconds", type=float, default=3.0, help="length of each interval")
-    parser.add_argument("--rounds", type=int, default=3, help="number of intervals per server")
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    options = parser.parse_args(arguments)
-    return run_and_report(measure, build_table, options)
+def main(words: list[str]) -> int:
+    parser = BenchParser("cache", __doc__)
+    parser.add_number("--payments", 1_000_000, "number of payments in the ledger", CUSTOMERS)
+    parser.add_number("--seconds", 3.0, "length of each interval")
+    parser.add_number("--rounds", 3, "number of intervals per server", 1)
+    return run_and_report(measure, render, parser.parse_args(words))

@@ -4,17 +4,20 @@ The protocol level, the accounts and the limit rows are written directly into th
 The transactions carry their account's key but no valid signature, which execution never checks.
 """
 
-import gc
-import statistics
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from functools import cache
 from hashlib import sha256
+from itertools import cycle, islice, pairwise, permutations
 from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 from typing import Any, Final, TypeAlias
 
-from benches.payment_kinds import PAYMENTS, InMemoryState
+from msgspec.structs import replace
+
+from benches.crafted_ledger import build_level_records, finalize_block
 from tallystick.contracts import Account, BlockResult
 from tallystick.contracts.aml.control_state import (
     RECEIVED,
@@ -24,8 +27,6 @@ from tallystick.contracts.aml.control_state import (
 )
 from tallystick.contracts.aml.counters import SLOT_MS
 from tallystick.contracts.protocol_levels import LEVELS
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
-from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.proofs.control_records import (
     POLICY_RECORD,
     PolicyRecord,
@@ -34,22 +35,20 @@ from tallystick.network.proofs.control_records import (
     customer_key,
     policy_key,
 )
-from tallystick.network.proofs.quorum_certificates import Certificate
-from tallystick.network.wire.bounds import CUSTOMER_ACCOUNTS_MAX, LIMIT_ROWS_MAX
+from tallystick.network.proofs.receipts import OUTCOME, Status
+from tallystick.network.wire.bounds import CUSTOMER_ACCOUNTS_MAX, LIMIT_ROWS_MAX, QUEUE_PAYMENTS_MAX
 from tallystick.network.wire.errors import require_present
-from tallystick.network.wire.ids import AccountId, Epoch, Height, NodeId, View
+from tallystick.network.wire.ids import AccountId, NodeId
 from tallystick.network.wire.transactions import Instruction, Leg, Transaction, Transfer
-from tallystick.network.wire.transactions.codec import body_id, body_ids, encode
+from tallystick.network.wire.transactions.codec import body_id, encode
 from tallystick.network.wire.transactions.controls import LimitRow, Period
-from tallystick.network.wire.vote_signing import Phase
+from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.maintenance.store_factory import create_scratch_store
 from vectors.examples import CREATED_MS, ExampleNetwork, sign_digest
 
 HOUR_MS: Final = 3_600_000
-WARM_UP_ROUNDS: Final = 3
 NETWORK: Final = ExampleNetwork()
 SIX_ROWS: Final = tuple(
     LimitRow(measure, int(period), False, 10**12, 3)
@@ -74,7 +73,7 @@ Records: TypeAlias = dict[bytes, bytes | None]
 Prefill: TypeAlias = Callable[[Mapping[bytes, Account]], Records]
 """Returns the controls records that a benchmark's accounts start with."""
 
-_BANK: Final = 2
+_BANK, _FIRST_QUEUE_BANK = 2, 100
 _WITNESS: Final = sign_digest(1, bytes(32))
 
 
@@ -100,22 +99,11 @@ def build_checked_body(
     )
 
 
-def build_random_transfers(
-    rng: Random, accounts: Sequence[bytes], count: int, now_ms: int
-) -> list[CheckedBody]:
-    """Return transfers between uniformly drawn accounts."""
-    return [
-        build_checked_body(
-            Transfer,
-            payer,
-            rng.randbytes(32),
-            now_ms,
-            creditor=payee,
-            asset="USD",
-            amount_minor=rng.randint(1, 500),
-        )
-        for payer, payee in (rng.sample(accounts, 2) for _ in range(count))
-    ]
+def build_transfer(
+    payer: bytes, payee: bytes, amount_minor: int, id_: bytes, now_ms: int
+) -> CheckedBody:
+    fields = {"creditor": payee, "asset": "USD", "amount_minor": amount_minor}
+    return build_checked_body(Transfer, payer, id_, now_ms, **fields)
 
 
 def build_full_counters(accounts: Mapping[bytes, Account]) -> Records:
@@ -163,10 +151,7 @@ class BenchLedger:
         self.store = create_scratch_store(folder)
         self.ledger = Ledger(NETWORK.genesis, self.store)
         self.account_ids = account_ids(accounts)
-        members = require_present(
-            self.ledger.state.record(MEMBERS_KEY), "the validator set is missing"
-        )
-        records: Records = {**build_upgrade_records(LEVELS[level], MEMBERSHIP.decode(members))}
+        records = build_level_records(self.ledger, level)
         for bank, policy_rows in (None, rows[:LIMIT_ROWS_MAX]), (_BANK, rows[LIMIT_ROWS_MAX:]):
             if policy_rows:
                 policy = PolicyRecord(
@@ -195,20 +180,16 @@ class BenchLedger:
         layer = ledger.execute(ledger.link, now_ms, NodeId(0), bodies)
         if len(layer.bodies) < len(bodies):
             raise SystemExit("the benchmark built a block that exceeds its budget")
-        position = Epoch(0), View(0), Height(layer.header.height), layer.link, ledger.link
-        ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *position, ()))
+        finalize_block(ledger, layer, ())
         self.store.write([ledger.rows.drain()])
         return time.thread_time() - start_s, layer.changes
 
     def authorize(self, count: int, now_ms: int, until_ms: int) -> None:
         """Open `count` authorizations, spread evenly over the accounts, until `until_ms`."""
-        rng = Random(2)
-        ids = self.account_ids
+        rng, pairs = Random(2), pairwise(cycle(self.account_ids))
         for start in range(0, count, 500):
             bodies = []
-            for index in range(start, min(count, start + 500)):
-                payer = ids[index % len(ids)]
-                payee = ids[(index + 1) % len(ids)]
+            for payer, payee in islice(pairs, min(500, count - start)):
                 leg = Leg(AccountId(payer), AccountId(payee), "USD", rng.randint(1, 50_000))
                 fields = {"legs": (leg,), "capturer": payee, "settle_by_ms": until_ms}
                 bodies.append(
@@ -216,78 +197,66 @@ class BenchLedger:
                 )
             self.append_block(bodies, now_ms)
 
+    def add_banks(self, count: int) -> list[bytes]:
+        """Add the root accounts of banks without funds, and return their ids."""
+        template = replace(self._get_account(self.account_ids[0]), serial=0, balances=())
+        banks = range(_FIRST_QUEUE_BANK, _FIRST_QUEUE_BANK + count)
+        roots: dict[bytes, Account] = {
+            NETWORK.account(bank): replace(template, participant=bank) for bank in banks
+        }
+        self.ledger.state.initialize(BlockResult(roots, {}, [], [], {}, [], {}))
+        self.store.write([self.ledger.rows.drain()])
+        return list(roots)
+
+    def fill_queues(self, roots: list[bytes], draw_amount: Callable[[Random], int]) -> None:
+        """Fill every bank's queue. Each bank pays only later ones, so nothing offsets."""
+        rng, now_ms = Random(2), CREATED_MS + 500
+        terms = {"options": InstructionOption.MAY_QUEUE.value, "settle_by_ms": now_ms + HOUR_MS}
+        for index, root in [*enumerate(roots)] * 2:
+            payees, bodies = [*roots[index + 1 :], self.account_ids[0]], []
+            for _ in range(QUEUE_PAYMENTS_MAX // 2):
+                legs = (
+                    Leg(AccountId(root), AccountId(rng.choice(payees)), "USD", draw_amount(rng)),
+                )
+                id_ = rng.randbytes(32)
+                bodies.append(
+                    build_checked_body(Instruction, root, id_, now_ms, legs=legs, **terms)
+                )
+            outcomes = self.append_block(bodies, now_ms)[1].outcomes
+            if any(OUTCOME.decode_trusted(outcome).status != Status.QUEUED for outcome in outcomes):
+                raise SystemExit("a payment was not queued")
+
     def count_pending_payments(self) -> int:
-        """Return the number of pending payments."""
-        accounts = (
-            require_present(self.ledger.account(account_id), "no such account")
-            for account_id in self.account_ids
+        return sum(
+            account.began - account.ended for account in map(self._get_account, self.account_ids)
         )
-        return sum(account.began - account.ended for account in accounts)
 
     def state_size_bytes(self, account_id: bytes) -> int:
         """Return the size of an account's record and controls record together."""
-        account = require_present(self.ledger.account(account_id), "no such account")
+        account = self._get_account(account_id)
         controls = self.ledger.state.record(controls_key(account_id, account.seed))
         return len(account.encode()) + len(controls or b"")
 
-
-def measure_rounds(
-    benches: dict[str, BenchLedger],
-    rounds: int,
-    build_block: Callable[[Random, int], tuple[list[CheckedBody], int]],
-) -> tuple[dict[str, list[float]], float]:
-    """Return each case's ledger cost per round, and the cost of admission, in µs per payment.
-
-    `build_block` returns a round's `PAYMENTS` transactions and its block time. Every case gets that
-    block, in a random order of cases.
-    """
-    rng = Random(1)
-    checker = BodyChecker(NETWORK.genesis)
-    signed_payments = InMemoryState(3).payments(Transfer)[:250]
-    costs: dict[str, list[float]] = {name: [] for name in benches}
-    admission_costs = []
-    gc.collect()
-    gc.freeze()
-    gc.disable()
-    for round_index in range(WARM_UP_ROUNDS + rounds):
-        bodies, now_ms = build_block(rng, round_index)
-        for name in rng.sample(list(benches), len(benches)):
-            elapsed_s, result = benches[name].append_block(bodies, now_ms)
-            if any(result.reasons):
-                raise SystemExit(f"{name}: some payments did not settle")
-            costs[name].append(elapsed_s * 1e6 / PAYMENTS)
-        start_s = time.thread_time()
-        checker.check_all(signed_payments, body_ids(signed_payments))
-        admission_costs.append((time.thread_time() - start_s) * 1e6 / len(signed_payments))
-        gc.collect()
-    gc.enable()
-    measured = {name: case_costs[WARM_UP_ROUNDS:] for name, case_costs in costs.items()}
-    return measured, statistics.median(admission_costs)
+    def _get_account(self, account_id: bytes) -> Account:
+        return require_present(self.ledger.account(account_id), "no such account")
 
 
-def measure_state_growth(folder: Path, days: Sequence[int] = (1, 32, 64)) -> dict[int, int]:
+def measure_state_growth(days: Sequence[int] = (1, 32, 64)) -> dict[int, int]:
     """Return the bytes of state, after each of `days`, of an account that sends and receives a
     payment every hour under `SIX_ROWS`.
     """
-    bench = BenchLedger(folder, max(LEVELS), 2, SIX_ROWS)
     sizes = {}
-    account_a, account_b = bench.account_ids
-    try:
-        for hour in range(1, 24 * max(days) + 1):
-            now_ms = CREATED_MS + hour * HOUR_MS
-            id_ = hour.to_bytes(32, "big")
-            bodies = [
-                build_checked_body(
-                    Transfer, payer, id_, now_ms, creditor=payee, asset="USD", amount_minor=100
-                )
-                for payer, payee in ((account_a, account_b), (account_b, account_a))
-            ]
-            if any(bench.append_block(bodies, now_ms)[1].reasons):
-                raise SystemExit("a payment did not settle")
-            if hour / 24 in days:
-                sizes[hour // 24] = bench.state_size_bytes(account_a)
-    finally:
-        bench.store.close()
+    with TemporaryDirectory(prefix="tallystick-bench-") as folder:
+        bench = BenchLedger(Path(folder, "ledger"), max(LEVELS), 2, SIX_ROWS)
+        with closing(bench.store):
+            for hour in range(1, 24 * max(days) + 1):
+                id_, now_ms = hour.to_bytes(32, "big"), CREATED_MS + hour * HOUR_MS
+                pairs = permutations(bench.account_ids, 2)
+                bodies = [build_transfer(payer, payee, 100, id_, now_ms) for payer, payee in pairs]
+                if any(bench.append_block(bodies, now_ms)[1].reasons):
+                    raise SystemExit("a payment did not settle")
+                if hour / 24 in days:
+                    sizes[hour // 24] = bench.state_size_bytes(bench.account_ids[0])
     return sizes
 
 

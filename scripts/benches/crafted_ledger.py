@@ -123,12 +123,7 @@ class CraftedLedger:
         self.append_blocks([])
 
     def _prefill(self, level: int, shape: AccountProfile) -> None:
-        members = require_present(
-            self.ledger.state.record(MEMBERS_KEY), "the validator set is missing"
-        )
-        records: dict[bytes, bytes | None] = {
-            **build_upgrade_records(LEVELS[level], MEMBERSHIP.decode(members))
-        }
+        records = build_level_records(self.ledger, level)
         limit_set = StoredLimitSet(shape.rows, 0, CREATED_MS, b"", b"")
         self.limit_set_digest = limit_set_digest(limit_set if shape.rows else None)
         controls = ControlState()
@@ -202,7 +197,7 @@ class CraftedLedger:
         ledger = self.ledger
         while True:
             layer = ledger.execute(ledger.link, CREATED_MS + 1, NodeId(0), self.fill_block(bodies))
-            _finalize_block(ledger, layer)
+            finalize_block(ledger, layer)
             self._store.write([ledger.rows.drain()])
             if not (bodies := bodies[len(layer.bodies) :]):
                 return
@@ -242,7 +237,7 @@ class CraftedBlock:
         checker.check_all(raw_bodies, body_ids(raw_bodies))
         block_error = ledger.block_fault(ledger.link, MEASURED_MS, bodies)
         layer = ledger.execute(ledger.link, MEASURED_MS, NodeId(0), bodies)
-        _finalize_block(ledger, layer)
+        finalize_block(ledger, layer)
         seconds = time.thread_time() - start_s
         gc.enable()
         if block_error is not None or len(layer.bodies) < len(bodies):
@@ -257,9 +252,18 @@ class CraftedBlock:
         return BlockCost(seconds, len(bodies), rejected, changes.work, size_bytes)
 
 
-def _finalize_block(ledger: Ledger, layer: Layer) -> None:
+def build_level_records(ledger: Ledger, level: int) -> dict[bytes, bytes | None]:
+    """Return the records that put a new ledger at protocol level `level`."""
+    members = require_present(ledger.state.record(MEMBERS_KEY), "the validator set is missing")
+    return {**build_upgrade_records(LEVELS[level], MEMBERSHIP.decode(members))}
+
+
+def finalize_block(
+    ledger: Ledger, layer: Layer, votes: tuple[CertVote, ...] = _UNSIGNED_VOTES
+) -> None:
+    """Make an executed block final, with a quorum certificate that is not checked."""
     position = Epoch(0), View(0), Height(layer.header.height), layer.link, ledger.link
-    ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *position, _UNSIGNED_VOTES))
+    ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *position, votes))
 
 
 def _fill_counters(days: int) -> ControlState:

@@ -14,7 +14,6 @@ import asyncio
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from decimal import Decimal
 from functools import partial
 from itertools import permutations
@@ -23,14 +22,12 @@ from statistics import fmean
 from typing import Any
 
 import uvloop
-from rich.console import Console
 from rich.table import Table
 
 from benches import screened_network
-from benches.load import percentile
-from benches.measurement import LoadProcess, describe_machine
+from benches.measurement import percentile, run_concurrently, run_load
 from benches.payment_hubs import PaymentHubs, open_session
-from benches.runner import run_and_report
+from benches.runner import BenchParser, build_run_table, log_progress, run_and_report
 from benches.screened_network import BANKS, BenchBank
 from benches.settlement import SINGLE_CONNECTIONS, throughput
 from localnet.gateway import get_root_account, open_root_wallet
@@ -45,14 +42,8 @@ MEMORY_STEPS = 10
 
 async def measure_rate(hubs: PaymentHubs, channel: str, count: int, in_flight: int) -> float:
     """Make `count` payments, `in_flight` at a time, and return the payments per second."""
-    numbers = iter(range(count))
-
-    async def pay_in_loop() -> None:
-        for _ in numbers:
-            await hubs.pay(channel)
-
     started_s = time.monotonic()
-    await asyncio.gather(*(pay_in_loop() for _ in range(in_flight)))
+    await run_concurrently(lambda *_: hubs.pay(channel), count, in_flight)
     return count / (time.monotonic() - started_s)
 
 
@@ -80,7 +71,7 @@ async def measure_channels(
 
     results: dict[str, Any] = {}
     for channel in CHANNELS:
-        Console(stderr=True).print(f"[dim]{options.payments:,} payments by {channel}[/]")
+        log_progress(f"{options.payments:,} payments by {channel}")
         if channel == "http":
             await hubs.open_connections()
         await measure_rate(hubs, channel, options.creditors, options.in_flight)  # warm-up
@@ -114,7 +105,7 @@ async def measure_memory(
         await hubs.wait_for_all_files()
         for name, readings in memory_mb.items():
             readings.append(network.memory_mb(name))
-        Console(stderr=True).print(f"[dim]round {step} of {MEMORY_STEPS}: {memory_mb}[/]")
+        log_progress(f"round {step} of {MEMORY_STEPS}: {memory_mb}")
     return memory_mb
 
 
@@ -164,12 +155,11 @@ def start_banks(network: LocalNetwork) -> list[BenchBank]:
 
 
 def measure_plain_rate(folder: Path, options: argparse.Namespace) -> float:
-    Console(stderr=True).print("[dim]signed payments, one per request[/]")
+    log_progress("signed payments, one per request")
     with (
         screened_network.run_validators(folder, options.members, options.confidential) as network,
-        closing(LoadProcess(network)) as load,
+        run_load(network) as load,
     ):
-        load.ask("open")
         result = throughput(network, load, options.seconds, 1, SINGLE_CONNECTIONS)
         return float(result["settled_per_s"])
 
@@ -187,7 +177,7 @@ def measure_banks(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    result = {"machine": describe_machine(), "confidential": options.confidential}
+    result = {"confidential": options.confidential}
     if options.memory:
         memory_mb = measure_banks(folder / "banks", options)
         return result | {"payments_per_round": options.payments, "memory_mb": memory_mb}
@@ -209,46 +199,33 @@ def build_memory_table(result: dict[str, Any]) -> Table:
 
 def build_table(result: dict[str, Any]) -> Table:
     kind = "a confidential" if result["confidential"] else "an ordinary"
-    table = Table("", "by folder", "over HTTP", title=f"Single pacs.008 on {kind} network")
-    runs = [result["channels"][channel] for channel in CHANNELS]
-    for label, field in (
-        ("payments/s", "per_s"),
-        (f"÷ plain rate of {result['plain_per_s']:,.0f}/s", "ratio"),
-        ("p50 at half the rate, ms", "p50_ms"),
-        ("p99 at half the rate, ms", "p99_ms"),
-        ("connection errors", "connection_errors"),
-    ):
-        table.add_row(label, *(str(run[field]) for run in runs))
-    for row in screened_network.format_cpu_rows([run["cpu_ms"] for run in runs]):
-        table.add_row(*row)
-    return table
+    rows = {
+        "payments/s": "{per_s}",
+        f"÷ plain rate of {result['plain_per_s']:,.0f}/s": "{ratio}",
+        "p50 at half the rate, ms": "{p50_ms}",
+        "p99 at half the rate, ms": "{p99_ms}",
+        "connection errors": "{connection_errors}",
+    }
+    runs = {"by folder": result["channels"]["folder"], "over HTTP": result["channels"]["http"]}
+    rows |= screened_network.list_cpu_rows(runs["by folder"])
+    return build_run_table(f"Single pacs.008 on {kind} network", runs, rows)
 
 
-def parse_options(arguments: list[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser("bench end-to-end", description=__doc__)
-    for name, default, description in (
-        ("payments", 5_000, "payments for each channel's rate, or for each round of --memory"),
-        ("in-flight", 2_000, "payments that are incomplete at one time"),
-        ("seconds", 10, "duration of each latency measurement, and of the plain rate's"),
-        ("names", 40_000, "names on the sanctions list"),
-        ("creditors", 1_000, "distinct creditors"),
-        ("members", 4, "validators"),
-        ("timeout", 120, "seconds without progress after which a payment counts as lost"),
-    ):
-        parser.add_argument(f"--{name}", type=int, default=default, help=description)
-    parser.add_argument("--confidential", action="store_true", help="use operators and feed books")
-    parser.add_argument(
-        "--memory", action="store_true", help="measure the gateways' memory over ten rounds instead"
-    )
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    options = parser.parse_args(arguments)
-    if min(options.payments, options.in_flight, options.creditors, options.seconds) < 1:
-        parser.error("--payments, --in-flight, --creditors and --seconds must be at least 1")
-    return options
+def parse_options(words: list[str]) -> argparse.Namespace:
+    parser = BenchParser("end-to-end", __doc__)
+    parser.add_number("--payments", 5_000, "payments per channel, or per round of --memory", 1)
+    parser.add_number("--in-flight", 2_000, "payments that are incomplete at one time", 1)
+    parser.add_number("--seconds", 10, "duration of each latency measurement and the plain rate", 1)
+    parser.add_number("--names", 40_000, "names on the sanctions list")
+    parser.add_number("--creditors", 1_000, "distinct creditors", 1)
+    parser.add_number("--members", 4, "validators", 1)
+    parser.add_number("--timeout", 120, "seconds without progress after which a payment is lost")
+    parser.add_flag("--confidential", "use operators and feed books")
+    parser.add_flag("--memory", "measure the gateways' memory over ten rounds instead")
+    return parser.parse_args(words)
 
 
-def main(arguments: list[str]) -> int:
-    options = parse_options(arguments)
-    return run_and_report(
-        run_benchmark, build_memory_table if options.memory else build_table, options
-    )
+def main(words: list[str]) -> int:
+    options = parse_options(words)
+    render = build_memory_table if options.memory else build_table
+    return run_and_report(run_benchmark, render, options)

@@ -8,18 +8,16 @@ once counted, because an hour's worth would fill the disk.
 """
 
 import argparse
-import json
-import tempfile
 import time
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from statistics import linear_regression
-from typing import Any
 
-from rich.console import Console
 from rich.table import Table
 
-from benches.measurement import IN_FLIGHT, LoadProcess, describe_machine
+from benches.measurement import IN_FLIGHT, LoadProcess, run_load, run_network
+from benches.runner import BenchParser, Result, log_progress, run_and_report
 from localnet.network import LocalNetwork
 
 VALIDITY_S, WINDOW_S = 20, 5
@@ -55,10 +53,8 @@ def folder_size_bytes(folder: Path) -> int:
     """
     total = 0
     for path in folder.rglob("*"):
-        try:
+        with suppress(FileNotFoundError):
             total += path.stat().st_size
-        except FileNotFoundError:
-            continue
     return total
 
 
@@ -74,19 +70,16 @@ def drain_archive(archive: Path) -> int:
 
 
 def take_sample(network: LocalNetwork, minute: float, archived_mb: float) -> Sample:
-    metrics = {name: network.fetch_metrics(name) for name in network.running}
-    folders = [network.node_folder(name) for name in metrics]
+    metrics = [network.fetch_metrics(name) for name in network.members]
+    folders = [network.node_folder(name) for name in network.members]
     return Sample(
         round(minute, 2),
-        int(min(node_metrics["tallystick_settled_total"] for node_metrics in metrics.values())),
+        int(min(node["tallystick_settled_total"] for node in metrics)),
         int(
-            max(
-                node_metrics["tallystick_height"] - node_metrics["tallystick_first_height"] + 1
-                for node_metrics in metrics.values()
-            )
+            max(node["tallystick_height"] - node["tallystick_first_height"] + 1 for node in metrics)
         ),
         round(max(folder_size_bytes(folder / "data") for folder in folders) / 1e6, 1),
-        max(network.memory_mb(name) for name in metrics),
+        max(map(network.memory_mb, network.members)),
         round(archived_mb + sum(drain_archive(folder / "archive") for folder in folders) / 1e6, 1),
     )
 
@@ -101,7 +94,7 @@ def collect_samples(
         time.sleep(max(0.0, start_s + next_s - time.monotonic()))
         archived_mb = samples[-1].archived_mb if samples else 0.0
         samples.append(take_sample(network, (time.monotonic() - start_s) / 60, archived_mb))
-        Console(stderr=True).print(f"[dim]{samples[-1]}[/]")
+        log_progress(f"{samples[-1]}")
     return samples
 
 
@@ -111,70 +104,40 @@ def growth_per_payment(samples: list[Sample]) -> dict[str, float]:
     """
     second_half = samples[len(samples) // 2 :]
     settled = [sample.settled for sample in second_half]
-    series: dict[str, list[float]] = {
-        "disk": [sample.disk_mb for sample in second_half],
-        "memory": [sample.memory_mb for sample in second_half],
-    }
-    return {
-        resource: round(1e6 * linear_regression(settled, mb).slope)
-        for resource, mb in series.items()
-    }
+    disk = linear_regression(settled, [sample.disk_mb for sample in second_half])
+    memory = linear_regression(settled, [sample.memory_mb for sample in second_half])
+    return {"disk": round(1e6 * disk.slope), "memory": round(1e6 * memory.slope)}
 
 
-def measure(folder: Path, minutes: float, every_s: float) -> dict[str, Any]:
-    machine_info = describe_machine()
+def measure(folder: Path, options: argparse.Namespace) -> Result:
     network = LocalNetwork.init(folder / "network", window_s=WINDOW_S, validity_s=VALIDITY_S)
     network.enable_pruning()
-    try:
-        network.start_all(observer=False)
-        load = LoadProcess(network)
-        try:
-            load.ask("open")
-            load.send(
-                "saturate", seconds=60 * minutes, in_flight=IN_FLIGHT, batch=BATCH, fresh=True
-            )
-            samples = collect_samples(network, load, minutes, every_s)
-            load_stats = load.read_reply()
-        finally:
-            load.close()
-    finally:
-        network.stop()
-    return {
-        "samples": [asdict(sample) for sample in samples],
-        "grown_bytes_per_payment": growth_per_payment(samples),
-        "load": load_stats,
-        "machine": machine_info,
-    }
+    with run_network(network), run_load(network) as load:
+        seconds = 60 * options.minutes
+        load.send("saturate", seconds=seconds, in_flight=IN_FLIGHT, batch=BATCH, fresh=True)
+        samples = collect_samples(network, load, options.minutes, options.every)
+        return {
+            "samples": [asdict(sample) for sample in samples],
+            "grown_bytes_per_payment": growth_per_payment(samples),
+            "load": load.read_reply(),
+        }
 
 
-def build_table(result: dict[str, Any]) -> Table:
-    samples = result["samples"]
-    table = Table(
-        "minute", "settled", "blocks stored", "disk, MB", "memory, MB", "total archived, MB"
-    )
+def build_table(result: Result) -> Table:
+    samples, growth = result["samples"], result["grown_bytes_per_payment"]
+    caption = "In the second half, each payment added {disk} bytes on disk and {memory} in memory."
+    columns = "minute", "settled", "blocks stored", "disk, MB", "memory, MB", "total archived, MB"
+    table = Table(*columns, caption=caption.format_map(growth))
     for sample in samples[:: -(-len(samples) // ROWS_MAX)]:
         table.add_row(*(f"{value:,}" for value in sample.values()))
     return table
 
 
-def main(arguments: list[str]) -> int:
-    parser = argparse.ArgumentParser("bench endurance", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=5.0)
-    parser.add_argument(
-        "--every", type=float, default=10.0, metavar="S", help="seconds between samples"
-    )
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    options = parser.parse_args(arguments)
+def main(words: list[str]) -> int:
+    parser = BenchParser("endurance", __doc__)
+    parser.add_number("--minutes", 5.0, "length of the run")
+    parser.add_number("--every", 10.0, "seconds between samples")
+    options = parser.parse_args(words)
     if 60 * options.minutes < 4 * options.every:
         parser.error("--minutes is too short for four samples; increase it or reduce --every")
-    with tempfile.TemporaryDirectory(prefix="tallystick-endurance-") as folder:
-        result = measure(Path(folder), options.minutes, options.every)
-    Console().print(build_table(result))
-    growth = result["grown_bytes_per_payment"]
-    Console().print(
-        f"In the second half, each payment added {growth['disk']} bytes on disk and {growth['memory']} "
-        "bytes in memory."
-    )
-    if options.json:
-        options.json.write_text(json.dumps(result, indent=1) + "\n")
-    return 0
+    return run_and_report(measure, build_table, options)

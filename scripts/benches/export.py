@@ -16,27 +16,24 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from secrets import token_bytes
 from typing import Any
 
 from rich.table import Table
 
-from benches.runner import run_and_report
+from benches.runner import BenchParser, run_and_report
 from localnet.backdated_network import (
-    ASSET,
     BlockWriter,
     Customer,
     create_backdated_network,
+    sign_transfer,
     write_history,
 )
-from localnet.bulk_client import load_root_signer
 from localnet.network import LocalNetwork, ScriptError, tallystick_command
 from tallystick.common.clock import unix_ms
 from tallystick.common.time_units import DAY_MS
-from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.node.maintenance.export.tables import utc_date
 from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
-from tallystick.services.fraud.synthetic.population import generate_population
+from tallystick.services.fraud.synthetic.population import PaymentAttempt, generate_population
 
 ACCOUNTS, BLOCK_PAYMENTS, SAMPLE_S = 1_000, 100, 0.02
 _DAY_LINE = re.compile(r"^\d{4}-\d\d-\d\d: blocks", re.MULTILINE)
@@ -49,41 +46,24 @@ def _generate_history(folder: Path, begin_ms: int, sizes: list[int]) -> LocalNet
     network = LocalNetwork(folder)
     rng = Random(1)
     population = generate_population(rng, "export", 20, 1)
-    first_payment = next(
-        candidate
-        for candidate in generate_legitimate_day(rng, population, 0, begin_ms - 2 * DAY_MS)
-    )
+    first_payment = next(iter(generate_legitimate_day(rng, population, 0, begin_ms - 2 * DAY_MS)))
 
     def write_days(blocks: BlockWriter, customers: dict[bytes, Customer]) -> None:
-        press = blocks.factory
-        customer_list = list(customers.values())
-        for level in range(2, NEWEST + 1):
-            blocks.upgrade_protocol(level, load_root_signer(network, "central-bank"))
+        factory, customer_ids = blocks.factory, list(customers)
+        blocks.upgrade_to_latest()
         for day, count in enumerate(sizes):
             for written_count in range(0, count, BLOCK_PAYMENTS):
-                press.now_ms = begin_ms + day * DAY_MS + written_count * DAY_MS // count
-                pairs = [rng.sample(customer_list, 2) for _ in range(BLOCK_PAYMENTS)]
-                blocks.seal(
-                    [
-                        press.transfer(
-                            payer.signer,
-                            payer.account,
-                            payee.account,
-                            ASSET,
-                            rng.randint(1, 500),
-                            token_bytes(32),
-                        )
-                        for payer, payee in pairs
-                    ]
+                factory.now_ms = begin_ms + day * DAY_MS + written_count * DAY_MS // count
+                pairs = [rng.sample(customer_ids, 2) for _ in range(BLOCK_PAYMENTS)]
+                payments = (
+                    PaymentAttempt(0, payer, payee, rng.randint(1, 500)) for payer, payee in pairs
                 )
-        press.now_ms = begin_ms + len(sizes) * DAY_MS
+                blocks.seal([sign_transfer(factory, customers, payment) for payment in payments])
+        factory.now_ms = begin_ms + len(sizes) * DAY_MS
         blocks.seal([])
 
-    account_ids = {
-        first_payment.payer,
-        first_payment.payee,
-        *(rng.randbytes(20) for _ in range(ACCOUNTS - 2)),
-    }
+    others = (rng.randbytes(20) for _ in range(ACCOUNTS - 2))
+    account_ids = {first_payment.payer, first_payment.payee, *others}
     write_history(network, population, account_ids, [first_payment], write_days)
     return network
 
@@ -178,13 +158,10 @@ def build_table(result: dict[str, Any]) -> Table:
 
 
 def main(words: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="bench export", description=__doc__.splitlines()[0])
-    parser.add_argument("--payments", type=int, default=10_000, help="size of the first day")
-    parser.add_argument("--days", type=int, default=4, help="number of days")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results to FILE")
+    parser = BenchParser("export", __doc__)
+    parser.add_number("--payments", 10_000, "size of the first day", BLOCK_PAYMENTS)
+    parser.add_number("--days", 4, "number of days", 1, 12)
     options = parser.parse_args(words)
-    if options.payments < 1 or options.payments % BLOCK_PAYMENTS:
-        parser.error(f"--payments must be a positive multiple of {BLOCK_PAYMENTS}")
-    if not 1 <= options.days <= 12:
-        parser.error("--days must be between 1 and 12")
+    if options.payments % BLOCK_PAYMENTS:
+        parser.error(f"--payments must be a multiple of {BLOCK_PAYMENTS}")
     return run_and_report(measure, build_table, options)

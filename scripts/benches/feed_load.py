@@ -11,7 +11,7 @@ from pathlib import Path
 
 import uvloop
 
-from benches.load import read_commands
+from benches.measurement import read_commands
 from localnet.network import LocalNetwork
 from tallystick.cli.bootstrap.network_init import BANK_BOOKS
 from tallystick.network.proofs.feed_pages import FEED_PAGE

@@ -9,18 +9,23 @@ the same requests from one process (`benches.feed_load`), which verifies and sto
 """
 
 import argparse
-import sqlite3
 import time
-from contextlib import closing
 from pathlib import Path
 from statistics import fmean
 from typing import Any
 
 from rich.table import Table
 
-from benches.load import percentile
-from benches.measurement import BenchProcess, LoadProcess, describe_machine
-from benches.runner import run_and_report
+from benches.measurement import (
+    BenchProcess,
+    LoadProcess,
+    alternate,
+    percentile,
+    query_books,
+    run_load,
+    run_network,
+)
+from benches.runner import BenchParser, run_and_report
 from localnet.network import (
     BOOKS,
     BUSY_S,
@@ -35,17 +40,13 @@ from tallystick.common.clock import unix_ms
 
 VALIDATORS = 4
 WARM_UP_S = 2
-SCHEDULE = (False, True, True, False) * 2
-"""Whether the banks poll their feeds in each interval."""
 BANKS_WITH_BOOKS = ("bank-a", "bank-b")
 SAMPLE_INTERVAL_S = 0.05
 
 
 def start_load(loader: LoadProcess, options: argparse.Namespace) -> None:
     """Start one interval's payments, and return after the warm-up."""
-    seconds = WARM_UP_S + options.seconds + 1
-    loader.ask("stock", count=options.rate * (seconds + 1))
-    loader.ask("steady", seconds=seconds, rate=options.rate, batch=options.batch, dead="")
+    loader.start_steady(options.rate, WARM_UP_S + options.seconds + 1, options.batch)
     time.sleep(WARM_UP_S)
 
 
@@ -72,17 +73,6 @@ def measure_cpu_us(
     end_cpu_s, end_settled = read_totals(network)
     finish_load(loader)
     return round(1e6 * (end_cpu_s - start_cpu_s) / (end_settled - start_settled), 1)
-
-
-def query_books(folder: Path, sql: str) -> list[Any]:
-    """Return the first column of a query, or nothing if the tables do not exist yet."""
-    try:
-        with closing(sqlite3.connect(f"file:{folder}/books.sqlite?mode=ro", uri=True)) as database:
-            return [row[0] for row in database.execute(sql)]
-    except sqlite3.OperationalError as error:
-        if not str(error).startswith(("unable to open", "no such table")):
-            raise
-        return []
 
 
 def read_lag_ms(folder: Path) -> float:
@@ -122,10 +112,12 @@ def run_intervals(
     network: LocalNetwork, loader: LoadProcess, pollers: BenchProcess, options: argparse.Namespace
 ) -> dict[str, Any]:
     banks = [name for name in network.bank_ids if name.startswith("bank-")]
-    cpu_us: dict[bool, list[float]] = {False: [], True: []}
-    for has_feeds in SCHEDULE:
+
+    def measure_interval(has_feeds: bool) -> float:
         pollers.ask("poll", banks=banks if has_feeds else [])
-        cpu_us[has_feeds].append(measure_cpu_us(network, loader, options))
+        return measure_cpu_us(network, loader, options)
+
+    cpu_us = alternate(measure_interval)
     folders = [network.folder / BANK_BOOKS / bank for bank in BANKS_WITH_BOOKS]
     for folder in folders:
         command = tallystick_command("books", "run", "--config", str(folder / "books.toml"))
@@ -150,21 +142,16 @@ def run_intervals(
 
 
 def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    machine = describe_machine()
     base_port = find_free_ports(2 * VALIDATORS + options.banks + 4)
     plan = NetworkPlan(folder / "network", VALIDATORS, options.banks, base_port, confidential=True)
     create_network(plan, unix_ms())
-    with closing(BenchProcess("benches.feed_load", plan.folder)) as pollers:
-        network = LocalNetwork(plan.folder)
-        try:
-            network.start_all(observer=False)
-            network.raise_to_latest_level()
-            with closing(LoadProcess(network)) as loader:
-                loader.ask("open")
-                result = run_intervals(network, loader, pollers, options)
-        finally:
-            network.stop()
-    return {"banks": options.banks, "rate": options.rate, **result, "machine": machine}
+    with (
+        BenchProcess("benches.feed_load", plan.folder) as pollers,
+        run_network(LocalNetwork(plan.folder), latest_level=True) as network,
+        run_load(network) as loader,
+    ):
+        result = run_intervals(network, loader, pollers, options)
+    return {"banks": options.banks, "rate": options.rate, **result}
 
 
 def build_table(result: dict[str, Any]) -> Table:
@@ -187,20 +174,13 @@ def build_table(result: dict[str, Any]) -> Table:
     return table
 
 
-def main(arguments: list[str]) -> int:
-    parser = argparse.ArgumentParser(
-        "bench feeds", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--banks", type=int, default=20, help="number of banks")
-    parser.add_argument("--rate", type=int, default=1_000, help="payments per second")
-    parser.add_argument("--batch", type=int, default=10, help="payments per request")
-    parser.add_argument("--seconds", type=int, default=8, help="length of each interval")
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    options = parser.parse_args(arguments)
-    if (
-        options.banks < len(BANKS_WITH_BOOKS)
-        or not 0 < options.batch <= options.rate
-        or options.seconds < 1
-    ):
-        parser.error("use at least 2 banks and 1 second, and a --batch from 1 to --rate")
+def main(words: list[str]) -> int:
+    parser = BenchParser("feeds", __doc__)
+    parser.add_number("--banks", 20, "number of banks", len(BANKS_WITH_BOOKS))
+    parser.add_number("--rate", 1_000, "payments per second", 1)
+    parser.add_number("--batch", 10, "payments per request", 1)
+    parser.add_number("--seconds", 8, "length of each interval", 1)
+    options = parser.parse_args(words)
+    if options.batch > options.rate:
+        parser.error("--batch must not exceed --rate")
     return run_and_report(measure, build_table, options)

@@ -6,11 +6,13 @@ machine. They exclude CPU time, bandwidth, jitter and the client's connection to
 """
 
 import argparse
-import json
 import sys
+from itertools import islice, product
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Any
+
+from benches.runner import BenchParser, Result, write_json
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -28,65 +30,32 @@ def measure(options: argparse.Namespace) -> list[dict[str, Any]]:
     from tests.sim.finality import measure_latencies_ms
 
     results = []
-    for validators in options.validators:
-        for round_trip_ms in options.round_trips:
-            count = options.payments or max(
-                PAYMENTS_MIN, PAYMENTS_PER_ROUND_TRIP_MS * round_trip_ms
-            )
-            times = measure_latencies_ms(options.engine, validators, round_trip_ms, count)
-            results.append(
-                {
-                    "validators": validators,
-                    "round_trip_ms": round_trip_ms,
-                    "payments": count,
-                    "p50_ms": round(median(times)),
-                    "p95_ms": round(quantiles(times, n=20, method="inclusive")[-1]),
-                }
-            )
+    for validators, round_trip_ms in product(options.validators, options.round_trips):
+        count = options.payments or max(PAYMENTS_MIN, PAYMENTS_PER_ROUND_TRIP_MS * round_trip_ms)
+        times = measure_latencies_ms(options.engine, validators, round_trip_ms, count)
+        p95_ms = round(quantiles(times, n=20, method="inclusive")[-1])
+        cell = {"validators": validators, "round_trip_ms": round_trip_ms, "payments": count}
+        results.append(cell | {"p50_ms": round(median(times)), "p95_ms": p95_ms})
     return results
 
 
-def format_markdown(results: list[dict[str, Any]], options: argparse.Namespace) -> str:
-    cells = {
-        (
-            result["validators"],
-            result["round_trip_ms"],
-        ): f"{result['p50_ms']} / {result['p95_ms']} ms"
-        for result in results
-    }
-    header = [
-        "Validators",
-        *(f"Round trip {round_trip_ms} ms" for round_trip_ms in options.round_trips),
-    ]
-    rows = [
-        [
-            str(validators),
-            *(cells[validators, round_trip_ms] for round_trip_ms in options.round_trips),
-        ]
-        for validators in options.validators
-    ]
+def format_markdown(results: list[Result], options: argparse.Namespace) -> str:
+    cells = ("{p50_ms} / {p95_ms} ms".format_map(result) for result in results)
+    header = ["Validators", *(f"Round trip {time_ms} ms" for time_ms in options.round_trips)]
+    rows = [[str(count), *islice(cells, len(options.round_trips))] for count in options.validators]
     first, *rest = (f"| {' | '.join(row)} |" for row in (header, *rows))
     return "\n".join([first, "|---" * len(header) + "|", *rest])
 
 
 def main(words: list[str]) -> int:
-    parser = argparse.ArgumentParser("bench finality", description=__doc__)
+    parser = BenchParser("finality", __doc__)
     parser.add_argument("--engine", choices=("pbft", "raft"), default="pbft")
-    parser.add_argument("--validators", type=int, nargs="+", default=[4, 7, 10, 16], metavar="N")
-    parser.add_argument("--round-trips", type=int, nargs="+", default=[1, 20, 80], metavar="MS")
-    parser.add_argument("--payments", type=int, help="payments per cell (default: 60 or more)")
-    parser.add_argument("--json", type=Path, help="write the results to this file as JSON")
+    parser.add_number("--validators", [4, 7, 10, 16], "numbers of validators", 1, 32)
+    parser.add_number("--round-trips", [1, 20, 80], "round-trip times in ms", 0, 200)
+    parser.add_number("--payments", 0, "payments per cell; by default 60 or more", 2, 10_000)
     options = parser.parse_args(words)
-    if not all(1 <= count <= 32 for count in options.validators):
-        parser.error("--validators must be between 1 and 32")
-    if not all(0 <= round_trip_ms <= 200 for round_trip_ms in options.round_trips):
-        parser.error("--round-trips must be between 0 and 200 ms")
-    if options.payments is not None and not 2 <= options.payments <= 10_000:
-        parser.error("--payments must be between 2 and 10,000")
     results = measure(options)
     print(f"Simulated time to finality ({options.engine}), p50 / p95:\n")
     print(format_markdown(results, options))
-    if options.json:
-        document = {"simulated": True, "engine": options.engine, "results": results}
-        options.json.write_text(json.dumps(document, indent=1) + "\n")
+    write_json(options, {"simulated": True, "engine": options.engine, "results": results})
     return 0

@@ -15,35 +15,77 @@ import argparse
 import os
 import signal
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from rich.console import Console
 from rich.table import Table
 
-from benches.measurement import IN_FLIGHT, RATE_MAX, BenchProcess, describe_machine
-from benches.runner import run_and_report
+from benches.measurement import IN_FLIGHT, RATE_MAX, LoadProcess, alternate, run_load, run_network
+from benches.runner import BenchParser, Result, build_figure_table, log_progress, run_and_report
 from localnet.bulk_client import find_highest_tier_limits
-from localnet.fraud_network import FRAUD, GOVERNOR, ScoredNetwork, signer_args
-from localnet.network import BOOKS, LocalNetwork
+from localnet.fraud_network import FRAUD, ScoredNetwork
+from localnet.network import LocalNetwork, query_tallystick
+from tallystick.common.atomic_files import create_private_file
 
 RATE = 500
 """The payments per second at which scoring latency is measured."""
-ORDER = (False, True, True, False)
-"""Whether the fraud service runs in each interval."""
 BATCH = 200
 SCORE_TIMEOUT_S = 0.05
 """How long a node waits for a score."""
 SCORE_WAIT_METRIC = "tallystick_score_wait_seconds_bucket"
 RULE = '[[limit]]\nasset = "USD"\ntier = {tier}\nfraud_score = "{score}"\n'
 ROLE = 'high_score = "note"\n\n[[role]]\nrole = "score"\nholder = "{account}"\n'
+ROWS = (
+    (
+        "Transfers under no rule: throughput with the service ÷ without",
+        "{transfers[kept]}",
+        "≥ 0.9",
+    ),
+    ("payments scored before ordering: the same", "{scored_first[kept]}", ""),
+    ("share of these scored in time", "{scored_first[scored_first]:.0%}", ""),
+    ("Transfers scored per second during full load", "{transfers[taken_in_per_s]:,}", ""),
+    ("Transfers scored per second afterwards", "{caught_up_per_s:,}", ""),
+)
+KEY_OPTIONS = ("--password-file", "password")
+SERVICE_CONFIG = """\
+books = "books/books.toml"
+account = "{account}"
+keystore = "score.json"
+password_file = "password"
+listen = "127.0.0.1:{port}"
+people = {{ anna = "{anna}", ben = "{ben}" }}
+"""
 
 
-def log_progress(text: str) -> None:
-    Console(stderr=True).print(f"[dim]{text}[/]")
+def set_up_service(network: ScoredNetwork) -> str:
+    """Write fraud.toml, train and approve a model, and return the account that signs scores."""
+    query = partial(query_tallystick, network.folder)
+    create_private_file(network.folder / "password", b"for trying out\n")
+    keys = {
+        name: query("keys", "new", f"{name}.json", "--fast", *KEY_OPTIONS)["public_key"]
+        for name in ("anna", "ben", "score")
+    }
+    account: str = query("account", "open", "--key", keys["score"], "--as", "central-bank")[
+        "opened"
+    ]
+    config = SERVICE_CONFIG.format(account=account, port=network.port, **keys)
+    (network.folder / "fraud.toml").write_text(config)
+    anna, ben = (
+        ("--as", name, "--keystore", f"{name}.json", *KEY_OPTIONS) for name in ("anna", "ben")
+    )
+    query("fraud", "approve", query("fraud", "train", "--features", "2", *anna)["model"], *ben)
+    return account
+
+
+def set_score_rule(network: LocalNetwork, is_on: bool, more: str = "") -> None:
+    tier, _, _ = find_highest_tier_limits(network, "USD")
+    rule = RULE.format(tier=tier, score="75 %" if is_on else "off")
+    (network.folder / "scores.toml").write_text(rule + more)
+    query_tallystick(network.folder, "change", "scores.toml", "--yes", "--as", "central-bank")
 
 
 def sum_scoring_metrics(network: LocalNetwork) -> dict[str, float]:
@@ -57,17 +99,16 @@ def sum_scoring_metrics(network: LocalNetwork) -> dict[str, float]:
 
 
 def measure_scoring_latency(
-    network: ScoredNetwork, load: BenchProcess, seconds: int, batch: int
+    network: ScoredNetwork, load: LoadProcess, seconds: int, batch: int
 ) -> dict[str, Any]:
     """Measure how long the nodes wait for scores at `RATE`. The percentiles are upper bounds of
     histogram buckets.
     """
     load.ask("choose", may_wait=True)
-    load.ask("sign", count=RATE * (seconds + 1))
+    load.ask("sign", count=RATE * (seconds + 2))
     before = sum_scoring_metrics(network)
     cpu_before_s = network.cpu_s(FRAUD)
-    load.send("steady", seconds=seconds, rate=RATE, batch=batch, dead="")
-    load.read_reply()
+    load.start_steady(RATE, seconds, batch)
     settled = load.read_reply()["settled"]
     deltas = {key: value - before[key] for key, value in sum_scoring_metrics(network).items()}
     buckets = {
@@ -104,57 +145,42 @@ def suspend_fraud_service(network: ScoredNetwork) -> Iterator[None]:
         os.kill(pid, signal.SIGCONT)
 
 
-def measure_throughput(load: BenchProcess, seconds: int) -> float:
-    """Return the number of payments settled per second under full load."""
-    start_s = time.monotonic()
-    response = load.ask("saturate", seconds=seconds, in_flight=IN_FLIGHT, batch=BATCH)
-    return float(response["settled"]) / (time.monotonic() - start_s)
+def count_scored(network: ScoredNetwork) -> float:
+    return network.fetch_metrics(FRAUD)["tallystick_fraud_payments_total"]
 
 
 def compare_throughput(
-    network: ScoredNetwork,
-    load: BenchProcess,
-    options: argparse.Namespace,
-    set_rule: Callable[[bool], None] | None,
-) -> dict[str, Any]:
-    """Measure throughput with and without the fraud service.
-
-    `set_rule` turns scoring before ordering on or off. If it is None, the load consists of
-    Transfers under no rule.
+    network: ScoredNetwork, load: LoadProcess, seconds: int, rounds: int, has_rule: bool
+) -> Result:
+    """Measure throughput with and without the fraud service. With `has_rule`, the service scores
+    payments before ordering. Otherwise the load consists of Transfers under no rule.
     """
-    rates: dict[bool, list[float]] = {False: [], True: []}
-    before = sum_scoring_metrics(network)
-    scored_counts = []
-    for service_on in ORDER * (options.rounds if set_rule is None else 1):
-        if set_rule is not None:
-            set_rule(service_on)
+    before, scored_counts = sum_scoring_metrics(network), []
+
+    def measure_rate(service_on: bool) -> int:
+        if has_rule:
+            set_score_rule(network, service_on)
             network.wait_until_scored(600)
-        load.ask("choose", may_wait=set_rule is not None)
-        if service_on and set_rule is not None:
-            load.ask("sign", count=RATE_MAX * options.seconds)
-        else:
-            with suspend_fraud_service(network):
-                load.ask("sign", count=RATE_MAX * options.seconds)
+        load.ask("choose", may_wait=has_rule)
+        with nullcontext() if service_on and has_rule else suspend_fraud_service(network):
+            load.ask("sign", count=RATE_MAX * seconds)
+        count_before = count_scored(network) if service_on else 0
+        with nullcontext() if service_on else suspend_fraud_service(network):
+            start_s = time.monotonic()
+            tally = load.ask("saturate", seconds=seconds, in_flight=IN_FLIGHT, batch=BATCH)
+            rate: float = tally["settled"] / (time.monotonic() - start_s)
         if service_on:
-            count_before = network.fetch_metrics(FRAUD)["tallystick_fraud_payments_total"]
-            rates[service_on].append(measure_throughput(load, options.seconds))
-            scored_counts.append(
-                network.fetch_metrics(FRAUD)["tallystick_fraud_payments_total"] - count_before
-            )
-        else:
-            with suspend_fraud_service(network):
-                rates[service_on].append(measure_throughput(load, options.seconds))
-    scored, missing = (
-        sum_scoring_metrics(network)[key] - before[key]
-        for key in (
-            f'tallystick_scores_total{{result="{label}"}}' for label in ("scored", "missing")
-        )
-    )
+            scored_counts.append(count_scored(network) - count_before)
+        return round(rate)
+
+    rates_without, rates_with = alternate(measure_rate, rounds)
+    keys = (f'tallystick_scores_total{{result="{label}"}}' for label in ("scored", "missing"))
+    scored, missing = (sum_scoring_metrics(network)[key] - before[key] for key in keys)
     return {
-        "with": [round(rate) for rate in rates[True]],
-        "without": [round(rate) for rate in rates[False]],
-        "kept": round(fmean(rates[True]) / fmean(rates[False]), 2),
-        "taken_in_per_s": round(fmean(scored_counts) / options.seconds),
+        "with": rates_with,
+        "without": rates_without,
+        "kept": round(fmean(rates_with) / fmean(rates_without), 2),
+        "taken_in_per_s": round(fmean(scored_counts) / seconds),
         "scored_first": round(scored / max(1, scored + missing), 2),
     }
 
@@ -163,108 +189,53 @@ def measure_catch_up_rate(network: ScoredNetwork) -> int:
     """Return the payments per second at which the fraud service clears its backlog after the load
     ends.
     """
-    count_before = network.fetch_metrics(FRAUD)["tallystick_fraud_payments_total"]
-    start_s = time.monotonic()
+    count_before, start_s = count_scored(network), time.monotonic()
     network.wait_until_scored(600)
-    scored_count = network.fetch_metrics(FRAUD)["tallystick_fraud_payments_total"] - count_before
-    return round(scored_count / (time.monotonic() - start_s))
+    return round((count_scored(network) - count_before) / (time.monotonic() - start_s))
 
 
-def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    result: dict[str, Any] = {"machine": describe_machine()}
-    network = ScoredNetwork(LocalNetwork.init(folder / "network").folder)
-    load = None
+def measure(folder: Path, options: argparse.Namespace) -> Result:
+    network, seconds = ScoredNetwork(LocalNetwork.init(folder / "network").folder), options.seconds
     network.ask_for_scores()
-
-    def set_score_rule(is_on: bool, more: str = "") -> None:
-        text = RULE.format(
-            tier=find_highest_tier_limits(network, "USD")[0], score="75 %" if is_on else "off"
-        )
-        (network.folder / "scores.toml").write_text(text + more)
-        network.run_json_command("change", "scores.toml", "--yes", *GOVERNOR)
-
-    try:
-        network.start_all(observer=False)
-        network.start(BOOKS)
-        network.raise_to_latest_level()
-        set_score_rule(True, ROLE.format(account=network.set_up_service()))
+    with (
+        run_network(network, books=True, latest_level=True),
+        run_load(network, "benches.fraud_load") as load,
+    ):
         log_progress("training and approving a model")
-        model = network.run_json_command("fraud", "train", "--features", "2", *signer_args("anna"))[
-            "model"
-        ]
-        network.run_json_command("fraud", "approve", model, *signer_args("ben"))
+        set_score_rule(network, True, ROLE.format(account=set_up_service(network)))
         network.start(FRAUD)
         network.wait_ready(FRAUD)
-        load = BenchProcess("benches.fraud_load", network.folder)
-        load.ask("open")
         network.wait_until_scored()
         log_progress(f"{RATE} payments per second, each scored before ordering")
         measure_scoring_latency(network, load, 2, 10)  # warm up connections and payer lookups
-        result["timed"] = {
-            batch_size: measure_scoring_latency(network, load, options.seconds, batch_size)
-            for batch_size in (10, 1)
-        }
+        timed = {batch: measure_scoring_latency(network, load, seconds, batch) for batch in (10, 1)}
         log_progress(f"{RATE} direct scoring requests per second")
-        set_score_rule(False)
+        set_score_rule(network, False)
         network.wait_until_scored(600)
-        score_args = {"url": network.get_endpoint(FRAUD)[0], "rate": RATE}
-        load.ask("scores", seconds=1, **score_args)
-        result["asked"] = load.ask("scores", seconds=3 * options.seconds, **score_args)
+        request_scores = partial(load.ask, "scores", url=network.get_endpoint(FRAUD)[0], rate=RATE)
+        request_scores(seconds=1)
+        result = {"timed": timed, "asked": request_scores(seconds=3 * seconds)}
         # Full load comes last, because scoring is slower for a while afterwards.
         log_progress("full load of payments scored before ordering, with and without the service")
-        result["scored_first"] = compare_throughput(network, load, options, set_score_rule)
-        set_score_rule(False)
+        result["scored_first"] = compare_throughput(network, load, seconds, 1, has_rule=True)
+        set_score_rule(network, False)
         network.wait_until_scored(600)
         log_progress("full load of Transfers, with and without the service")
-        result["transfers"] = compare_throughput(network, load, options, None)
-        result["caught_up_per_s"] = measure_catch_up_rate(network)
-    finally:
-        if load is not None:
-            load.close()
-        network.stop()
-    return result
+        result["transfers"] = compare_throughput(network, load, seconds, options.rounds, False)
+        return result | {"caught_up_per_s": measure_catch_up_rate(network)}
 
 
-def build_table(result: dict[str, Any]) -> Table:
-    table = Table("figure", "value", "target", title="fraud service", title_justify="left")
-    latencies = {"direct scoring request": result["asked"]}
-    latencies |= {
-        f"node's wait for a score, batches of {batch}": stats
-        for batch, stats in result["timed"].items()
-    }
-    for name, stats in latencies.items():
-        table.add_row(
-            f"{name}, at {RATE}/s: p50 / p99",
-            f"{stats['p50_ms']:g} / {stats['p99_ms']:g} ms; {stats['without_a_score']:,} of "
-            f"{stats['payments']:,} not scored",
-            "p99 ≤ 20 ms",
-        )
-    for name, key, target in (
-        ("Transfers under no rule", "transfers", "≥ 0.9"),
-        ("payments scored before ordering", "scored_first", ""),
-    ):
-        stats = result[key]
-        rates = f"{fmean(stats['with']):,.0f} / {fmean(stats['without']):,.0f}"
-        table.add_row(
-            f"{name}: throughput with the service ÷ without",
-            f"{stats['kept']:.2f} ({rates})",
-            target,
-        )
-    table.add_row(
-        "share of these scored in time", f"{result['scored_first']['scored_first']:.0%}", ""
-    )
-    scoring_rates = f"{result['transfers']['taken_in_per_s']:,} / {result['caught_up_per_s']:,}"
-    table.add_row("Transfers scored per second, during / after full load", scoring_rates, "")
+def build_table(result: Result) -> Table:
+    table = build_figure_table("fraud service", ROWS, result)
+    waits = {f"node's wait for a score, batches of {n}": run for n, run in result["timed"].items()}
+    pattern = "{p50_ms:g} / {p99_ms:g} ms; {without_a_score:,} of {payments:,} not scored"
+    for name, run in {"direct scoring request": result["asked"], **waits}.items():
+        table.add_row(f"{name}, at {RATE}/s: p50 / p99", pattern.format_map(run), "p99 ≤ 20 ms")
     return table
 
 
-def main(arguments: list[str]) -> int:
-    parser = argparse.ArgumentParser(
-        "bench fraud", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--seconds", type=int, default=10, help="length of each interval")
-    parser.add_argument(
-        "--rounds", type=int, default=2, help="rounds of Transfers, each with four intervals"
-    )
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    return run_and_report(measure, build_table, parser.parse_args(arguments))
+def main(words: list[str]) -> int:
+    parser = BenchParser("fraud", __doc__)
+    parser.add_number("--seconds", 10, "length of each interval", 1)
+    parser.add_number("--rounds", 2, "rounds of Transfers, each with four intervals", 1)
+    return run_and_report(measure, build_table, parser.parse_args(words))

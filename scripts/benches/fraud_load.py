@@ -10,7 +10,8 @@ import aiohttp
 import msgspec
 import uvloop
 
-from benches.load import LoadGenerator, percentile, serve_commands, take_presigned
+from benches.load import LoadGenerator, serve_commands, take_presigned
+from benches.measurement import percentile
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.score_request import PATH, Question
 from tallystick.server.process.supervisor import tune_garbage_collector
@@ -30,7 +31,7 @@ class ScoringLoad(LoadGenerator):
         """
         count = seconds * rate
         await self.choose(may_wait=True)
-        self.sign(count)
+        await self.sign(count)
         batches = [
             (bank, take_presigned(bank, BATCH))
             for _ in range(count // BATCH // len(self.banks))

@@ -19,10 +19,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from localnet.backdated_network import copy_ledger, write_guard_file
+from localnet.backdated_network import Validators, open_shared_ledger
 from localnet.bulk_client import find_highest_tier_limits
 from localnet.network import LocalNetwork
-from tallystick.consensus.pbft.state import RECORD, EngineRecord
 from tallystick.contracts.state import (
     ASSET,
     PARTICIPANT,
@@ -32,24 +31,19 @@ from tallystick.contracts.state import (
     participant_key,
 )
 from tallystick.network.proofs.merkle import Tree
-from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.wire.blocks import NO_CHANGE, VERSION, Header, Result, compute_link
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import account_id, genesis_from_json
-from tallystick.network.wire.ids import AccountId, Epoch, Height, ParticipantId, View
-from tallystick.network.wire.vote_signing import Phase, vote_message
-from tallystick.node.config import load_config
+from tallystick.network.wire.ids import AccountId, Epoch, Height, ParticipantId
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import AccountRow, compute_account_leaves, decode_row
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.state_loader import iter_state_leaves
 from tallystick.node.core.ports import Pairs
-from tallystick.node.node_keys import KeyFiles
-from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.memory_store import MemoryStore
-from tallystick.node.storage.store_factory import NodeStore, open_store
+from tallystick.node.storage.store_factory import NodeStore
 from tallystick.wallet.keys.signers import LocalSigner
 
 SIGNER_COUNT: Final = 50
@@ -82,35 +76,16 @@ def prefill_ledgers(network: LocalNetwork, accounts: int) -> None:
     genesis_ledger = Ledger(genesis, MemoryStore())
     banks = sorted(member.participant for member in genesis.members)
     accounts_per_bank = accounts // len(banks)
-    first_folder, *other_folders = (network.node_folder(name) for name in network.members)
-    config = load_config(first_folder / "node.toml")
-    store = open_store(config.data, open_keys(config.storage.sources, config.source.parent))
-    try:
-        base_store = MemoryStore()
-        base_store.write(
-            [
-                genesis_ledger.rows.drain(),
-                _build_updated_records(genesis_ledger, banks, accounts_per_bank),
-            ]
-        )
-        state = StateMap()
-        tier = find_highest_tier_limits(network, ASSET_CODE)[0]
-        state.load(
-            chain(
-                iter_state_leaves(base_store, lambda _, stored: decode_row(stored)),
-                _write_accounts(genesis_ledger.chain, banks, accounts_per_bank, tier, store),
-            )
-        )
-        store.write(
-            [
-                base_store.snapshot(),
-                _build_certified_block_rows(network, genesis_ledger, state.root),
-            ]
-        )
-    finally:
-        store.close()
-    for folder in other_folders:
-        copy_ledger(first_folder, folder)
+    base_store, state = MemoryStore(), StateMap()
+    records = _build_updated_records(genesis_ledger, banks, accounts_per_bank)
+    base_store.write([genesis_ledger.rows.drain(), records])
+    tier, _, _ = find_highest_tier_limits(network, ASSET_CODE)
+    with open_shared_ledger(network) as store:
+        base_leaves = iter_state_leaves(base_store, lambda _, stored: decode_row(stored))
+        leaves = _write_accounts(genesis_ledger.chain, banks, accounts_per_bank, tier, store)
+        state.load(chain(base_leaves, leaves))
+        block_rows = _build_certified_block_rows(network, genesis_ledger, state.root)
+        store.write([base_store.snapshot(), block_rows])
 
 
 def _build_updated_records(
@@ -181,28 +156,13 @@ def _build_certified_block_rows(
     )
     result = Result(state_root, empty_root, NO_CHANGE)
     link = compute_link(header, result)
-    position = (Epoch(0), View(0), FIRST_HEIGHT)
-    message = vote_message(
-        genesis_ledger.chain, genesis.lane, *position, Phase.COMMIT, link, parent
-    )
-    votes, guard_record = [], b""
-    for member in genesis.members:
-        keys_folder = network.node_folder(member.name) / "keys"
-        guard_record = write_guard_file(keys_folder / "guard", FIRST_HEIGHT, link)
-        votes.append(
-            CertVote(
-                member.id,
-                KeyFiles().open_vote_key(member.id, keys_folder / "vote.key").sign(message),
-            )
-        )
-    certificate = Certificate(Phase.COMMIT, *position, link, parent, tuple(votes))
-    return {
+    validators = Validators(network, genesis)
+    certificate = validators.certify(header, link)
+    return validators.record_last_vote(certificate) | {
         schema.height_key(schema.BLOCK, FIRST_HEIGHT): _encode(
             BlockRecord(header, result, certificate, (), ())
         ),
         schema.height_key(schema.LINK, FIRST_HEIGHT): link,
         schema.FINAL: FIRST_HEIGHT.to_bytes(8, "big") + link,
         schema.COMPLETE_FROM: (FIRST_HEIGHT + 1).to_bytes(8, "big"),
-        schema.GUARD: guard_record,
-        schema.ENGINE: RECORD.encode(EngineRecord(View(0), certificate, None)),
     }

@@ -9,70 +9,59 @@ load and restarted once the others are idle. `benches.grown_ledger` creates the 
 """
 
 import argparse
-import json
 import signal
-import tempfile
 import time
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import fmean, median
 from typing import Any, Final
 
-from rich.console import Console
-from rich.table import Table
+from rich.console import Group
 
 from benches.controlled_ledger import describe_growth, measure_state_growth
 from benches.grown_ledger import prefill_ledgers
-from benches.measurement import (
-    RATE_MAX,
-    LoadProcess,
-    ThroughputResult,
-    describe_machine,
-    measure_throughput,
-)
+from benches.measurement import LoadProcess, ThroughputResult, measure_throughput, run_network
+from benches.runner import BenchParser, Result, build_run_table, log_progress, run_and_report
 from localnet.network import LocalNetwork
 
-ACCOUNTS: Final = (10_000, 100_000, 1_000_000)
-ROUNDS: Final = 4
 FILL_S: Final = 15.0
 """Seconds of unmeasured load on each network. LevelDB's memtables grow during this time, and on a
 virtual machine the first access to a memory page costs as much as a tenth of a payment.
 """
 WARM_UP_S: Final = 2.0
-START_S_MAX: Final = 120.0
-"""The timeout for starting a node."""
 BATCH: Final = 200
 CRASH_RATE: Final = 1_000
 """Payments per second while a validator is killed."""
 RECEIPTS: Final = 50
+ROWS: Final = {
+    "settled per second": "{settled_per_s:,}",
+    "CPU ratio": "{cpu_ratio}",
+    "peak memory per node, MB (target: ≤ 500)": "{memory_mb:,}",
+    "with mapped database files, MB": "{memory_with_files_mb:,}",
+    "disk per million payments, MB": "{disk_mb_per_million:,}",
+    "restart after a crash, s (target: ≤ 10)": "{start_s}",
+    "receipt verification, ms (target: ≤ 3)": "{receipt_ms}",
+}
 
 
 class PrefilledNetwork:
     """A running network with a prefilled ledger, and its load generator."""
 
-    def __init__(self, folder: Path, accounts: int) -> None:
+    def __init__(self, stack: ExitStack, folder: Path, accounts: int) -> None:
         self.network = LocalNetwork.init(folder / f"accounts-{accounts}")
         prefill_ledgers(self.network, accounts)
         self.intervals: list[ThroughputResult] = []
         self._memory_mb = 0
-        try:
-            self.network.start_all(observer=False, timeout_s=START_S_MAX)
-            self.network.raise_to_latest_level()
-            self._load = LoadProcess(self.network)
-            self._load.ask("adopt", accounts=accounts)
-        except BaseException:
-            self.network.stop()
-            raise
+        stack.enter_context(run_network(self.network, latest_level=True))
+        self._load = stack.enter_context(LoadProcess("benches.load", self.network.folder))
+        self._load.ask("adopt", accounts=accounts)
         self._initial_disk_usage = self._measure_disk_usage()
 
-    def warm_up(self) -> None:
-        """Warm up the network with unmeasured full load."""
-        measure_throughput(self.network, self._load, FILL_S, BATCH, RATE_MAX, WARM_UP_S)
+    def run_full_load(self, seconds: float) -> ThroughputResult:
+        return measure_throughput(self.network, self._load, seconds, BATCH, warm_up_s=WARM_UP_S)[0]
 
     def measure_interval(self, seconds: float) -> None:
-        """Measure one more interval of full load."""
-        result = measure_throughput(self.network, self._load, seconds, BATCH, RATE_MAX, WARM_UP_S)
-        self.intervals.append(result[0])
+        self.intervals.append(self.run_full_load(seconds))
         self._update_peak_memory()
 
     def _update_peak_memory(self) -> None:
@@ -112,15 +101,13 @@ class PrefilledNetwork:
         """
         leader = self.network.find_leader()
         name = next(member for member in self.network.members if member != leader)
-        self._load.ask("sign", count=4 * CRASH_RATE)
-        self._load.send("steady", seconds=3, rate=CRASH_RATE, batch=10, dead=name)
-        self._load.read_reply()  # wait for the load to start
+        self._load.start_steady(CRASH_RATE, 3, dead=name)
         time.sleep(1.0)
         self.network.signal(name, signal.SIGKILL)
         self._load.read_reply()
         start_s = time.monotonic()
         self.network.start(name)
-        self.network.wait_ready(name, START_S_MAX)
+        self.network.wait_ready(name)
         return time.monotonic() - start_s
 
     def _measure_disk_usage(self) -> tuple[int, float]:
@@ -132,86 +119,44 @@ class PrefilledNetwork:
         settled = self.network.fetch_metrics(name)["tallystick_settled_total"]
         return sum(path.stat().st_size for path in files), settled
 
-    def stop(self) -> None:
-        self._load.close()
-        self.network.stop()
 
-
-def measure(folder: Path, sizes: tuple[int, ...], seconds: float, rounds: int) -> dict[str, Any]:
-    machine_info = describe_machine()
+def measure(folder: Path, options: argparse.Namespace) -> Result:
     with ExitStack() as stack:
-        networks: dict[int, PrefilledNetwork] = {}
-        for accounts in sizes:
+        networks: dict[str, PrefilledNetwork] = {}
+        for accounts in options.accounts:
             log_progress(f"starting four nodes with {accounts:,} accounts")
-            networks[accounts] = PrefilledNetwork(folder, accounts)
-            stack.callback(networks[accounts].stop)
+            networks[str(accounts)] = PrefilledNetwork(stack, folder, accounts)
         log_progress("warming up each network")
         for network in networks.values():
-            network.warm_up()
-        for number in range(rounds):
-            log_progress(f"full load on each network in turn: round {number + 1} of {rounds}")
+            network.run_full_load(FILL_S)
+        for number in range(options.rounds):
+            log_progress(f"full load on each network: round {number + 1} of {options.rounds}")
             for network in networks.values():
-                network.measure_interval(seconds)
+                network.measure_interval(options.seconds)
         log_progress("verifying receipts and restarting one validator in each network")
-        results = {
-            str(accounts): network.collect_results() for accounts, network in networks.items()
-        }
-        first, last = networks[sizes[0]].intervals, networks[sizes[-1]].intervals
+        results = {size: network.collect_results() for size, network in networks.items()}
+    intervals = [network.intervals for network in networks.values()]
     ratios = [
-        large.settled_per_s / small.settled_per_s for small, large in zip(first, last, strict=True)
+        last.settled_per_s / first.settled_per_s
+        for first, last in zip(intervals[0], intervals[-1], strict=True)
     ]
     return {
         "accounts": results,
         "throughput_ratio": round(median(ratios), 3),
         "throughput_ratios": [round(ratio, 3) for ratio in sorted(ratios)],
-        "machine": machine_info,
+        "state_bytes_by_day": measure_state_growth(),
     }
 
 
-def build_table(result: dict[str, Any]) -> Table:
-    results = result["accounts"]
-    table = Table("figure", *(f"{int(size):,} accounts" for size in results), "target")
-    rows = (
-        ("settled per second", "settled_per_s", ""),
-        ("CPU ratio", "cpu_ratio", ""),
-        ("peak memory per node, MB", "memory_mb", "≤ 500"),
-        ("with mapped database files, MB", "memory_with_files_mb", ""),
-        ("disk per million payments, MB", "disk_mb_per_million", ""),
-        ("restart after a crash, s", "start_s", "≤ 10"),
-        ("receipt verification, ms", "receipt_ms", "≤ 3"),
-    )
-    for title, name, target in rows:
-        table.add_row(title, *(f"{figures[name]:,}" for figures in results.values()), target)
-    blank = [""] * (len(results) - 1)
-    table.add_row("throughput, last ÷ first", *blank, f"{result['throughput_ratio']:.2f}", "≥ 0.9")
-    return table
+def render(result: Result) -> Group:
+    runs = {f"{int(size):,} accounts": run for size, run in result["accounts"].items()}
+    title = f"throughput, last ÷ first: {result['throughput_ratio']:.2f} (target: ≥ 0.9)"
+    return Group(build_run_table(title, runs, ROWS), describe_growth(result["state_bytes_by_day"]))
 
 
-def log_progress(text: str) -> None:
-    Console(stderr=True).print(f"[dim]{text}[/]")
-
-
-def main(arguments: list[str]) -> int:
-    parser = argparse.ArgumentParser("bench growth", description=__doc__)
-    parser.add_argument(
-        "--accounts",
-        type=int,
-        nargs="+",
-        default=ACCOUNTS,
-        help="ledger sizes, each a multiple of 4",
-    )
-    parser.add_argument("--seconds", type=float, default=15.0, help="length of each interval")
-    parser.add_argument(
-        "--rounds", type=int, default=ROUNDS, help="number of intervals per network"
-    )
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    options = parser.parse_args(arguments)
-    with tempfile.TemporaryDirectory(prefix="tallystick-growth-") as folder:
-        sizes = tuple(options.accounts)
-        result = measure(Path(folder), sizes, options.seconds, options.rounds)
-        result["state_bytes_by_day"] = measure_state_growth(Path(folder, "controls"))
-    Console().print(build_table(result))
-    Console().print(describe_growth(result["state_bytes_by_day"]))
-    if options.json:
-        options.json.write_text(json.dumps(result, indent=1) + "\n")
-    return 0
+def main(words: list[str]) -> int:
+    parser = BenchParser("growth", __doc__)
+    parser.add_number("--accounts", [10_000, 100_000, 1_000_000], "ledger sizes, multiples of 4", 4)
+    parser.add_number("--seconds", 15.0, "length of each interval")
+    parser.add_number("--rounds", 4, "number of intervals per network", 1)
+    return run_and_report(measure, render, parser.parse_args(words))

@@ -18,24 +18,37 @@ caches: --kind pain.001 --payments 10000 10000 10000 50000
 """
 
 import argparse
+import os
 import re
 import time
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from itertools import permutations
 from pathlib import Path
 from typing import Any
 
-from rich.console import Console
 from rich.table import Table
 
 from benches.iso20022 import generate_orders_xml
-from benches.measurement import describe_machine
-from benches.runner import run_and_report
-from localnet.gateway import LocalGateway, get_root_account, open_root_wallet
-from localnet.network import ChildProcess, LocalNetwork, ScriptError
+from benches.measurement import run_network
+from benches.runner import BenchParser, Result, build_run_table, log_progress, run_and_report
+from localnet.gateway import LocalGateway, open_root_wallet
+from localnet.network import LocalNetwork, ScriptError, wait_until
+from tallystick.network.wire.errors import require_present
 
 TIMEOUT_S = 900.0
+ROWS = {
+    "payments": "{payments:,}",
+    "files": "{files:,} ({size_mb} MB)",
+    "seconds": "{seconds}",
+    "payments/s": "{per_s:,}",
+    "seconds to last notification": "{seconds_until_told}",
+    "gateway CPU, ms per payment": "{hub_ms_per_payment}",
+    "total CPU, ms per payment": "{all_ms_per_payment}",
+    "gateway memory, MB": "{memory_mb}",
+    "rate ÷ one file": "{ratio}",
+}
 
 _AGENTS_XML = "".join(
     f"<{tag}><FinInstnId><BICFI>{bic}</BICFI></FinInstnId></{tag}>"
@@ -79,37 +92,37 @@ def build_input_file(kind: str, count: int, first: int = 0) -> bytes:
     return text.replace("<MsgId>M-1<", f"<MsgId>{uuid.uuid4().hex[:30]}<").encode()
 
 
-def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    results: dict[str, Any] = {"machine": describe_machine(), "files": []}
-    network = LocalNetwork.init(folder / "network")
-    banks = ("bank-a", "bank-b") if options.between_banks else ("bank-a",)
-    gateways = [LocalGateway(network, bank, passes=options.between_banks) for bank in banks]
-    try:
-        network.start_all(observer=False)
+@contextmanager
+def run_gateways(network: LocalNetwork, banks: Sequence[str]) -> Iterator[list[LocalGateway]]:
+    """Run a new network, fund bank-a, and configure a gateway for each bank. If there are several,
+    they exchange their messages. The caller starts them.
+    """
+    gateways = [LocalGateway(network, bank, passes=len(banks) > 1) for bank in banks]
+    with run_network(network), ExitStack() as stack:
         with open_root_wallet(network, "central-bank") as mint:
-            mint.issue(get_root_account(network, "bank-a"), "900000000.00", "EUR")
+            mint.issue(network.root_accounts["bank-a"], "900000000.00", "EUR")
         for gateway in gateways:
             gateway.create_config()
+            stack.callback(gateway.stop)
         for gateway, peer in permutations(gateways, 2):
             gateway.trust_gateway(peer)
+        yield gateways
+
+
+def measure(folder: Path, options: argparse.Namespace) -> Result:
+    banks, files = ("bank-a", "bank-b") if options.between_banks else ("bank-a",), []
+    with run_gateways(LocalNetwork.init(folder / "network"), banks) as gateways:
         for gateway in gateways:
             gateway.start()
         for count in options.payments:
-            Console(stderr=True).print(f"[dim]{count:,} payments as {options.kind}[/]")
+            log_progress(f"{count:,} payments as {options.kind}")
             if options.single:  # so that neither run is the first to see these people
                 measure_file(gateways, options.kind, count)
-            large = measure_file(gateways, options.kind, count)
-            results["files"].append(large)
+            files.append(measure_file(gateways, options.kind, count))
             if options.single:
                 single = measure_file(gateways, options.kind, count, is_single=True)
-                results["files"].append(
-                    single | {"ratio": round(single["per_s"] / large["per_s"], 2)}
-                )
-    finally:
-        for gateway in gateways:
-            gateway.stop()
-        network.stop()
-    return results
+                files.append(single | {"ratio": round(single["per_s"] / files[-1]["per_s"], 2)})
+    return {"files": files}
 
 
 def measure_file(
@@ -122,22 +135,17 @@ def measure_file(
     per_file = 1 if is_single else count
     files = [gateway.folder / f"{first}.xml" for first in range(0, count, per_file)]
     size = sum(file.write_bytes(build_input_file(kind, per_file, int(file.stem))) for file in files)
-    for running_gateway in gateways:
-        reset_peak_memory(running_gateway)
-    gateway_cpu_before_s = process_cpu_s(gateway.process)
-    total_cpu_before_s = total_cpu_s(gateways)
-    started_s = time.monotonic()
+    processes = [require_present(other.process, "a gateway is not running") for other in gateways]
+    for process in processes:
+        Path(f"/proc/{process.pid}/clear_refs").write_text("5")  # resets the peak memory
+    gateway_cpu_s, cpu_s, started_s = processes[0].cpu_s(), total_cpu_s(gateways), time.monotonic()
     for file in files:
         file.rename(gateway.place("in") / file.name)
-    collect_responses(gateway, count)
+    collect_files(gateway.place("out"), count, is_settled)
     seconds = time.monotonic() - started_s
-    if len(gateways) > 1:
-        for folder in (
-            gateway.place("booked"),
-            gateways[1].place("booked"),
-            gateways[1].place("received"),
-        ):
-            collect_notifications(folder, count)
+    for payee in gateways[1:]:
+        for folder in (gateway.place("booked"), payee.place("booked"), payee.place("received")):
+            collect_files(folder, count, lambda content: b">1.25<" in content)  # not the funding
     return {
         "payments": count,
         "files": len(files),
@@ -145,121 +153,55 @@ def measure_file(
         "seconds": round(seconds, 1),
         "seconds_until_told": round(time.monotonic() - started_s, 1),
         "per_s": round(count / seconds),
-        "hub_ms_per_payment": round(
-            1_000 * (process_cpu_s(gateway.process) - gateway_cpu_before_s) / count, 2
-        ),
-        "all_ms_per_payment": round(
-            1_000 * (total_cpu_s(gateways) - total_cpu_before_s) / count, 2
-        ),
-        "memory_mb": max(map(read_peak_memory_mb, gateways)),
+        "hub_ms_per_payment": round(1_000 * (processes[0].cpu_s() - gateway_cpu_s) / count, 2),
+        "all_ms_per_payment": round(1_000 * (total_cpu_s(gateways) - cpu_s) / count, 2),
+        "memory_mb": max(process.memory_mb("VmHWM") for process in processes),
     }
 
 
-def collect_responses(gateway: LocalGateway, count: int) -> None:
-    """Collect responses as a payment hub would, until `count` payments have settled. Raise
-    `ScriptError` on a rejection or after `TIMEOUT_S`.
-    """
-    deadline = time.monotonic() + TIMEOUT_S
-    settled_count = 0
-    while settled_count < count:
-        if time.monotonic() > deadline:
-            raise ScriptError(
-                f"only {settled_count} of {count} payments settled within {TIMEOUT_S:.0f} s"
-            )
-        time.sleep(0.05)
-        for file in gateway.answers():
-            response = file.read_bytes()
-            file.unlink()
-            if b"<TxSts>ACSC</TxSts>" in response:
-                settled_count += 1
-            elif b"<TxSts>PDNG</TxSts>" not in response:
-                raise ScriptError(f"unexpected response from the gateway: {response.decode()}")
+def collect_files(folder: Path, count: int, is_wanted: Callable[[bytes], bool]) -> None:
+    """Take files from `folder` as a payment hub would, until `count` wanted ones have appeared."""
+    results = list[bool]()
+
+    def has_all() -> bool:
+        results.extend(map(is_wanted, take_files(folder)))
+        return sum(results) >= count
+
+    wait_until(has_all, f"not all {count} payments were reported in {folder}", TIMEOUT_S)
 
 
-def collect_notifications(folder: Path, count: int) -> None:
-    """Collect files from `folder` until `count` payments have been reported. Raise `ScriptError`
-    after `TIMEOUT_S`.
-    """
-    deadline = time.monotonic() + TIMEOUT_S
-    reported_count = 0
-    while reported_count < count:
-        if time.monotonic() > deadline:
-            raise ScriptError(
-                f"only {reported_count} of {count} payments were reported in {folder} within "
-                f"{TIMEOUT_S:.0f} s"
-            )
-        time.sleep(0.05)
-        for file in folder.glob("*.xml"):
-            reported_count += (
-                b">1.25<" in file.read_bytes()
-            )  # ignore the entry for the bank's funding
+def take_files(folder: Path) -> Iterator[bytes]:
+    for name in os.listdir(folder):  # noqa: PTH208  # `glob` costs several times as much
+        if name.endswith(".xml"):
+            file = folder / name
+            yield file.read_bytes()
             file.unlink()
 
 
-def process_cpu_s(process: ChildProcess | None) -> float:
-    """Return the CPU seconds that a process has used so far."""
-    return 0.0 if process is None else process.cpu_s()
+def is_settled(response: bytes) -> bool:
+    """Return whether a status report is ACSC and not PDNG. Raise `ScriptError` for any other."""
+    if not re.search(rb"<TxSts>(ACSC|PDNG)<", response):
+        raise ScriptError(f"a clean payment did not settle: {response.decode()}")
+    return b"<TxSts>ACSC<" in response
 
 
 def total_cpu_s(gateways: Sequence[LocalGateway]) -> float:
     """Return the total CPU seconds of all gateways, books services and nodes."""
-    network = gateways[0].network
-    gateway_cpu_s = sum(
-        process_cpu_s(gateway.process) + process_cpu_s(gateway.following) for gateway in gateways
+    services = [child for gateway in gateways for child in (gateway.process, gateway.following)]
+    return sum(
+        child.cpu_s() for child in (*services, *gateways[0].network.running.values()) if child
     )
-    return gateway_cpu_s + sum(map(network.cpu_s, network.running))
 
 
-def reset_peak_memory(gateway: LocalGateway) -> None:
-    """Reset the kernel's record of the gateway's peak memory."""
-    Path(f"/proc/{gateway.process and gateway.process.pid}/clear_refs").write_text("5")
+def build_table(result: Result) -> Table:
+    runs = {f"run {number}": {"ratio": ""} | run for number, run in enumerate(result["files"], 1)}
+    return build_run_table("", runs, ROWS)
 
 
-def read_peak_memory_mb(gateway: LocalGateway) -> int:
-    """Return the gateway's peak memory in MB since `reset_peak_memory` was called."""
-    status = Path(f"/proc/{gateway.process and gateway.process.pid}/status").read_text()
-    line = next(line for line in status.splitlines() if line.startswith("VmHWM"))
-    return int(line.split()[1]) // 1024
-
-
-def build_table(result: dict[str, Any]) -> Table:
-    table = Table(
-        "payments",
-        "files",
-        "MB",
-        "seconds",
-        "payments/s",
-        "seconds to last notification",
-        "gateway CPU, ms per payment",
-        "total CPU, ms per payment",
-        "gateway memory, MB",
-        "rate ÷ one file",
-    )
-    for file in result["files"]:
-        figures = (
-            file[name]
-            for name in (
-                "files",
-                "size_mb",
-                "seconds",
-                "per_s",
-                "seconds_until_told",
-                "hub_ms_per_payment",
-                "all_ms_per_payment",
-                "memory_mb",
-            )
-        )
-        table.add_row(f"{file['payments']:,}", *map(str, figures), str(file.get("ratio", "")))
-    return table
-
-
-def main(arguments: list[str]) -> int:
-    parser = argparse.ArgumentParser(
-        "bench iso", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--payments", type=int, nargs="+", default=[1_000, 10_000])
+def main(words: list[str]) -> int:
+    parser = BenchParser("iso", __doc__)
+    parser.add_number("--payments", [1_000, 10_000], "payments of each run", 1)
     parser.add_argument("--kind", choices=("pain.001", "pacs.008"), default="pacs.008")
-    parser.add_argument("--single", action="store_true", help="also send one message per file")
-    parser.add_argument("--between-banks", action="store_true")
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    return run_and_report(run_benchmark, build_table, parser.parse_args(arguments))
+    parser.add_flag("--single", "also send one message per file")
+    parser.add_flag("--between-banks", "deliver each message to a second bank's gateway")
+    return run_and_report(measure, build_table, parser.parse_args(words))

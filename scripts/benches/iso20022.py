@@ -9,14 +9,14 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 from rich.table import Table
 
-from benches.measurement import describe_machine
-from benches.runner import run_and_report
+from benches.runner import BenchParser, Result, run_and_report
 
 READERS = {
     "check": "from tallystick.network.iso20022.messages import read\n"
@@ -58,30 +58,22 @@ def generate_orders_xml(count: int) -> Iterator[str]:
     yield "</PmtInf></CstmrCdtTrfInitn></Document>"
 
 
-def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    results: dict[str, Any] = {"machine": describe_machine(), "files": []}
-    for count in options.orders:
-        file = folder / f"{count}.xml"
-        file.write_text("".join(generate_orders_xml(count)), "utf-8")
-        samples: dict[str, list[dict[str, float]]] = {name: [] for name in READERS}
-        for _ in range(options.rounds):
-            for name, program in READERS.items():
-                completed = subprocess.run(
-                    [sys.executable, "-c", program + MEASURE_SCRIPT, str(file)],
-                    check=True,
-                    capture_output=True,
-                )
-                samples[name].append(json.loads(completed.stdout))
-        readers = {
-            name: {
-                key: round(median(sample[key] for sample in reader_samples), 2)
-                for key in reader_samples[0]
-            }
-            for name, reader_samples in samples.items()
-        }
-        size_mb = round(file.stat().st_size / 1e6, 1)
-        results["files"].append({"orders": count, "size_mb": size_mb, "readers": readers})
-    return results
+def measure_file(file: Path, count: int, rounds: int) -> Result:
+    file.write_text("".join(generate_orders_xml(count)), "utf-8")
+    samples: dict[str, list[Result]] = {name: [] for name in READERS}
+    for _, name in product(range(rounds), READERS):
+        command = [sys.executable, "-c", READERS[name] + MEASURE_SCRIPT, str(file)]
+        samples[name].append(json.loads(subprocess.check_output(command)))
+    readers = {
+        name: {key: round(median(run[key] for run in runs), 2) for key in runs[0]}
+        for name, runs in samples.items()
+    }
+    return {"orders": count, "size_mb": round(file.stat().st_size / 1e6, 1), "readers": readers}
+
+
+def measure(folder: Path, options: argparse.Namespace) -> Result:
+    file = folder / "orders.xml"
+    return {"files": [measure_file(file, count, options.rounds) for count in options.orders]}
 
 
 def build_table(result: dict[str, Any]) -> Table:
@@ -94,10 +86,7 @@ def build_table(result: dict[str, Any]) -> Table:
 
 
 def main(words: list[str]) -> int:
-    parser = argparse.ArgumentParser("bench iso20022", description=__doc__)
-    parser.add_argument("--orders", type=int, nargs="+", default=[1_000, 10_000, 40_000])
-    parser.add_argument(
-        "--rounds", type=int, default=3, help="number of times that each file is read"
-    )
-    parser.add_argument("--json", type=Path, help="write the results to this file as JSON")
-    return run_and_report(run_benchmark, build_table, parser.parse_args(words))
+    parser = BenchParser("iso20022", __doc__)
+    parser.add_number("--orders", [1_000, 10_000, 40_000], "orders in each file", 1)
+    parser.add_number("--rounds", 3, "number of times that each file is read", 1)
+    return run_and_report(measure, build_table, parser.parse_args(words))

@@ -4,14 +4,13 @@ The day is seeded, so every figure except the run time is the same on every mach
 follow Zipf's law, amounts are log-normal, and payments cluster in the morning and the afternoon.
 """
 
-import argparse
 import csv
-import json
 import time
 from pathlib import Path
 from random import Random
 from typing import Final
 
+from benches.runner import BenchParser, write_json
 from tallystick.cli.liquidity import report
 from tallystick.cli.liquidity.payment_day import BANKS_MAX, PAYMENTS_MAX, DayPayment, PaymentDay
 from tallystick.cli.liquidity.simulation import simulate
@@ -56,15 +55,12 @@ def write_day(day: PaymentDay, file: Path) -> None:
 
 
 def main(words: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="bench liquidity", description=__doc__.splitlines()[0])
-    parser.add_argument("--payments", type=int, default=10_000, help="number of payments")
-    parser.add_argument("--banks", type=int, default=20, help="number of banks")
+    parser = BenchParser("liquidity", __doc__)
+    parser.add_number("--payments", 10_000, "number of payments", 1, PAYMENTS_MAX)
+    parser.add_number("--banks", 20, "number of banks", 2, BANKS_MAX)
     parser.add_argument("--seed", type=int, default=1, help="seed of the generated day")
     parser.add_argument("--csv", type=Path, metavar="FILE", help="only write the day to FILE")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the results to FILE")
     options = parser.parse_args(words)
-    if not (1 <= options.payments <= PAYMENTS_MAX and 2 <= options.banks <= BANKS_MAX):
-        parser.error(f"--payments must be 1 to {PAYMENTS_MAX}, and --banks 2 to {BANKS_MAX}")
     day = generate_day(options.payments, options.banks, options.seed)
     if options.csv:
         write_day(day, options.csv)
@@ -73,8 +69,5 @@ def main(words: list[str]) -> int:
     results = list(simulate(day))
     print(report.format_summary(day, None), *report.format_table(day, results), sep="\n")
     print(f"{2 * len(results)} runs took {time.process_time() - started_s:.1f} s of CPU time.")
-    if options.json:
-        options.json.write_text(
-            json.dumps(report.results_to_json(day, results, None), indent=1) + "\n"
-        )
+    write_json(options, report.results_to_json(day, results, None))
     return 0

@@ -14,7 +14,7 @@ import random
 import sys
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -23,15 +23,14 @@ import uvloop
 
 from benches.connection_pool import ConnectionPool
 from benches.grown_ledger import list_bank_accounts, shared_signers
+from benches.measurement import percentile, read_commands
 from localnet.bulk_client import (
     FINAL,
     REFUSED,
     NodeClient,
     Reply,
     TransactionFactory,
-    find_highest_tier_limits,
-    load_root_signer,
-    submit_until_final,
+    open_funded_accounts,
 )
 from localnet.network import LocalNetwork, ScriptError
 from tallystick.network.proofs.receipts import BUNDLE, build_receipt
@@ -65,34 +64,27 @@ class Bank:
         self.signers = [LocalSigner.generate() for _ in range(SENDERS_PER_BANK)]
         self.accounts: list[AccountId] = []
         self.ready: deque[bytes] = deque()
-        self.up = True
 
 
 class ResponseTally:
     """Counters for the responses received. Times are in seconds on the monotonic clock."""
 
     def __init__(self) -> None:
-        self.settled = 0
-        self.rejected = 0
-        self.refused = 0
-        self.open = 0
-        self.lost_calls = 0
-        self.calls_429 = 0
+        self.settled = self.rejected = self.refused = self.open = 0
+        self.lost_calls = self.refused_calls = 0
         self.heights: list[tuple[float, int]] = []
         """(time, height), recorded whenever a response reports a new highest block."""
-        self.max_height = 0
 
     def record_reply(self, reply: Reply) -> None:
         now = time.monotonic()
         if reply.status != 200:
-            self.calls_429 += 1
+            self.refused_calls += 1
             return
         for row in reply.rows:
             if row.state == FINAL:
                 self.settled += row.reason == 0
                 self.rejected += row.reason != 0
-                if row.height > self.max_height:
-                    self.max_height = row.height
+                if not self.heights or row.height > self.heights[-1][1]:
                     self.heights.append((now, row.height))
             elif row.state == REFUSED:
                 self.refused += 1
@@ -110,14 +102,7 @@ class ResponseTally:
         return sorted(pauses, reverse=True)[:5]
 
     def to_dict(self) -> dict[str, Any]:
-        return {
-            "settled": self.settled,
-            "rejected": self.rejected,
-            "refused": self.refused,
-            "refused_calls": self.calls_429,
-            "open": self.open,
-            "lost_calls": self.lost_calls,
-        }
+        return {name: count for name, count in vars(self).items() if name != "heights"}
 
 
 class LoadGenerator:
@@ -139,34 +124,10 @@ class LoadGenerator:
 
     async def open(self) -> dict[str, Any]:
         """Open and fund every sender's account."""
-        tier, _, _ = find_highest_tier_limits(self.network, ASSET)
-        issuer = load_root_signer(self.network, "central-bank")
-        issuer_client = NodeClient.for_node(self.network, self.network.members[0], "central-bank")
-        issues = []
-        for bank in self.banks:
-            root = load_root_signer(self.network, bank.name)
-            open_transactions = [
-                self.factory.open_account(bank.name, root, signer.key, tier, self._random_id())
-                for signer in bank.signers
-            ]
-            outcomes = await submit_until_final(bank.client, open_transactions)
-            bank.accounts = [AccountId(outcome.opened) for outcome in outcomes]
-            if not all(bank.accounts):
-                raise ScriptError(
-                    f"could not open the accounts of {bank.name}: reason {outcomes[0].reason}"
-                )
-            issues += [
-                self.factory.issue(
-                    "central-bank", issuer, account, ASSET, FUNDS_MINOR, self._random_id()
-                )
-                for account in bank.accounts
-            ]
-        async with issuer_client:
-            outcomes = await submit_until_final(issuer_client, issues)
-        if any(outcome.reason for outcome in outcomes):
-            raise ScriptError(
-                "an issuance was rejected with reason "
-                f"{max(outcome.reason for outcome in outcomes)}"
+        for bank, (_, node) in zip(self.banks, assign_banks_to_nodes(self.network), strict=True):
+            keys = [signer.key for signer in bank.signers]
+            bank.accounts = await open_funded_accounts(
+                self.network, bank.name, node, keys, FUNDS_MINOR
             )
         return {"accounts": sum(len(bank.accounts) for bank in self.banks)}
 
@@ -190,18 +151,17 @@ class LoadGenerator:
             bank.ready.clear()
         return {}
 
-    def sign(self, count: int) -> dict[str, Any]:
+    async def sign(self, count: int) -> dict[str, Any]:
         """Sign `count` more payments, spread over banks and senders, to accounts of other banks."""
-        started_s = time.monotonic()
         for _ in range(count // len(self.banks)):
             for bank in self.banks:
                 bank.ready.append(self._sign_payment(bank))
-        return {"signed": count, "seconds": time.monotonic() - started_s}
+        return {}
 
     async def stock(self, count: int) -> dict[str, Any]:
         """Sign as many payments as are needed for every bank to have its share of `count`."""
         smallest_stock = min(len(bank.ready) for bank in self.banks)
-        return self.sign(max(0, count - smallest_stock * len(self.banks)))
+        return await self.sign(max(0, count - smallest_stock * len(self.banks)))
 
     async def connect(self, count: int) -> dict[str, Any]:
         """Open `count` connections for each bank."""
@@ -214,14 +174,8 @@ class LoadGenerator:
         payer = payee = bank.accounts[index]
         while payee == payer:
             payee = self._rng.choice(self._rng.choice(self.banks).accounts)
-        return (self.factory.payment if self._may_wait else self.factory.transfer)(
-            bank.signers[index % len(bank.signers)],
-            payer,
-            payee,
-            ASSET,
-            AMOUNT_MINOR,
-            self._random_id(),
-        )
+        signer, id_ = bank.signers[index % len(bank.signers)], self._rng.randbytes(32)
+        return self.factory.transfer(signer, payer, payee, ASSET, AMOUNT_MINOR, id_, self._may_wait)
 
     async def saturate(
         self, seconds: float, in_flight: int, batch: int, fresh: bool = False
@@ -268,7 +222,7 @@ class LoadGenerator:
         """Send `count` payments one at a time, and time the verification of each receipt with a new
         verifier. Times are in milliseconds.
         """
-        self.sign(count * len(self.banks))
+        await self.sign(count * len(self.banks))
         bank = self.banks[0]
         times_ms = list[float]()
         for _ in range(count):
@@ -385,9 +339,6 @@ class LoadGenerator:
                 tally.refused += len(bodies)
             bank.ready.extend(filter_refused(bodies, reply))
 
-    def _random_id(self) -> bytes:
-        return self._rng.randbytes(32)
-
 
 def take_presigned(bank: Bank, count: int) -> list[bytes]:
     presigned = bank.ready
@@ -410,13 +361,6 @@ def count_lost_calls(tally: ResponseTally) -> Iterator[None]:
         tally.lost_calls += 1
 
 
-def percentile(values: list[float], percent: int) -> float:
-    ordered = sorted(values)
-    return (
-        ordered[min(len(ordered) - 1, len(ordered) * percent // 100)] if ordered else float("nan")
-    )
-
-
 def assign_banks_to_nodes(network: LocalNetwork) -> list[tuple[str, str]]:
     """Return (bank, node) pairs. Each bank submits to its own node, or all submit to the only node
     of a single-node network.
@@ -426,22 +370,13 @@ def assign_banks_to_nodes(network: LocalNetwork) -> list[tuple[str, str]]:
     return [(bank, members[index % len(members)]) for index, bank in enumerate(banks)]
 
 
-async def read_commands() -> AsyncIterator[dict[str, Any]]:
-    """Yield the commands from standard input, one JSON object per line."""
-    while line := await asyncio.to_thread(sys.stdin.readline):
-        yield json.loads(line)
-
-
 async def serve_commands(generator_type: type[LoadGenerator]) -> None:
     """Execute commands from standard input until it is closed."""
     generator = generator_type(LocalNetwork(Path(sys.argv[1])))
     tune_garbage_collector()
     async for command in read_commands():
         name = command.pop("do")
-        if name == "sign":
-            result = generator.sign(**command)
-        else:
-            result = await getattr(generator, name)(**command)
+        result = await getattr(generator, name)(**command)
         print(json.dumps(result), flush=True)
     for bank in generator.banks:
         bank.pool.close()

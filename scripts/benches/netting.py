@@ -4,7 +4,6 @@ Each case runs through the ledger's own code at the newest protocol level. Its p
 together, and blocks follow until no pass is due. The solver is HiGHS, through SciPy.
 """
 
-import argparse
 import statistics
 from collections.abc import Sequence
 from random import Random
@@ -14,6 +13,7 @@ import numpy as np
 from msgspec.structs import replace
 from scipy.optimize import Bounds, LinearConstraint, milp
 
+from benches.runner import BenchParser
 from tallystick.cli.liquidity.ledger import START_MS, SimulatedLedger
 from tallystick.cli.liquidity.payment_day import DayPayment
 
@@ -96,12 +96,10 @@ def format_case_results(cases: Sequence[NettingCase], nodes_max: int) -> str:
 
 
 def main(words: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="bench netting", description=__doc__.splitlines()[0])
-    parser.add_argument("--cases", type=int, default=10, help="number of cases per row")
-    parser.add_argument("--nodes", type=int, default=200, help="the solver's limit on search nodes")
+    parser = BenchParser("netting", __doc__, has_json=False)
+    parser.add_number("--cases", 10, "number of cases per row", 1)
+    parser.add_number("--nodes", 200, "the solver's limit on search nodes", 1)
     options = parser.parse_args(words)
-    if min(options.cases, options.nodes) < 1:
-        parser.error("every option must be at least 1")
     print("Settled value as a share of the solver's upper bound.")
     print(f"banks  payments  liquidity{'mean':>8}{'lowest':>8}{'solver gap':>12}{'blocks':>8}")
     for banks, payments in SIZES:

@@ -1,16 +1,14 @@
 """Plays two banks' payment hubs, and checks that each payment is reported exactly once."""
 
 import asyncio
-import os
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from itertools import cycle
-from pathlib import Path
 
 import aiohttp
 
-from benches.iso import build_transfer_xml
+from benches.iso import build_transfer_xml, is_settled, take_files
 from localnet.gateway import LocalGateway
 from localnet.network import ScriptError
 from tallystick.network.transport.https_client import pinned_tls_context
@@ -113,8 +111,8 @@ class PaymentHubs:
         """Consume the files that are there now, and return whether one of them was expected."""
         expected_count = len(self._expected)
         for kind, folder in self._folders.items():
-            for content in _take_files(folder):
-                if kind == STATUS and not _is_settled(content):
+            for content in take_files(folder):
+                if kind == STATUS and not is_settled(content):
                     continue
                 if match := _UETR.search(content):  # the entry for the payer's funding has none
                     uetr = match[1].decode()
@@ -129,22 +127,8 @@ class PaymentHubs:
             try:
                 async with self._session.post(url, data=message) as response:
                     content = await response.read()
-                if response.status != 429 and _is_settled(content):
+                if response.status != 429 and is_settled(content):
                     return
             except aiohttp.ClientConnectionError:
                 self.connection_errors += 1
             await asyncio.sleep(RETRY_S)
-
-
-def _take_files(folder: Path) -> Iterator[bytes]:
-    for name in os.listdir(folder):  # noqa: PTH208  # `glob` costs several times as much
-        if name.endswith(".xml"):
-            file = folder / name
-            yield file.read_bytes()
-            file.unlink()
-
-
-def _is_settled(response: bytes) -> bool:
-    if not re.search(rb"<TxSts>(ACSC|PDNG)<", response):
-        raise ScriptError(f"a clean payment did not settle: {response.decode()}")
-    return b"<TxSts>ACSC<" in response

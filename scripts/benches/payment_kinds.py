@@ -6,16 +6,17 @@ other activity on the machine affects all cases equally. Consensus, disks and cl
 by `benches.settlement`.
 """
 
-import argparse
 import gc
 import statistics
 import time
 from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 from typing import Any
 
+from benches.runner import BenchParser
 from tallystick.contracts import (
     Account,
     BlockInput,
@@ -26,15 +27,15 @@ from tallystick.contracts import (
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
 from tallystick.contracts.upgrade import build_upgrade_records
-from tallystick.network.wire.eip712 import Digester, Domain
+from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import account_id
-from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
+from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import Payment, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import body_ids, encode
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.admission import BodyChecker
-from vectors.examples import CREATED_MS, ExampleNetwork, make_spend_key, sign_digest
+from vectors.examples import CREATED_MS, ExampleNetwork, make_spend_key
 
 PAYMENTS = 2_000
 PAYERS = 200
@@ -95,29 +96,15 @@ class InMemoryState:
         """Return signed payments of the given kind. Payers, payees and amounts are the same for
         every kind.
         """
-        rng = Random(1)
-        chain = self.network.chain
-        digest = Digester(Domain(chain, self.network.hash)).digest
-        bodies = []
+        rng, ids, bodies = Random(1), self.account_ids, []
+        fields: dict[str, Any] = {} if kind is Transfer else {"priority": 0, "request": ZERO}
+        fields |= {"chain": self.network.chain, "lane": 0, "asset": "USD", "payload_root": ZERO}
         for number in range(PAYMENTS):
             payer, payee = rng.sample(range(PAYERS), 2)
-            kind_fields: dict[str, Any] = (
-                {"settle_by_ms": 0} if kind is Transfer else {"priority": 0, "request": bytes(32)}
-            )
-            common_fields: dict[str, Any] = {
-                "chain": chain,
-                "lane": 0,
-                "account": AccountId(self.account_ids[payer]),
-                "id": PaymentId(number.to_bytes(32, "big")),
-                "valid_until_ms": CREATED_MS + 30_000,
-                "payload_root": bytes(32),
-                "creditor": AccountId(self.account_ids[payee]),
-                "asset": "USD",
-                "amount_minor": rng.randint(1, 500),
-            }
-            unsigned = kind(**common_fields, **kind_fields)
-            witnesses = (sign_digest(1 + payer, digest(unsigned)),)
-            bodies.append(encode(kind(**common_fields, **kind_fields, witnesses=witnesses)))
+            fields |= {"account": ids[payer], "id": number.to_bytes(32, "big")}
+            fields |= {"creditor": ids[payee], "amount_minor": rng.randint(1, 500)}
+            unsigned = kind(valid_until_ms=CREATED_MS + 30_000, **fields)
+            bodies.append(encode(self.network.sign(unsigned, 1 + payer)))
         return bodies
 
     def block(self, bodies: Sequence[CheckedBody]) -> BlockInput:
@@ -134,20 +121,18 @@ def measure_cpu_us(run_case: Callable[[], object]) -> float:
 
 
 def main(words: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="bench kinds", description=__doc__.splitlines()[0])
-    parser.add_argument("--rounds", type=int, default=40, help="number of measurements per case")
+    parser = BenchParser("kinds", __doc__, has_json=False)
+    parser.add_number("--rounds", 40, "number of measurements per case", 1)
     rounds = parser.parse_args(words).rounds
-    states = {name: InMemoryState(level) for name, (level, _) in CASES.items()}
-    payments = {name: states[name].payments(kind) for name, (_, kind) in CASES.items()}
     checker = BodyChecker(ExampleNetwork().genesis)
-    blocks = {}
-    for name, case_payments in payments.items():
-        bodies = [
-            body
-            for body in checker.check_all(case_payments, body_ids(case_payments))
-            if isinstance(body, CheckedBody)
-        ]
-        blocks[name] = states[name].block(bodies)
+    states = {name: InMemoryState(level) for name, (level, _) in CASES.items()}
+    admissions, blocks = {}, {}
+    for name, (_, kind) in CASES.items():
+        payments = states[name].payments(kind)
+        admit = admissions[name] = partial(checker.check_all, payments, body_ids(payments))
+        blocks[name] = states[name].block(
+            [body for body in admit() if isinstance(body, CheckedBody)]
+        )
     admission_us: dict[str, list[float]] = {name: [] for name in CASES}
     execution_us: dict[str, list[float]] = {name: [] for name in CASES}
 
@@ -160,17 +145,9 @@ def main(words: list[str]) -> int:
     gc.disable()
     for round_number in range(rounds):
         for name in list(CASES)[:: 1 if round_number % 2 else -1]:
-            execution_us[name].append(measure_cpu_us(lambda name=name: execute_case(name)))  # type: ignore[misc]
+            execution_us[name].append(measure_cpu_us(partial(execute_case, name)))
             if round_number % 8 == 0:  # dominated by signature checks, which vary little
-                case_payments = payments[name]
-                ids = body_ids(case_payments)
-                admission_us[name].append(
-                    measure_cpu_us(
-                        lambda batch=case_payments, batch_ids=ids: checker.check_all(  # type: ignore[misc]
-                            batch, batch_ids
-                        )
-                    )
-                )
+                admission_us[name].append(measure_cpu_us(admissions[name]))
         gc.collect()
     first_case = next(iter(CASES))
     print(f"CPU time per payment in µs, over {PAYMENTS} payments (in brackets: paired ratio)")

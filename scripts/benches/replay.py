@@ -6,19 +6,18 @@ The history is a quarter of a year, because startup would dominate a shorter one
 """
 
 import argparse
-import json
 import resource
-import subprocess
 import time
+from itertools import product
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
-from rich.table import Table
+from rich.console import Group
 
-from benches.runner import run_and_report
+from benches.runner import BenchParser, Result, build_run_table, run_and_report
 from localnet.certified_month import generate_month
-from localnet.network import ScriptError, tallystick_command
+from localnet.network import ScriptError, query_tallystick
 
 VERIFY, ONE_WORKER, TWO_WORKERS = "ledger verify", "replay, 1 worker", "replay, 2 workers"
 COMMANDS = {
@@ -28,6 +27,16 @@ COMMANDS = {
 }
 REPLAY_ONE_BLOCK = (*COMMANDS[ONE_WORKER], "--to", "1")
 SEGMENT_DAYS = 4
+ROWS = {
+    "per second (÷ ledger verify)": "{per_s:,.0f} ({ratio:.2f})",
+    "per CPU second (÷ ledger verify)": "{per_cpu_s:,.0f} ({cpu_ratio:.2f})",
+    "cores used": "{cores:.2f}",
+}
+CAPTION = (
+    "Two workers are {speed_up:.2f} times as fast as one, and {speed_up_after_startup:.2f} times "
+    "after {startup_seconds:.1f} s of startup. The same segments take {contention:.2f} times the "
+    "CPU on two busy cores."
+)
 
 
 def _children_cpu_s() -> float:
@@ -36,22 +45,13 @@ def _children_cpu_s() -> float:
 
 
 def _time_command(args: tuple[str, ...], config: Path) -> dict[str, float]:
-    command = tallystick_command(*args, "--config", str(config), "--json")
-    started_s = time.monotonic()
-    started_cpu_s = _children_cpu_s()
-    completed = subprocess.run(command, capture_output=True, text=True, check=False)
-    seconds = time.monotonic() - started_s
-    cpu_s = _children_cpu_s() - started_cpu_s
-    if completed.returncode:
-        raise ScriptError(f"{' '.join(args)} failed:\n{completed.stdout}{completed.stderr}")
-    report = json.loads(completed.stdout)
+    started_s, started_cpu_s = time.monotonic(), _children_cpu_s()
+    report = query_tallystick(config.parent, *args, "--config", str(config))
     return {
         "transactions": report["transactions"],
-        "seconds": seconds,
-        "cpu_seconds": cpu_s,
-        "segment_cpu_seconds": sum(
-            segment["cpu_seconds"] for segment in report.get("segments", ())
-        ),
+        "seconds": time.monotonic() - started_s,
+        "cpu_seconds": _children_cpu_s() - started_cpu_s,
+        "segment_cpu_seconds": sum(part["cpu_seconds"] for part in report.get("segments", ())),
     }
 
 
@@ -63,19 +63,19 @@ def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     month = generate_month(folder / "network", options.people, options.days, segments)
     _time_command(REPLAY_ONE_BLOCK, month.config)  # the first open also recovers the database's log
     startup_s = _time_command(REPLAY_ONE_BLOCK, month.config)["seconds"]
-    rounds = [
-        {name: _time_command(args, month.config) for name, args in COMMANDS.items()}
-        for _ in range(options.rounds)
-    ]
+    rounds: dict[str, list[Result]] = {name: [] for name in COMMANDS}
+    for _, name in product(range(options.rounds), COMMANDS):
+        rounds[name].append(_time_command(COMMANDS[name], month.config))
     runs = {
-        name: sorted((round_results[name] for round_results in rounds), key=itemgetter("seconds"))[
-            len(rounds) // 2
-        ]
-        for name in COMMANDS
+        name: sorted(rounds[name], key=itemgetter("seconds"))[options.rounds // 2]
+        for name in rounds
     }
     if len({run["transactions"] for run in runs.values()}) != 1:
         raise ScriptError(f"the commands executed different numbers of transactions: {runs}")
     for run in runs.values():
+        run["per_s"] = run["transactions"] / run["seconds"]
+        run["per_cpu_s"] = run["transactions"] / run["cpu_seconds"]
+        run["cores"] = run["cpu_seconds"] / run["seconds"]
         run["ratio"] = runs[VERIFY]["seconds"] / run["seconds"]
         run["cpu_ratio"] = runs[VERIFY]["cpu_seconds"] / run["cpu_seconds"]
     one_worker_s, two_workers_s = runs[ONE_WORKER]["seconds"], runs[TWO_WORKERS]["seconds"]
@@ -89,41 +89,14 @@ def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     }
 
 
-def build_table(result: dict[str, Any]) -> Table:
-    """Return the rates, and their ratios to those of `ledger verify`."""
-    table = Table(
-        "command",
-        "per second",
-        "ratio",
-        "per CPU second",
-        "CPU ratio",
-        "cores used",
-        title=f"Re-executing {result['runs'][VERIFY]['transactions']:,} transactions",
-        caption=f"Two workers are {result['speed_up']:.2f} times as fast as one, and "
-        f"{result['speed_up_after_startup']:.2f} times after {result['startup_seconds']:.1f} s of startup. "
-        f"The same segments take {result['contention']:.2f} times the CPU on two busy cores.",
-    )
-    for name, run in result["runs"].items():
-        table.add_row(
-            name,
-            f"{run['transactions'] / run['seconds']:,.0f}",
-            f"{run['ratio']:.2f}",
-            f"{run['transactions'] / run['cpu_seconds']:,.0f}",
-            f"{run['cpu_ratio']:.2f}",
-            f"{run['cpu_seconds'] / run['seconds']:.2f}",
-        )
-    return table
+def render(result: Result) -> Group:
+    title = f"Re-executing {result['runs'][VERIFY]['transactions']:,} transactions"
+    return Group(build_run_table(title, result["runs"], ROWS), CAPTION.format_map(result))
 
 
 def main(words: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="bench replay", description=__doc__.splitlines()[0])
-    parser.add_argument("--people", type=int, default=1_000, help="size of the simulated town")
-    parser.add_argument("--days", type=int, default=90, help="length of the history")
-    parser.add_argument("--rounds", type=int, default=1, help="runs of each command")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results to FILE")
-    options = parser.parse_args(words)
-    if options.people < 10 or options.days <= SEGMENT_DAYS or options.rounds < 1:
-        parser.error(
-            f"--people must be at least 10, --days more than {SEGMENT_DAYS}, and --rounds at least 1"
-        )
-    return run_and_report(run_benchmark, build_table, options)
+    parser = BenchParser("replay", __doc__)
+    parser.add_number("--people", 1_000, "size of the simulated town", 10)
+    parser.add_number("--days", 90, "length of the history", SEGMENT_DAYS + 1)
+    parser.add_number("--rounds", 1, "runs of each command", 1)
+    return run_and_report(run_benchmark, render, parser.parse_args(words))

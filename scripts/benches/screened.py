@@ -9,7 +9,6 @@ settles.
 import argparse
 import asyncio
 import csv
-import secrets
 import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
@@ -20,16 +19,10 @@ from typing import Any
 from rich.table import Table
 
 from benches import screened_network
-from benches.measurement import describe_machine
-from benches.runner import run_and_report
+from benches.measurement import run_concurrently
+from benches.runner import BenchParser, build_run_table, run_and_report
 from benches.screened_network import BANKS, LIST_FILE, BenchBank
-from localnet.bulk_client import (
-    NodeClient,
-    TransactionFactory,
-    find_highest_tier_limits,
-    load_root_signer,
-    submit_until_final,
-)
+from localnet.bulk_client import open_funded_accounts
 from localnet.network import BUSY_S, LocalNetwork, ScriptError
 from tallystick import LocalSigner, Settled, Timeouts, Wallet
 from tallystick.network.wire.ids import AccountId
@@ -42,24 +35,9 @@ TIMEOUTS = Timeouts(connect_s=30, answer_s=30, unreachable_s=BUSY_S)
 
 async def open_payers(network: LocalNetwork, bank: str, count: int) -> list[Wallet]:
     """Open and fund accounts at a bank, and return their wallets."""
-    factory, node = TransactionFactory.of(network), network.members[0]
-    tier, _, _ = find_highest_tier_limits(network, "USD")
-    root, issuer = (load_root_signer(network, name) for name in (bank, "central-bank"))
     signers = [LocalSigner.generate() for _ in range(count)]
-    openings = [
-        factory.open_account(bank, root, signer.key, tier, secrets.token_bytes(32))
-        for signer in signers
-    ]
-    async with NodeClient.for_node(network, node, bank) as client:
-        accounts = [
-            AccountId(result.opened) for result in await submit_until_final(client, openings)
-        ]
-    issues = [
-        factory.issue("central-bank", issuer, account, "USD", 100_000, secrets.token_bytes(32))
-        for account in accounts
-    ]
-    async with NodeClient.for_node(network, node, "central-bank") as client:
-        await submit_until_final(client, issues)
+    keys = [signer.key for signer in signers]
+    accounts = await open_funded_accounts(network, bank, network.members[0], keys, 100_000)
     return [
         Wallet(network.folder, signer, account, network.token(bank), timeouts=TIMEOUTS)
         for signer, account in zip(signers, accounts, strict=True)
@@ -68,19 +46,14 @@ async def open_payers(network: LocalNetwork, bank: str, count: int) -> list[Wall
 
 async def make_payments(payers: Sequence[Wallet], count: int) -> tuple[float, int]:
     """Make `count` payments, and return the rate and the number that did not settle."""
-    numbers = iter(range(count))
-    declined = 0
 
-    async def pay_in_loop(index: int) -> None:
-        nonlocal declined
-        for number in numbers:
-            payee = payers[(index + 1 + number % (len(payers) - 1)) % len(payers)]
-            outcome = await payers[index].pay(payee.account, "0.01", "USD")
-            declined += not isinstance(outcome, Settled)
+    async def pay(index: int, number: int) -> bool:
+        payee = payers[(index + 1 + number % (len(payers) - 1)) % len(payers)]
+        return isinstance(await payers[index].pay(payee.account, "0.01", "USD"), Settled)
 
     started_s = time.monotonic()
-    await asyncio.gather(*map(pay_in_loop, range(len(payers))))
-    return count / (time.monotonic() - started_s), declined
+    settled = sum(await run_concurrently(pay, count, len(payers)))
+    return count / (time.monotonic() - started_s), count - settled
 
 
 def start_screening(
@@ -141,34 +114,24 @@ async def compare_banks(network: LocalNetwork, options: argparse.Namespace) -> d
 
 
 def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    machine = describe_machine()
     with screened_network.run_validators(folder / "network", options.members, False) as network:
         modes = asyncio.run(compare_banks(network, options))
     ratio = round(modes["screened"]["per_s"] / modes["unscreened"]["per_s"], 2)
-    return {"machine": machine, "ratio": ratio, **modes}
+    return {"ratio": ratio, **modes}
 
 
 def build_table(result: dict[str, Any]) -> Table:
-    table = Table("", *MODES, title=f"screened ÷ unscreened: {result['ratio']:.2f}")
-    table.add_row("payments/s", *(f"{result[mode]['per_s']:,.0f}" for mode in MODES))
-    table.add_row("declined", *(str(result[mode]["declined"]) for mode in MODES))
-    for row in screened_network.format_cpu_rows([result[mode]["cpu_ms"] for mode in MODES]):
-        table.add_row(*row)
-    return table
+    rows = {"payments/s": "{per_s:,.0f}", "declined": "{declined}"}
+    rows |= screened_network.list_cpu_rows(result["screened"])
+    title = f"screened ÷ unscreened: {result['ratio']:.2f}"
+    return build_run_table(title, {mode: result[mode] for mode in MODES}, rows)
 
 
-def main(arguments: list[str]) -> int:
-    parser = argparse.ArgumentParser("bench screened", description=__doc__)
-    for name, default, description in (
-        ("payers", 100, "concurrent payers at each bank"),
-        ("payments", 3_000, "payments per bank and round"),
-        ("rounds", 3, "rounds of each bank"),
-        ("names", 40_000, "names on the sanctions list"),
-        ("members", 1, "validators"),
-    ):
-        parser.add_argument(f"--{name}", type=int, default=default, help=description)
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    options = parser.parse_args(arguments)
-    if options.payers < 2 or min(options.payments, options.rounds) < 1:
-        parser.error("--payers must be at least 2, and --payments and --rounds at least 1")
-    return run_and_report(run_benchmark, build_table, options)
+def main(words: list[str]) -> int:
+    parser = BenchParser("screened", __doc__)
+    parser.add_number("--payers", 100, "concurrent payers at each bank", 2)
+    parser.add_number("--payments", 3_000, "payments per bank and round", 1)
+    parser.add_number("--rounds", 3, "rounds of each bank", 1)
+    parser.add_number("--names", 40_000, "names on the sanctions list", 1)
+    parser.add_number("--members", 1, "validators", 1)
+    return run_and_report(run_benchmark, build_table, parser.parse_args(words))

@@ -2,14 +2,15 @@
 
 import json
 import random
-import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.request import urlopen
 
+from benches.measurement import run_network
+from benches.runner import Result
 from benches.screening import generate_names
 from localnet.gateway import LocalGateway
 from localnet.network import (
@@ -17,6 +18,7 @@ from localnet.network import (
     LocalNetwork,
     ScriptError,
     find_free_ports,
+    run_tallystick,
     tallystick_command,
     wait_until,
 )
@@ -59,12 +61,8 @@ def run_validators(folder: Path, members: int, confidential: bool) -> Iterator[L
             for bank in BANKS
         ]
     (folder / "network.json").write_text(json.dumps(document))
-    try:
-        network.start_all(observer=False)
-        network.raise_to_latest_level()
+    with run_network(network, latest_level=True):
         yield network
-    finally:
-        network.stop()
 
 
 def write_sanctions_list(network: LocalNetwork, listed: int, unlisted: int) -> list[str]:
@@ -100,17 +98,14 @@ class BenchBank:
 
     def run_command(self, *args: str) -> None:
         """Run a command as the bank, once its books service has indexed what the command needs."""
-        gateway = self.gateway
-        command = tallystick_command(*args, "--as", gateway.bank)
         deadline_s = time.monotonic() + BUSY_S
         while True:
-            result = subprocess.run(
-                command, cwd=gateway.network.folder, capture_output=True, text=True, check=False
-            )
-            if result.returncode == 0:
+            try:
+                run_tallystick(self.gateway.network.folder, *args, "--as", self.gateway.bank)
                 return
-            if time.monotonic() > deadline_s:
-                raise ScriptError(f"tallystick {' '.join(args)}: {result.stdout}{result.stderr}")
+            except ScriptError:
+                if time.monotonic() > deadline_s:
+                    raise
             time.sleep(2)  # The block follower has a low priority, so it needs an idle core.
 
     def start_screening(self) -> None:
@@ -158,6 +153,6 @@ def compute_cpu_ms(
     }
 
 
-def format_cpu_rows(runs: Sequence[dict[str, float]]) -> list[list[str]]:
-    """Return a table row for each process, with a column for each run."""
-    return [[f"CPU ms: {name}", *(f"{run[name]:.2f}" for run in runs)] for name in runs[0]]
+def list_cpu_rows(run: Result) -> dict[str, str]:
+    """Return the label and the format pattern of each process's row in a table of runs."""
+    return {f"CPU ms: {name}": f"{{cpu_ms[{name}]:.2f}}" for name in run["cpu_ms"]}

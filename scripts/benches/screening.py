@@ -11,6 +11,7 @@ import random
 import time
 from collections import defaultdict
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from statistics import mean, median, quantiles
 from typing import Any
@@ -18,8 +19,7 @@ from typing import Any
 from rapidfuzz import fuzz, process
 from rich.table import Table
 
-from benches.measurement import describe_machine
-from benches.runner import run_and_report
+from benches.runner import BenchParser, run_and_report
 from tallystick.services.fraud.screening import evaluation
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.fraud.screening.list_import import READERS
@@ -58,28 +58,20 @@ def run_benchmark(_: Path, options: argparse.Namespace) -> dict[str, Any]:
     files = {"ofac-sdn": options.ofac, "ofac-consolidated": options.ofac, "un": options.un}
     lists = {name: READERS[name](path).entries for name, path in files.items() if path}
     if not lists:
-        names = generate_names(options.names, rng)
-        lists = {
-            "invented": tuple(
-                ListEntry(str(position), "person", entry_name)
-                for position, entry_name in enumerate(names)
-            )
-        }
+        names = enumerate(generate_names(options.names, rng))
+        lists["invented"] = tuple(ListEntry(str(id_), "person", name) for id_, name in names)
     entries = [entry for list_entries in lists.values() for entry in list_entries]
     folded_names = [name.casefold() for entry in entries for name in (entry.name, *entry.aliases)]
     index = NameIndex(lists)
     misspelled_names = [
         misspell(entry.name, rng) for entry in rng.choices(entries, k=options.queries // 2)
     ]
+    extract = partial(
+        process.extract, scorer=fuzz.WRatio, score_cutoff=BASELINE_THRESHOLD, limit=None
+    )
     matchers: dict[str, Callable[[str], object]] = {
         "Tallystick": lambda name: index.search(name, DEFAULT_THRESHOLD),
-        "rapidfuzz WRatio": lambda name: process.extract(
-            name.casefold(),
-            folded_names,
-            scorer=fuzz.WRatio,
-            score_cutoff=BASELINE_THRESHOLD,
-            limit=None,
-        ),
+        "rapidfuzz WRatio": lambda name: extract(name.casefold(), folded_names),
     }
     times: dict[str, list[float]] = {name: [] for name in matchers}
     hit_counts = dict.fromkeys(matchers, 0)
@@ -105,7 +97,7 @@ def run_benchmark(_: Path, options: argparse.Namespace) -> dict[str, Any]:
         results["Tallystick"] |= measure_variants(index, options.variants)
     if options.customers:
         results["Tallystick"] |= measure_false_hits(index, options.customers)
-    return {"machine": describe_machine(), "names": len(index), "matchers": results}
+    return {"names": len(index), "matchers": results}
 
 
 def measure_variants(index: NameIndex, path: Path) -> dict[str, float]:
@@ -138,15 +130,10 @@ def measure_false_hits(index: NameIndex, path: Path) -> dict[str, float]:
 def evaluate_accuracy(path: Path) -> dict[str, dict[str, float]]:
     """Return the cross-validated results of both matchers."""
     pairs = evaluation.read_labelled_name_pairs(path)
+    baseline = partial(fuzz.WRatio, processor=str.casefold)
     results = {
         "Tallystick": evaluation.evaluate_matcher(pairs, DEFAULT_THRESHOLD),
-        "rapidfuzz WRatio": evaluation.evaluate_matcher(
-            pairs,
-            BASELINE_THRESHOLD,
-            lambda first_name, second_name: fuzz.WRatio(
-                first_name.casefold(), second_name.casefold()
-            ),
-        ),
+        "rapidfuzz WRatio": evaluation.evaluate_matcher(pairs, BASELINE_THRESHOLD, baseline),
     }
     return {
         name: {
@@ -159,9 +146,9 @@ def evaluate_accuracy(path: Path) -> dict[str, dict[str, float]]:
 
 
 def main(words: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="./scripts/bench screening", description=__doc__)
-    parser.add_argument("--names", type=int, default=20_000, help="size of the invented list")
-    parser.add_argument("--queries", type=int, default=200, help="half are misspelled list names")
+    parser = BenchParser("screening", __doc__)
+    parser.add_number("--names", 20_000, "size of the invented list", 1)
+    parser.add_number("--queries", 200, "half are misspelled list names", 2)
     parser.add_argument("--ofac", type=Path, help="folder with OFAC's SDN and consolidated files")
     parser.add_argument("--un", type=Path, help="the UN list's XML file")
     parser.add_argument("--pairs", type=Path, help="CSV file with name1, name2 and is_match")
@@ -170,7 +157,6 @@ def main(words: list[str]) -> int:
         "--customers", type=Path, help="JSON lines with name, type, birth_date and country"
     )
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--json", type=Path, help="also write the results to this file")
     return run_and_report(run_benchmark, build_table, parser.parse_args(words))
 
 

@@ -9,18 +9,14 @@ read from /proc, and settled payments from the nodes' metrics.
 """
 
 import argparse
-import json
-import shutil
 import signal
-import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from rich.console import Console
-from rich.table import Table
+from rich.console import Group
 
 from benches.measurement import (
     IN_FLIGHT,
@@ -28,10 +24,19 @@ from benches.measurement import (
     LoadProcess,
     MetricsSnapshot,
     ThroughputResult,
-    describe_machine,
     measure_throughput,
+    run_load,
+    run_network,
 )
-from localnet.network import LocalNetwork, ScriptError
+from benches.runner import (
+    BenchParser,
+    Result,
+    build_figure_table,
+    build_run_table,
+    log_progress,
+    run_and_report,
+)
+from localnet.network import LocalNetwork
 from tallystick.server import bounds
 
 RATE_ONE_MAX = 16_000
@@ -43,6 +48,23 @@ SINGLE_CONNECTIONS = 800
 """Connections of the measurement with one payment per request."""
 CONNECTIONS_MAX = BANKS * bounds.WAITING_PER_PRINCIPAL_MAX
 """Beyond this, the nodes would refuse the requests of the additional connections."""
+THROUGHPUT_ROWS = {
+    "settled per second": "{settled_per_s:,.0f}",
+    "CPU per transaction per node": "{cpu_us_per_tx_per_node:.1f} µs",
+    "one signature check, inside the nodes": "{signature_check_us:.1f} µs",
+    "CPU ratio": "{cpu_ratio:.2f}",
+    "load generator's CPU per transaction": "{load[cpu_us_per_tx]:.1f} µs",
+}
+ROWS = (
+    ("p50 / p99 at 100 payments/s", "{p50_ms:.1f} / {p99_ms:.1f} ms", "≤ 15 / 50 ms"),
+    ("leader killed → next settled block", "{leader_kill_gap_ms:,.0f} ms", "≤ 2,000 ms"),
+    ("longest pause after that", "{further_gap_ms:,.0f} ms", "none"),
+    ("pause after a graceful leader stop", "{hand_over_gap_ms:,.0f} ms", "≤ 250 ms"),
+    ("throughput under overload ÷ peak", "{flood[settled_ratio]:.2f}", "≥ 0.8"),
+    ("refused with 429 under overload", "{flood[refused_429]:,}", "> 0"),
+    ("first payment after the overload", "{flood[recovery_ms]:,.0f} ms", "immediate"),
+    ("single node", "{one_node[settled_per_s]:,.0f} / s at {one_node[cpu_ratio]:.2f}", ""),
+)
 
 
 def measure_leader_failover(
@@ -52,9 +74,7 @@ def measure_leader_failover(
     pauses between blocks in milliseconds.
     """
     leader = network.find_leader()
-    load.ask("sign", count=rate * 10)
-    load.send("steady", seconds=8, rate=rate, batch=max(1, rate // 100), dead=leader)
-    load.read_reply()
+    load.start_steady(rate, 8, max(1, rate // 100), dead=leader)
     time.sleep(1.0)
     network.signal(leader, stop_signal)
     pauses = [*load.read_reply()["pauses_ms"], 0.0, 0.0]
@@ -91,7 +111,7 @@ def throughput(
 ) -> dict[str, Any]:
     """Measure the rate and CPU cost while each connection sends requests of `batch` payments."""
     measurement, load_stats = measure_throughput(
-        network, load, seconds, batch, RATE_MAX, in_flight=connections // BANKS
+        network, load, seconds, batch, in_flight=connections // BANKS
     )
     return {
         "batch": batch,
@@ -113,19 +133,11 @@ def running_network(
     network = LocalNetwork.init(folder, members=members, engine=options.engine)
     if options.plain:
         network.disable_encryption()
-    with ExitStack() as stack:
-        stack.callback(network.stop)
-        network.start_all(observer=False)
-        network.raise_to_latest_level()
-        load = LoadProcess(network)
-        stack.callback(load.close)
-        load.ask("open")
+    with run_network(network, latest_level=True), run_load(network) as load:
         yield network, load
 
 
-def measure_four_nodes(
-    folder: Path, options: argparse.Namespace, log_progress: Any
-) -> dict[str, Any]:
+def measure_four_nodes(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     with running_network(folder / "four", 4, options) as (network, load):
         log_progress(
             f"four nodes: {LATENCY_RATE} payments per second for {options.latency_seconds} s"
@@ -163,9 +175,7 @@ def measure_four_nodes(
         return result
 
 
-def measure_single_node(
-    folder: Path, options: argparse.Namespace, log_progress: Any
-) -> dict[str, Any]:
+def measure_single_node(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     log_progress("one node: full load for 10 s")
     with running_network(folder / "one", 1, options) as (network, load):
         seconds = min(10.0, options.seconds)
@@ -180,134 +190,35 @@ def measure_single_node(
         }
 
 
-def build_throughput_table(result: dict[str, Any]) -> Table:
-    """Return a table with one column for each request size that was measured."""
+def measure(folder: Path, options: argparse.Namespace) -> Result:
+    result = measure_four_nodes(folder, options)
+    return result if options.quick else result | {"one_node": measure_single_node(folder, options)}
+
+
+def render(result: Result) -> Group:
+    """Return a table with one column for each request size, and one with the other figures."""
     runs = [result, *([result["single"]] if "single" in result else [])]
-    table = Table(
-        "figure",
-        *(f"{run['batch']} per request, {run['connections']} connections" for run in runs),
-        title=f"four {result['engine']} nodes at level {result['level']}"
-        f"{'' if result['sealed'] else ' without encryption at rest'} and the load generator on "
-        "this machine",
-        title_justify="left",
-    )
-    for title, pattern in (
-        ("settled per second", "{settled_per_s:,.0f}"),
-        ("CPU per transaction per node", "{cpu_us_per_tx_per_node:.1f} µs"),
-        ("one signature check, inside the nodes", "{signature_check_us:.1f} µs"),
-        ("CPU ratio", "{cpu_ratio:.2f}"),
-        ("load generator's CPU per transaction", "{load[cpu_us_per_tx]:.1f} µs"),
-    ):
-        table.add_row(title, *(pattern.format_map(run) for run in runs))
-    return table
+    columns = {f"{run['batch']} per request, {run['connections']} connections": run for run in runs}
+    encryption = "" if result["sealed"] else " without encryption at rest"
+    title = f"four {result['engine']} nodes at level {result['level']}{encryption}"
+    figures = build_figure_table("", ROWS if "flood" in result else ROWS[:1], result)
+    return Group(build_run_table(title, columns, THROUGHPUT_ROWS), figures)
 
 
-def build_table(result: dict[str, Any]) -> Table:
-    table = Table("figure", "value", "target")
-    table.add_row(
-        "p50 / p99 at 100 payments/s",
-        f"{result['p50_ms']:.1f} / {result['p99_ms']:.1f} ms",
-        "≤ 15 / 50 ms",
-    )
-    if "leader_kill_gap_ms" in result:
-        table.add_row(
-            "leader killed → next settled block",
-            f"{result['leader_kill_gap_ms']:,.0f} ms",
-            "≤ 2,000 ms",
-        )
-        table.add_row("longest pause after that", f"{result['further_gap_ms']:,.0f} ms", "none")
-        table.add_row(
-            "pause after a graceful leader stop",
-            f"{result['hand_over_gap_ms']:,.0f} ms",
-            "≤ 250 ms",
-        )
-        overload = result["flood"]
-        table.add_row(
-            "throughput under overload ÷ peak", f"{overload['settled_ratio']:.2f}", "≥ 0.8"
-        )
-        table.add_row("refused with 429 under overload", f"{overload['refused_429']:,}", "> 0")
-        table.add_row(
-            "first payment after the overload", f"{overload['recovery_ms']:,.0f} ms", "immediate"
-        )
-    if "one_node" in result:
-        single_node = result["one_node"]
-        table.add_row(
-            "single node",
-            f"{single_node['settled_per_s']:,.0f} / s at {single_node['cpu_ratio']:.2f}",
-            "",
-        )
-    return table
-
-
-def parse_connection_count(text: str) -> int:
-    """Parse `--connections`, which the banks share equally."""
-    if not text.isdecimal() or int(text) % BANKS or not 0 < int(text) <= CONNECTIONS_MAX:
-        raise argparse.ArgumentTypeError(
-            f"must be a multiple of {BANKS} between {BANKS} and {CONNECTIONS_MAX}"
-        )
-    return int(text)
-
-
-def parse_options(arguments: list[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
-        "bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument(
-        "--seconds", type=int, default=30, help="length of the full-load measurement"
-    )
+def main(words: list[str]) -> int:
+    parser = BenchParser("settling", __doc__)
+    parser.add_number("--seconds", 30, "length of the full-load measurement", 1)
     parser.add_argument("--engine", choices=("pbft", "raft"), default="pbft")
-    parser.add_argument("--latency-seconds", type=int, default=15)
-    parser.add_argument("--batch", type=int, default=200, help="payments per request")
-    parser.add_argument(
-        "--connections",
-        type=parse_connection_count,
-        default=BANKS * IN_FLIGHT,
-        metavar="N",
-        help="connections under full load, over all nodes; each has one request in flight",
-    )
-    parser.add_argument(
-        "--single",
-        action="store_true",
-        help=f"with --quick, also measure one payment per request on {SINGLE_CONNECTIONS} connections",
-    )
-    parser.add_argument("--kills", type=int, default=3, help="number of times to kill the leader")
-    parser.add_argument(
-        "--plain", action="store_true", help="disable encryption at rest, for comparison"
-    )
-    parser.add_argument(
-        "--quick", action="store_true", help="measure only latency and one request size"
-    )
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    parser.add_argument(
-        "--keep", action="store_true", help="keep the directory with the nodes' logs"
-    )
-    return parser.parse_args(arguments)
-
-
-def main(arguments: list[str]) -> int:
-    options = parse_options(arguments)
-    console = Console(stderr=True)
-    folder = Path(tempfile.mkdtemp(prefix="tallystick-bench-"))
-    result: dict[str, Any] = {}
-    is_complete = False
-    try:
-
-        def log_progress(text: str) -> None:
-            console.print(f"[dim]{text}[/]")
-
-        machine_info = describe_machine()
-        result = measure_four_nodes(folder, options, log_progress)
-        if not options.quick:
-            result["one_node"] = measure_single_node(folder, options, log_progress)
-        result["machine"] = machine_info
-        is_complete = True
-    except ScriptError as error:
-        console.print(f"[red]bench:[/] {error}\nThe logs are in {folder}")
-        return 1
-    finally:
-        if is_complete and not options.keep:
-            shutil.rmtree(folder)
-    Console().print(build_throughput_table(result), build_table(result))
-    if options.json:
-        options.json.write_text(json.dumps(result, indent=1) + "\n")
-    return 0
+    parser.add_number("--latency-seconds", 15, "length of the latency measurement")
+    parser.add_number("--batch", 200, "payments per request", 1)
+    description = "connections under full load, over all nodes; each has one request in flight"
+    parser.add_number("--connections", BANKS * IN_FLIGHT, description, BANKS, CONNECTIONS_MAX)
+    parser.add_flag("--single", "with --quick, also measure one payment per request")
+    parser.add_number("--kills", 3, "number of times to kill the leader")
+    parser.add_flag("--plain", "disable encryption at rest, for comparison")
+    parser.add_flag("--quick", "measure only latency and one request size")
+    parser.add_flag("--keep", "keep the directory with the nodes' logs")
+    options = parser.parse_args(words)
+    if options.connections % BANKS:
+        parser.error(f"--connections must be a multiple of {BANKS}, because the banks share them")
+    return run_and_report(measure, render, options)

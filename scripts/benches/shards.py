@@ -8,7 +8,8 @@ import argparse
 import asyncio
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from random import Random
 from typing import Any, Final
@@ -21,16 +22,16 @@ from msgspec.structs import replace
 from rich.table import Table
 from sqlalchemy import Connection, inspect
 
-from benches.runner import run_and_report
+from benches.crafted_ledger import finalize_block
+from benches.runner import BenchParser, Result, run_and_report
 from localnet.network import ScriptError
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRangeResponse
-from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
+from tallystick.network.proofs.quorum_certificates import CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire.genesis import ParticipantEntry, RuleEntry
-from tallystick.network.wire.ids import Epoch, Height, NodeId, ParticipantId, View
+from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.transactions import Issue, OpenAccount, Transfer
 from tallystick.network.wire.transactions.codec import body_id, encode
-from tallystick.network.wire.vote_signing import Phase
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.sync.block_ranges import run_from
@@ -94,8 +95,7 @@ class HistoryBuilder:
             self.now_ms, parent = self.now_ms + 100, ledger.link
             layer = ledger.execute(parent, self.now_ms, NodeId(0), bodies[start:][:BLOCK_PAYMENTS])
             votes = tuple(CertVote(NodeId(node), self.rng.randbytes(64)) for node in range(3))
-            position = Epoch(0), View(0), Height(layer.header.height), layer.link, parent
-            ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *position, votes))
+            finalize_block(ledger, layer, votes)
             self.store.write([ledger.rows.drain()])
             data = bytes(
                 msgspec.msgpack.decode(run_from(ledger, ledger.height), type=BlockRangeResponse).run
@@ -141,12 +141,8 @@ def generate_history(options: argparse.Namespace) -> tuple[ExampleNetwork, list[
         while len(bodies) < BLOCK_PAYMENTS:
             payer, payee = rng.sample(account_ids, 2)
             if not options.interbank or banks[payer] != banks[payee]:
-                payment_fields = {
-                    "creditor": payee,
-                    "asset": "USD",
-                    "amount_minor": rng.randint(1, 9_999),
-                }
-                bodies.append(history.sign_transaction(Transfer, payer, **payment_fields))
+                money = {"asset": "USD", "amount_minor": rng.randint(1, 9_999)}
+                bodies.append(history.sign_transaction(Transfer, payer, creditor=payee, **money))
         ranges += history.append(bodies)
     return network, ranges
 
@@ -154,11 +150,8 @@ def generate_history(options: argparse.Namespace) -> tuple[ExampleNetwork, list[
 def _write_ranges(
     connection: Connection, writer: BlockWriter, ranges: Sequence[VerifiedRange]
 ) -> None:
-    store_ranges(
-        connection,
-        ranges,
-        writer.write(connection, [block for block_range in ranges for block in block_range.blocks]),
-    )
+    blocks = [block for block_range in ranges for block in block_range.blocks]
+    store_ranges(connection, ranges, writer.write(connection, blocks))
 
 
 def _measure_database_size(connection: Connection) -> dict[str, int]:
@@ -184,61 +177,43 @@ def _measure_database_size(connection: Connection) -> dict[str, int]:
     }
 
 
-async def _index_history(
-    database: Database,
-    network: ExampleNetwork,
-    banks: Sequence[int],
-    ranges: Sequence[VerifiedRange],
-) -> dict[str, float]:
-    """Index the history, and return what that added to an empty database."""
-    try:
-        await database.write(initialize_books, network.genesis)
-        await database.write(record_or_check_shard, network.genesis, [*map(str, banks)])
-        before = await database.write(_measure_database_size)
-        writer = BlockWriter()
-        start_s = time.process_time()
-        for start in range(0, len(ranges), 4):
-            await database.write(_write_ranges, writer, ranges[start : start + 4])
-        cpu_s = time.process_time() - start_s
-        after = await database.write(_measure_database_size)
-    finally:
-        await database.close()
-    return {name: after[name] - before[name] for name in after} | {"cpu_s": cpu_s}
+@asynccontextmanager
+async def create_database(folder: Path, server: str | None, name: str) -> AsyncIterator[Database]:
+    """Yield an empty database, on the PostgreSQL `server` or otherwise in `folder`."""
+    async with AsyncExitStack() as stack:
+        url = f"sqlite:///{folder / name}"
+        if server:
+            admin = await asyncpg.connect(server)
+            stack.push_async_callback(admin.close)
+            await admin.execute(f"CREATE DATABASE {name}")
+            stack.push_async_callback(admin.execute, f"DROP DATABASE {name} WITH (FORCE)")
+            url = urlsplit(server)._replace(path=f"/{name}").geturl()
+        database = open_database(url)
+        stack.push_async_callback(database.close)
+        yield database
 
 
-async def _measure_instance(
-    folder: Path,
-    server: str,
-    network: ExampleNetwork,
-    banks: Sequence[int],
-    ranges: Sequence[VerifiedRange],
-) -> dict[str, float]:
-    name = f"tallystick_bench_{os.getpid()}_{min(banks, default=0)}"
-    if not server:
-        return await _index_history(
-            open_database(f"sqlite:///{folder / name}"), network, banks, ranges
-        )
-    admin = await asyncpg.connect(server)
-    url = urlsplit(server)._replace(path=f"/{name}").geturl()
-    await admin.execute(f"CREATE DATABASE {name}")
-    try:
-        return await _index_history(open_database(url), network, banks, ranges)
-    finally:
-        await admin.execute(f"DROP DATABASE {name} WITH (FORCE)")
-        await admin.close()
-
-
-def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
+def measure(folder: Path, options: argparse.Namespace) -> Result:
     network, ranges = generate_history(options)
-    banks_per_shard = BANKS // SHARDS
-    groups = {
-        f"shard {n + 1}": range(n * banks_per_shard + 1, (n + 1) * banks_per_shard + 1)
-        for n in range(SHARDS)
-    }
-    return {
-        name: asyncio.run(_measure_instance(folder, options.postgres, network, banks, ranges))
-        for name, banks in ({"full books": range(0)} | groups).items()
-    }
+
+    async def index_history(banks: range) -> Result:
+        """Index the history, and return what that added to an empty database."""
+        name = f"tallystick_bench_{os.getpid()}_{banks.start}"
+        async with create_database(folder, options.postgres, name) as database:
+            await database.write(initialize_books, network.genesis)
+            await database.write(record_or_check_shard, network.genesis, [*map(str, banks)])
+            before = await database.write(_measure_database_size)
+            writer, start_s = BlockWriter(), time.process_time()
+            for start in range(0, len(ranges), 4):
+                await database.write(_write_ranges, writer, ranges[start : start + 4])
+            cpu_s = time.process_time() - start_s
+            after = await database.write(_measure_database_size)
+        return {figure: after[figure] - before[figure] for figure in after} | {"cpu_s": cpu_s}
+
+    size = BANKS // SHARDS
+    shards = {f"shard {n + 1}": range(1 + n * size, 1 + (n + 1) * size) for n in range(SHARDS)}
+    instances = {"full books": range(0), **shards}
+    return {name: asyncio.run(index_history(banks)) for name, banks in instances.items()}
 
 
 def build_table(result: dict[str, Any]) -> Table:
@@ -255,17 +230,9 @@ def build_table(result: dict[str, Any]) -> Table:
 
 
 def main(words: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="bench shards", description=__doc__.splitlines()[0])
-    parser.add_argument("--payments", type=int, default=50_000, help="number of transfers")
-    parser.add_argument("--accounts", type=int, default=800, help="number of customer accounts")
-    parser.add_argument("--interbank", action="store_true", help="never pay within one bank")
-    parser.add_argument(
-        "--postgres", default="", metavar="URL", help="create temporary databases on this server"
-    )
-    parser.add_argument("--json", type=Path, help="also write the results to this file")
-    options = parser.parse_args(words)
-    if options.payments < BLOCK_PAYMENTS or options.accounts < BANKS:
-        parser.error(
-            f"--payments must be at least {BLOCK_PAYMENTS}, and --accounts at least {BANKS}"
-        )
-    return run_and_report(measure, build_table, options)
+    parser = BenchParser("shards", __doc__)
+    parser.add_number("--payments", 50_000, "number of transfers", BLOCK_PAYMENTS)
+    parser.add_number("--accounts", 800, "number of customer accounts", BANKS)
+    parser.add_flag("--interbank", "never pay within one bank")
+    parser.add_argument("--postgres", metavar="URL", help="create temporary databases there")
+    return run_and_report(measure, build_table, parser.parse_args(words), with_machine=False)

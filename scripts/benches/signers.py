@@ -18,10 +18,9 @@ from typing import Any
 
 from rich.table import Table
 
-from benches.iso import measure_file
-from benches.measurement import describe_machine
-from benches.runner import run_and_report
-from localnet.gateway import LocalGateway, get_root_account, open_root_wallet
+from benches.iso import measure_file, run_gateways
+from benches.runner import BenchParser, run_and_report
+from localnet.gateway import LocalGateway, open_root_wallet
 from localnet.network import LocalNetwork, ScriptError
 from servers.softhsm import SoftHsm
 from tallystick import LocalSigner, open_signer
@@ -48,15 +47,10 @@ def start_bank(stack: ExitStack, folder: Path, hsm: SoftHsm | None) -> LocalGate
     """Start a network and bank-a's gateway, with their signing keys in `hsm` if it is given."""
     vote_key = hsm.uri(TOKEN, "vote-NAME").replace("NAME", "{name}") if hsm else ""
     network = LocalNetwork.init(folder, vote_key=vote_key)
-    stack.callback(network.stop)
     for name in network.members if hsm else ():  # a busy machine must not stop a validator
         config = network.node_folder(name) / "node.toml"
         config.write_text("vote_key_timeout_ms = 10000\n" + config.read_text())
-    network.start_all(observer=False)
-    with open_root_wallet(network, "central-bank") as mint:
-        mint.issue(get_root_account(network, "bank-a"), "900000000.00", "EUR")
-    gateway = LocalGateway(network, passes=False)
-    gateway.create_config()
+    (gateway,) = stack.enter_context(run_gateways(network, ["bank-a"]))
     if hsm:
         uri = hsm.uri(TOKEN, "gateway")
         generate_token_key(TokenUri.parse(ExternalKey(uri)), SECP256K1)
@@ -65,7 +59,6 @@ def start_bank(stack: ExitStack, folder: Path, hsm: SoftHsm | None) -> LocalGate
                 raise ScriptError(f"the bank's key was not replaced: {outcome}")
         settings = re.sub(r"(?m)^(keystore|password) .*\n", "", gateway.config.read_text())
         gateway.config.write_text(f'keystore = "{uri}"\n{settings}')
-    stack.callback(gateway.stop)
     gateway.start()
     return gateway
 
@@ -95,7 +88,6 @@ def measure_round(gateway: LocalGateway, hsm: SoftHsm | None, payments: int) -> 
 
 
 def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    machine = describe_machine()
     hsm = SoftHsm.create(folder / "hsm")
     hsm.create_token(TOKEN)
     os.environ.update(hsm.environment)
@@ -108,7 +100,7 @@ def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
         for number in range(options.rounds):
             for name in sorted(setups, reverse=bool(number % 2)):
                 samples[name].append(measure_round(gateways[name], setups[name], options.payments))
-    return {"machine": machine, "payments": options.payments, **samples}
+    return {"payments": options.payments, **samples}
 
 
 def build_table(result: dict[str, Any]) -> Table:
@@ -126,11 +118,8 @@ def build_table(result: dict[str, Any]) -> Table:
     return table
 
 
-def main(arguments: list[str]) -> int:
-    parser = argparse.ArgumentParser(
-        "bench signers", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--payments", type=int, default=2_000, help="payments per round")
-    parser.add_argument("--rounds", type=int, default=3, help="rounds for each kind of key")
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    return run_and_report(run_benchmark, build_table, parser.parse_args(arguments))
+def main(words: list[str]) -> int:
+    parser = BenchParser("signers", __doc__)
+    parser.add_number("--payments", 2_000, "payments per round", 1)
+    parser.add_number("--rounds", 3, "rounds for each kind of key", 1)
+    return run_and_report(run_benchmark, build_table, parser.parse_args(words))

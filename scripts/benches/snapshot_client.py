@@ -11,7 +11,7 @@ import json
 import sys
 from pathlib import Path
 
-from benches.load import read_commands
+from benches.measurement import read_commands
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.composition import create_peer_connections
 from tallystick.node.config import load_config

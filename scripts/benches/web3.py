@@ -5,85 +5,79 @@ machine's CPUs. On a busy machine, compare the CPU time per request instead of t
 """
 
 import argparse
+import json
 import time
+from functools import partial
 from pathlib import Path
-from typing import Any
 
-from rich.table import Table
-
-from benches.measurement import BenchProcess, LoadProcess, describe_machine
-from benches.runner import run_and_report
-from localnet.network import (
-    BOOKS,
-    LocalNetwork,
-    find_free_ports,
-    tallystick_command,
-)
+from benches.http_load import HttpLoad
+from benches.measurement import run_load, run_network
+from benches.runner import BenchParser, Result, build_figure_table, run_and_report
+from localnet.network import BOOKS, OBSERVER, LocalNetwork, find_free_ports, tallystick_command
+from tallystick.network.ethereum.erc20 import AssetRegistry, Function, pad_address
+from tallystick.wallet.transport.network_file import NetworkFile
 
 RATE = 500
 """The background load in payments per second."""
-TARGET_PER_S = 3_000
-WEB3_SERVER = "web3"
+BALANCE_READ_METHODS = ("eth_chainId", "eth_call", "eth_chainId")
+"""The requests that one `balanceOf(…).call()` of web3.py sends."""
+ROWS = (
+    ("requests per second", "{per_s:,}", "3,000"),
+    ("latency p50 / p99", "{p50_ms:.1f} / {p99_ms:.1f} ms", ""),
+    ("CPU time per request", "{cpu_us} µs", ""),
+    ("failed requests", "{failures}", "0"),
+)
 
 
-def start_web3_server(network: LocalNetwork) -> int:
-    """Start `tallystick web3 run`, wait until it responds, and return its port."""
-    port = find_free_ports(1, first=20_000)
-    log_path = network.folder / "web3.log"
+def build_balance_requests(network: LocalNetwork) -> list[str]:
+    """Return the HTTP requests that read each bank's balance."""
+    contract = AssetRegistry(NetworkFile.load(network.folder).genesis).contract_address("USD")
+    head = (
+        f"POST /{network.token(OBSERVER)} HTTP/1.1\r\nHost: web3\r\nContent-Type: application/json"
+    )
+    requests = []
+    for account in network.root_accounts.values():
+        data = Function.BALANCE_OF.selector + pad_address(bytes.fromhex(account))
+        call = [{"to": f"0x{contract.hex()}", "data": f"0x{data.hex()}"}, "latest"]
+        for method in BALANCE_READ_METHODS:
+            params = call if method == "eth_call" else []
+            body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+            requests.append(f"{head}\r\nContent-Length: {len(body)}\r\n\r\n{body}")
+    return requests
+
+
+def measure(folder: Path, options: argparse.Namespace) -> Result:
+    network, port = LocalNetwork.init(folder / "network"), find_free_ports(1, first=20_000)
     config = network.node_folder(BOOKS) / "books.toml"
     command = tallystick_command("web3", "run", "--config", str(config), "--port", str(port))
-    network.launch(WEB3_SERVER, command, log_path, announces=True).wait_for_announcement()
-    return port
-
-
-def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    machine_info = describe_machine()
-    network = LocalNetwork.init(folder / "network")
-    load = rpc_client = None
-    try:
-        network.start_all(observer=False)
-        network.start(BOOKS)
-        network.wait_ready(BOOKS)
-        load = LoadProcess(network)
-        load.ask("open")
-        port = start_web3_server(network)
-        rpc_client = BenchProcess("benches.json_rpc", network.folder)
-        rpc_client.ask("open", port=port, connections=options.connections)
-        rpc_client.ask("ask", seconds=1)
-        load.ask("sign", count=RATE * (options.seconds + 3))
-        load.send("steady", seconds=options.seconds + 2, rate=RATE, batch=10, dead="")
-        load.read_reply()
+    job = {"requests": build_balance_requests(network), "connections": options.connections}
+    with (
+        run_network(network, books=True),
+        run_load(network) as load,
+        HttpLoad(network, port) as client,
+    ):
+        server = network.launch("web3", command, folder / "web3.log", announces=True)
+        server.wait_for_announcement()
+        client.ask("run", seconds=1, **job)
+        load.start_steady(RATE, options.seconds + 2)
         time.sleep(1.0)
-        cpu_s = network.cpu_s(WEB3_SERVER)
-        rpc_stats = rpc_client.ask("ask", seconds=options.seconds)
-        cpu_s = network.cpu_s(WEB3_SERVER) - cpu_s
-        payment_stats = load.read_reply()
-    finally:
-        for helper in (load, rpc_client):
-            if helper is not None:
-                helper.close()
-        network.stop()
-    cpu_us = round(1e6 * cpu_s / max(1, rpc_stats["requests"]))
-    return {**rpc_stats, "cpu_us": cpu_us, "payments": payment_stats, "machine": machine_info}
+        started_cpu_s = server.cpu_s()
+        stats = client.ask("run", seconds=options.seconds, marker='"result"', **job)
+        cpu_s, failures = server.cpu_s() - started_cpu_s, stats["failed"] + stats["refused"]
+        return {
+            "per_s": round(stats["per_s"]),
+            "p50_ms": stats["p50_ms"],
+            "p99_ms": stats["p99_ms"],
+            "failures": failures,
+            "requests": stats["answers"] + failures,
+            "cpu_us": round(1e6 * cpu_s / max(1, stats["answers"] + failures)),
+            "payments": load.read_reply(),
+        }
 
 
-def build_table(result: dict[str, Any]) -> Table:
-    table = Table("figure", "value", "target", title="web3 server", title_justify="left")
-    table.add_row("requests per second", f"{result['per_s']:,}", f"{TARGET_PER_S:,}")
-    table.add_row("latency p50 / p99", f"{result['p50_ms']:.1f} / {result['p99_ms']:.1f} ms", "")
-    table.add_row("CPU time per request", f"{result['cpu_us']} µs", "")
-    table.add_row("failed requests", str(result["failures"]), "0")
-    return table
-
-
-def main(arguments: list[str]) -> int:
-    parser = argparse.ArgumentParser(
-        "bench web3", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--seconds", type=int, default=15, help="length of the measurement")
-    parser.add_argument(
-        "--connections", type=int, default=32, help="number of concurrent connections"
-    )
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    options = parser.parse_args(arguments)
-    return run_and_report(measure, build_table, options)
+def main(words: list[str]) -> int:
+    parser = BenchParser("web3", __doc__)
+    parser.add_number("--seconds", 15, "length of the measurement", 1)
+    parser.add_number("--connections", 32, "number of concurrent connections", 1)
+    render = partial(build_figure_table, "web3 server", ROWS)
+    return run_and_report(measure, render, parser.parse_args(words))

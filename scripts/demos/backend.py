@@ -8,7 +8,6 @@ configuration files, as in production. The demo's output is in `demos.services`.
 import signal
 import urllib.request
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -28,38 +27,34 @@ from servers.server_folder import ServerDirectory
 BANK = "bank-a"
 """The bank whose identity provider authenticates users and apps in the demo."""
 RELAY = "relay"
-SERVICES = (
-    "keycloak",
-    "kafka",
-    "redis",
-    "postgres",
-    "haproxy",
-    "nginx",
-    "prometheus",
-    RELAY,
-    BOOKS,
-)
 SERVICE_TIMEOUT_S = 60.0
 PORTS = {
-    "postgres": 0,
     "kafka": 10,
     "redis": 20,
+    "postgres": 0,
     "haproxy": 25,
     "nginx": 30,
     "prometheus": 35,
     "relay": 40,
 }
 """Each service's offset from the base port."""
+SERVICES = ("keycloak", *PORTS, BOOKS)
 
 
-@dataclass
 class BackEnd:
     """The back-end services of one network."""
 
-    folder: Path
-    network: LocalNetwork
-    port: int = field(default_factory=lambda: find_free_ports(50, 7800))
-    relay: ChildProcess | None = None
+    def __init__(self, folder: Path, network: LocalNetwork) -> None:
+        self.folder, self.network, self.port = folder, network, find_free_ports(50, 7800)
+        self.relay: ChildProcess | None = None
+        self.databases = patroni.PatroniCluster(*self._locate("postgres"))
+        self.broker = kafka.Broker(*self._locate("kafka"))
+        self.cache = redis.RedisServer(*self._locate("redis"))
+        self.balancer = haproxy.Balancer(*self._locate("haproxy"))
+        self.monitoring_servers = prometheus.MonitoringServers(*self._locate("prometheus"))
+
+    def _locate(self, name: str) -> tuple[ServerDirectory, int]:
+        return self.server_directory(name), self.service_port(name)
 
     def server_directory(self, name: str) -> ServerDirectory:
         return ServerDirectory(self.folder / name)
@@ -80,34 +75,6 @@ class BackEnd:
         for name in _START_FUNCTIONS:
             self.server_directory(name).remove()
 
-    @property
-    def databases(self) -> patroni.PatroniCluster:
-        return patroni.PatroniCluster(
-            self.server_directory("postgres"), self.service_port("postgres")
-        )
-
-    @property
-    def broker(self) -> kafka.Broker:
-        return kafka.Broker(self.server_directory("kafka"), self.service_port("kafka"))
-
-    @property
-    def cache(self) -> redis.RedisServer:
-        return redis.RedisServer(self.server_directory("redis"), self.service_port("redis"))
-
-    @property
-    def balancer(self) -> haproxy.Balancer:
-        return haproxy.Balancer(self.server_directory("haproxy"), self.service_port("haproxy"))
-
-    @property
-    def web_server(self) -> nginx.NginxServer:
-        return nginx.NginxServer(self.server_directory("nginx"), self.service_port("nginx"))
-
-    @property
-    def monitoring_servers(self) -> prometheus.MonitoringServers:
-        return prometheus.MonitoringServers(
-            self.server_directory("prometheus"), self.service_port("prometheus")
-        )
-
     def start(self, name: str) -> None:
         """Start or restart a service, and wait until it is ready."""
         if name == BOOKS:
@@ -118,9 +85,7 @@ class BackEnd:
         elif name == "keycloak":
             keycloak.start_server(self.server_directory(name))
         else:
-            _START_FUNCTIONS[name](
-                self.server_directory(name), self.service_port(name), self.network.folder
-            )
+            _START_FUNCTIONS[name](*self._locate(name), self.network.folder)
 
     def create_sign_on_realm(self) -> SignOn:
         """Create the bank's Keycloak realm for this network."""

@@ -11,18 +11,17 @@ import itertools
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from types import TracebackType
-from typing import Self
 
 import demos.day
 from demos.expected_balances import Row
-from localnet.bulk_client import NodeClient, find_highest_tier_limits, load_root_signer
+from demos.iso_day import format_amount
+from demos.network import require_settled
+from localnet.bulk_client import NodeClient, find_highest_tier_limits, load_root_wallet
 from localnet.network import BOOKS, LocalNetwork, ScriptError
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.json_format import receipt_to_bytes
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.transactions import Transaction
-from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.approvals import sign_transaction
 from tallystick.wallet.core.outcomes import FinalOutcome, Rejected, Settled
@@ -31,7 +30,6 @@ from tallystick.wallet.keys.signers import LocalSigner
 
 BATCH_INTERVAL_S = 0.02
 """Payments that become due within this interval are submitted as one batch per bank."""
-CHUNK_SIZE = 200
 
 ProgressCallback = Callable[[int], None]
 
@@ -105,14 +103,11 @@ class BankWallets:
         self.network = network
         self.banks = network.members
         self.day = DayResults()
-        self.issued: list[FinalOutcome] = []
         self._signers: dict[str, LocalSigner] = {}
         self._accounts: dict[str, AccountId] = {}
         self._signed: dict[tuple[str, ...], Signed] = {}
-        self._wallets = {
-            name: Wallet(network.folder, load_root_signer(network, name), token=network.token(name))
-            for name in [*self.banks, demos.day.CENTRAL_BANK]
-        }
+        names = *self.banks, demos.day.CENTRAL_BANK
+        self._wallets = {name: load_root_wallet(network, name) for name in names}
         for index, bank in enumerate(self.banks):
             self._wallets[bank].endpoints.prefer(index)  # each bank tries its own node first
         asset_limits = {find_highest_tier_limits(network, asset) for asset in demos.day.ASSETS}
@@ -127,53 +122,22 @@ class BankWallets:
     async def open_accounts(self, names: Sequence[str], on_progress: ProgressCallback) -> None:
         """Generate a key for each customer and open an account at the customer's bank."""
 
-        async def open_bank_accounts(bank: str) -> None:
-            wallet = self._wallets[bank]
-            customers = [name for name in names if name.startswith(f"{bank}/")]
-            self._signers |= {name: LocalSigner.generate() for name in customers}
-            openings = [
-                wallet.sign(
-                    tx_builder.build_open_account(
-                        wallet.terms,
-                        account=wallet.account,
-                        keys=[self._signers[name].key],
-                        threshold=1,
-                        tier=self._tier,
-                        seed=hashlib.sha256(self._signers[name].key).digest()[:16],
-                        id=derive_payment_id(name),
-                        now_ms=unix_ms(),
-                    )
-                )
-                for name in customers
-            ]
-            for name, outcome in zip(
-                customers, await submit_and_wait(wallet, openings, on_progress), strict=True
-            ):
-                if not isinstance(outcome, Settled) or outcome.opened is None:
-                    raise ScriptError(f"could not open an account for {name}: {outcome}")
-                self._accounts[name] = outcome.opened
+        async def open_account(name: str) -> None:
+            self._signers[name] = LocalSigner.generate()
+            wallet = self._wallets[name.split("/", maxsplit=1)[0]]
+            outcome = await wallet.open_account([self._signers[name].key], tier=self._tier)
+            self._accounts[name] = require_present(require_settled(outcome).opened, "no account")
+            on_progress(1)
 
-        await asyncio.gather(*(open_bank_accounts(bank) for bank in self.banks))
+        await asyncio.gather(*map(open_account, names))
 
     async def issue(self, rows: Sequence[Row], on_progress: ProgressCallback) -> None:
-        wallet = self._wallets[demos.day.CENTRAL_BANK]
-        transactions = [
-            wallet.sign(
-                tx_builder.build_issue(
-                    wallet.terms,
-                    account=wallet.account,
-                    creditor=self._accounts[row.receiver],
-                    amount=format_row_amount(row),
-                    asset=row.asset,
-                    id=derive_payment_id(row.id),
-                    now_ms=unix_ms(),
-                )
-            )
-            for row in rows
-        ]
-        self.issued = await submit_and_wait(wallet, transactions, on_progress)
-        if not all(isinstance(outcome, Settled) for outcome in self.issued):
-            raise ScriptError("the central bank could not issue the money")
+        async def issue_row(row: Row) -> None:
+            wallet, amount = self._wallets[demos.day.CENTRAL_BANK], format_amount(row.amount_minor)
+            require_settled(await wallet.issue(self._accounts[row.receiver], amount, row.asset))
+            on_progress(1)
+
+        await asyncio.gather(*map(issue_row, rows))
 
     async def submit_payments(
         self, rows: Sequence[Row], rate: int, on_progress: ProgressCallback
@@ -199,8 +163,11 @@ class BankWallets:
         self, bank: str, transactions: list[Signed], on_progress: ProgressCallback
     ) -> None:
         start_s = time.monotonic()
-        for outcome in await submit_and_wait(self._wallets[bank], transactions, on_progress):
+        for outcome in await self._wallets[bank].submit_many(transactions):
+            if isinstance(outcome, Exception):
+                raise outcome
             self.day.record(outcome, start_s)
+            on_progress(1)
 
     def _sign_payment(self, row: Row) -> Signed:
         """Return the signed payment for a row. A duplicate row returns identical bytes."""
@@ -210,79 +177,35 @@ class BankWallets:
                 wallet.terms,
                 account=self._accounts[row.payer],
                 creditor=self._accounts[row.receiver],
-                amount=format_row_amount(row),
+                amount=format_amount(row.amount_minor),
                 asset=row.asset,
                 id=derive_payment_id(row.id),
                 now_ms=unix_ms(),
                 payload_root=hashlib.sha256(row.remark.encode()).digest(),
             )
-            self._signed[row.message] = self._sign_and_encode(
-                wallet, transfer, self._signers[row.payer]
-            )
+            digest = wallet.digester.digest(transfer)
+            signed = sign_transaction(transfer, digest, self._signers[row.payer])
+            self._signed[row.message] = encode_signed(signed, wallet.digester)
         return self._signed[row.message]
 
-    @staticmethod
-    def _sign_and_encode(wallet: Wallet, transaction: Transaction, signer: LocalSigner) -> Signed:
-        digest = wallet.digester.digest(transaction)
-        return encode_signed(sign_transaction(transaction, digest, signer), wallet.digester)
-
-    async def fetch_node_balances(self, node: str) -> dict[tuple[str, str], int]:
-        """Return the non-zero balances in `node`'s certified state, in minor units by (customer,
-        asset).
-        """
-        balances: dict[tuple[str, str], int] = {}
-        async with NodeClient.for_node(self.network, node, "regulator") as client:
-            for name, account in self._accounts.items():
-                response = await client.get(f"/v1/accounts/{account.hex()}")
-                for entry in response["balances"]:
-                    if entry["amount_minor"]:
-                        balances[name, entry["asset"]] = entry["amount_minor"]
-        return balances
-
-    async def fetch_books_balances(self) -> dict[tuple[str, str], int]:
-        """Return the non-zero balances that the books service has computed, after it has indexed
-        the last payment.
+    async def fetch_balances(self, server: str) -> dict[tuple[str, str], int]:
+        """Return the non-zero balances by (customer, asset), according to a node's certified state
+        or to the books service once it has indexed the last payment.
         """
         height = max(wallet.checker.height for wallet in self._wallets.values())
+        path, key = ("", "amount_minor")
+        if server == BOOKS:
+            path, key = f"/balances?min_height={height}", "balance_minor"
         balances: dict[tuple[str, str], int] = {}
-        async with NodeClient.for_node(self.network, BOOKS, "regulator") as client:
+        async with NodeClient.for_node(self.network, server, "regulator") as client:
             for name, account in self._accounts.items():
-                path = f"/v1/accounts/{account.hex()}/balances?min_height={height}"
-                for entry in (await client.get(path))["balances"]:
-                    if int(entry["balance_minor"]):
-                        balances[name, entry["asset"]] = int(entry["balance_minor"])
+                for entry in (await client.get(f"/v1/accounts/{account.hex()}{path}"))["balances"]:
+                    if int(entry[key]):
+                        balances[name, entry["asset"]] = int(entry[key])
         return balances
 
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def aclose(self) -> None:
         await asyncio.gather(*(wallet.close() for wallet in self._wallets.values()))
-
-
-async def submit_and_wait(
-    wallet: Wallet, transactions: Sequence[Signed], on_progress: ProgressCallback
-) -> list[FinalOutcome]:
-    """Submit transactions and return their verified final outcomes in order. Raise the first error
-    that prevents an outcome.
-    """
-    results: list[FinalOutcome] = []
-    for start in range(0, len(transactions), CHUNK_SIZE):
-        for outcome in await wallet.submit_many(transactions[start : start + CHUNK_SIZE]):
-            if isinstance(outcome, Exception):
-                raise outcome
-            results.append(outcome)
-            on_progress(1)
-    return results
-
-
-def format_row_amount(row: Row) -> str:
-    return f"{row.amount_minor // 100}.{row.amount_minor % 100:02}"
 
 
 def derive_payment_id(text: str) -> PaymentId:

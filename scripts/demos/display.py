@@ -3,30 +3,14 @@ plain text when it is not a terminal.
 """
 
 import contextlib
-from collections.abc import Iterator, Sequence
-from typing import Protocol
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 
 from rich.console import Console
-from rich.progress import (
-    BarColumn,
-    MofNCompleteColumn,
-    Progress,
-    SpinnerColumn,
-    TextColumn,
-    TimeElapsedColumn,
-)
+from rich.markup import escape
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, SpinnerColumn, TimeElapsedColumn
 from rich.table import Table
 from rich.text import Text
-
-
-class ProgressMeter(Protocol):
-    """A progress bar that counts up to a total."""
-
-    def advance(self, steps: int = 1) -> None: ...
-
-    def set_label(self, text: str) -> None:
-        """Change the label of the progress bar."""
-        ...
 
 
 class DemoConsole:
@@ -55,56 +39,33 @@ class DemoConsole:
         self.console.print(f" [green]✓[/] {text}")
 
     def print_failure(self, text: str) -> None:
-        self.console.print(f" [red]✗[/] {text}")
+        self.console.print(f" [red]✗[/] {escape(text)}", soft_wrap=True)
 
     def print_injected_fault(self, text: str) -> None:
         """Report a fault that the demo injects on purpose, as opposed to a failed check."""
         self.console.print(f" [yellow]![/] {text}")
 
-    def check(self, passed: bool, text: str) -> bool:
-        (self.print_success if passed else self.print_failure)(text)
-        return passed
+    def print_heading(self, text: str) -> None:
+        self.console.print(f"\n[bold]{text}[/]")
 
     @contextlib.contextmanager
-    def progress(self, text: str, total: int) -> Iterator[ProgressMeter]:
-        """Show a progress bar during the `with` block, if the output is a terminal."""
-        columns = (
-            SpinnerColumn(),
-            TextColumn("{task.description}"),
-            BarColumn(bar_width=32),
-            MofNCompleteColumn(),
-            TimeElapsedColumn(),
-        )
+    def progress(self, text: str, total: int) -> Iterator[Callable[[int], None]]:
+        """Show a progress bar during the `with` block, if the output is a terminal. Yield the
+        function that advances it.
+        """
+        bar = BarColumn(bar_width=32)
+        columns = SpinnerColumn(), text, bar, MofNCompleteColumn(), TimeElapsedColumn()
         silent = not self.console.is_terminal
-        with Progress(*columns, console=self.console, transient=True, disable=silent) as bar:
-            yield _ProgressBar(bar, text, total)
+        with Progress(*columns, console=self.console, transient=True, disable=silent) as progress:
+            yield partial(progress.advance, progress.add_task(text, total=total))
 
     def print_table(self, title: str, rows: Sequence[tuple[str, str]]) -> None:
-        result_table = Table(
-            show_header=False,
-            title=title,
-            title_justify="left",
-            title_style="bold",
-            box=None,
-            padding=(0, 2),
-        )
-        for name, value in rows:
-            result_table.add_row(name, value)
-        self.console.print()
-        self.console.print(result_table)
+        table = Table(show_header=False, box=None, padding=(0, 2))
+        for row in rows:
+            table.add_row(*row)
+        self.print_heading(title)
+        self.console.print(table)
 
     def print_command(self, line: str) -> None:
         """Print a command line without wrapping it, so that it can be copied."""
         self.console.print(Text(f"   {line}", style="cyan"), soft_wrap=True)
-
-
-class _ProgressBar:
-    def __init__(self, bar: Progress, text: str, total: int) -> None:
-        self._bar = bar
-        self._task = bar.add_task(text, total=total)
-
-    def advance(self, steps: int = 1) -> None:
-        self._bar.advance(self._task, steps)
-
-    def set_label(self, text: str) -> None:
-        self._bar.update(self._task, description=text)

@@ -6,6 +6,7 @@ are parsed from text into integer minor units. The result does not depend on the
 """
 
 import csv
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -32,11 +33,11 @@ class Row:
 
 @dataclass(slots=True)
 class ExpectedTotals:
-    balances: dict[tuple[str, str], int] = field(default_factory=dict)
+    balances: Counter[tuple[str, str]] = field(default_factory=Counter)
     """Balance in minor units, by (account, asset)."""
-    supply: dict[str, int] = field(default_factory=dict)
+    supply: Counter[str] = field(default_factory=Counter)
     settled: int = 0
-    rejected: dict[str, int] = field(default_factory=dict)
+    rejected: Counter[str] = field(default_factory=Counter)
     repeated: int = 0
     """The number of rows that exactly duplicate an earlier row."""
 
@@ -54,14 +55,8 @@ def parse_minor(text: str) -> int:
 def read_rows(path: Path) -> Iterator[Row]:
     with path.open(encoding="ascii", newline="") as file:
         for row in csv.DictReader(file):
-            yield Row(
-                row["id"],
-                row["payer"],
-                row["receiver"],
-                row["asset"],
-                parse_minor(row["amount"]),
-                row["remark"],
-            )
+            parties, amount_minor = (row["payer"], row["receiver"]), parse_minor(row["amount"])
+            yield Row(row["id"], *parties, row["asset"], amount_minor, row["remark"])
 
 
 def compute_expected_totals(
@@ -74,50 +69,29 @@ def compute_expected_totals(
     """
     totals = ExpectedTotals()
     first_seen: dict[tuple[str, str], tuple[str, ...]] = {}
-    sent_minor: dict[tuple[str, str], int] = {}
+    sent_minor = Counter[tuple[str, str]]()
     for row in rows:
-        key = (row.payer, row.id)
+        key, debit = (row.payer, row.id), (row.payer, row.asset)
         if first_seen.get(key) == row.message:
             totals.repeated += 1
-            continue
-        is_id_reused = first_seen.setdefault(key, row.message) != row.message
-        reason = (
-            "ID_TAKEN"
-            if is_id_reused
-            else find_reject_reason(row, totals, sent_minor, cap_minor, rolling_minor)
-        )
-        if reason:
-            totals.rejected[reason] = totals.rejected.get(reason, 0) + 1
+        elif first_seen.setdefault(key, row.message) != row.message:
+            totals.rejected["ID_TAKEN"] += 1
+        elif row.payer == ISSUER:
+            totals.supply[row.asset] += row.amount_minor
+            credit_payee(totals, row)
+        elif row.amount_minor > cap_minor:
+            totals.rejected["CAP_PER_PAYMENT"] += 1
+        elif sent_minor[debit] + row.amount_minor > rolling_minor:
+            totals.rejected["ROLLING_TOTAL"] += 1
+        elif totals.balances[debit] < row.amount_minor:
+            totals.rejected["INSUFFICIENT_FUNDS"] += 1
         else:
-            apply_payment(row, totals, sent_minor)
+            totals.balances[debit] -= row.amount_minor
+            sent_minor[debit] += row.amount_minor
+            credit_payee(totals, row)
     return totals
 
 
-def find_reject_reason(
-    row: Row,
-    totals: ExpectedTotals,
-    sent_minor: dict[tuple[str, str], int],
-    cap_minor: int,
-    rolling_minor: int,
-) -> str | None:
-    key = (row.payer, row.asset)
-    if row.payer == ISSUER:
-        return None
-    if row.amount_minor > cap_minor:
-        return "CAP_PER_PAYMENT"
-    if sent_minor.get(key, 0) + row.amount_minor > rolling_minor:
-        return "ROLLING_TOTAL"
-    if totals.balances.get(key, 0) < row.amount_minor:
-        return "INSUFFICIENT_FUNDS"
-    return None
-
-
-def apply_payment(row: Row, books: ExpectedTotals, sent: dict[tuple[str, str], int]) -> None:
-    debit, credit = (row.payer, row.asset), (row.receiver, row.asset)
-    if row.payer == ISSUER:
-        books.supply[row.asset] = books.supply.get(row.asset, 0) + row.amount_minor
-    else:
-        books.balances[debit] = books.balances.get(debit, 0) - row.amount_minor
-        sent[debit] = sent.get(debit, 0) + row.amount_minor
-    books.balances[credit] = books.balances.get(credit, 0) + row.amount_minor
-    books.settled += 1
+def credit_payee(totals: ExpectedTotals, row: Row) -> None:
+    totals.balances[row.receiver, row.asset] += row.amount_minor
+    totals.settled += 1

@@ -1,330 +1,352 @@
-"""The `fraud` demo: a model is trained and approved, detects a money mule ring, explains its
-scores, and is rolled back when the payments drift.
+"""The `fraud` demo: bank-a's financial crime team monitors a month of payments, detects a money
+mule ring with a model, screens names and works on cases.
 
-The ledger starts with four weeks of ordinary payments from a simulated town
-(`localnet.backdated_network`). The ring's generator is not used in training, although similar
-patterns are. In the demo the ring runs in seconds instead of a day.
-docs/reference/fraud-model-evaluation.md reports how often such rings are detected.
+The ledger starts with a generated month (`demos.fraud_month`). The ring's generator is not used in
+training, although similar patterns are. In the demo the ring runs in seconds instead of a day.
+docs/reference/fraud-model-evaluation.md reports how often such rings are detected. Every name is
+invented.
 """
 
-import argparse
 import asyncio
 import re
-import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
-from pathlib import Path
+from functools import partial
 from random import Random
-from secrets import token_bytes
-from typing import Any
+from typing import Any, Final
 
 from demos.browser import Browser, extract_texts
-from demos.display import DemoConsole
-from demos.network import DemoSetup, Terminal, format_money, run_demo
+from demos.fraud_files import write_bank_files
+from demos.fraud_month import LEDGER_DAYS, NAMES, PATTERNS, SEED, generate_month
+from demos.network import Demo, format_money
+from demos.terminal import ANY_EXIT, PASSWORD
 from localnet.backdated_network import (
     ASSET,
-    PERSON_TIER,
-    Customer,
+    BlockWriter,
     create_backdated_network,
     sign_transfer,
     write_history,
 )
 from localnet.bulk_client import NodeClient, TransactionFactory, submit_until_final
-from localnet.fraud_network import FRAUD, GOVERNOR, ScoredNetwork, signer_args
-from localnet.network import BOOKS, OBSERVER, LocalNetwork, ScriptError
+from localnet.fraud_network import FRAUD, ScoredNetwork
+from localnet.network import BOOKS, BUSY_S, ScriptError, wait_until
 from tallystick.common.clock import unix_ms
-from tallystick.common.time_units import DAY_MS, MINUTE_MS
 from tallystick.network.proofs.receipts import Outcome, Status
-from tallystick.services.fraud.synthetic.held_out_patterns import BLIND_PATTERNS
-from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
-from tallystick.services.fraud.synthetic.population import PaymentAttempt, generate_population
+from tallystick.services.fraud.synthetic.population import PaymentAttempt
 
-SEED = 2_000_000
-"""A seed that is used neither for training nor for evaluation."""
-DAYS, PEOPLE = 28, 300
-DRIFT_PAYMENTS = 1_200
+BANK: Final = "bank-a"
+ANNA, BEN = (f"--as {name} --keystore {name}.json {PASSWORD}" for name in ("anna", "ben"))
+DRIFT_PAYMENTS: Final = 1_200
 """The number of unusual payments that are sent to cause drift."""
-SECONDS_MAX = 120.0
-
-RULE = f"""\
-[[limit]]
-asset = "{ASSET}"
-tier = {PERSON_TIER}
-review_limit = "50,000.00"
-fraud_score = "75 %"
-high_score = "wait"
-no_score = "pass"
-
-[[role]]
-role = "score"
-holder = "{{account}}"
-"""
-
-LABELS = {
-    "payments of the ring": "payments in the ring",
-    "of them, waiting": "held for review",
-    "reasons on the page": "reasons shown to the officer",
-}
-"""Labels for the printed summary, where they differ from the keys of the `--json` output."""
-
-Facts = dict[str, Any]
 
 
-def run(console: DemoConsole, options: argparse.Namespace) -> int:
-    """Run the fraud demo. Return 0 if all checks passed."""
-    if options.engine != "pbft":
-        raise ScriptError("the fraud demo requires --engine pbft")
-    demo = FraudDemo(console, options.keep)
-    setup = DemoSetup(
-        "detecting fraud that fixed rules miss",
-        books=True,
-        ready_timeout_s=SECONDS_MAX,
-        found=demo.create_network,
-    )
-    return run_demo(console, options, setup, demo.tell)
+class FraudDemo(Demo):
+    """Anna and Ben are officers of bank-a, whose fraud service assesses its customers' payments."""
 
+    headline = "investigators monitor a month, detect money mules and work on cases"
+    network: ScoredNetwork
 
-@dataclass
-class FraudDemo:
-    """The steps of the fraud demo and the state that they share."""
+    def create_network(self) -> ScoredNetwork:
+        """Create the network at the latest protocol level, with the month in its ledger."""
+        if self.options.engine != "pbft":
+            raise ScriptError("the fraud demo requires --engine pbft")
+        month = self.month = generate_month(unix_ms())
+        create_backdated_network(self.folder, LEDGER_DAYS)
+        network = ScoredNetwork(self.folder)
+        network.ask_for_scores()
+        upgrades = [BlockWriter.upgrade_to_latest]
 
-    stage: DemoConsole
-    keep: bool
-    facts: Facts = field(default_factory=dict)
-    customers: dict[bytes, Customer] = field(default_factory=dict)
+        def upgrade_once(blocks: BlockWriter, _: object) -> None:
+            if upgrades:
+                upgrades.pop()(blocks)
 
-    def create_network(self, folder: Path) -> LocalNetwork:
-        """Create the network and fill its ledger with four weeks of payments."""
-        rng = Random(SEED)
-        start_ms = unix_ms() - DAYS * DAY_MS - MINUTE_MS
-        self.town = generate_population(rng, "demo", PEOPLE, DAYS)
-        days = (
-            generate_legitimate_day(rng, self.town, day, start_ms + day * DAY_MS)
-            for day in range(DAYS)
+        self.console.print_line(f"history: {len(month.payments):,} payments in the last month")
+        ring_payers = {payment.payer for payment in month.ring}
+        self.customers = write_history(
+            network, month.town, month.accounts, month.payments, upgrade_once, ring_payers
         )
-        payments = sorted(
-            (payment for day in days for payment in day), key=lambda payment: payment.time_ms
-        )
-        payments = [
-            attempt
-            for attempt in payments
-            if attempt.time_ms < start_ms + DAYS * DAY_MS and attempt.payer != attempt.payee
-        ]
-        self.ring = sorted(
-            BLIND_PATTERNS["layered mules"](rng, self.town, 0), key=lambda payment: payment.time_ms
-        )
-        self.usual = [attempt for attempt in payments if attempt.payer not in self.town.limits][-5:]
-        accounts = {
-            account
-            for attempt in (*payments, *self.ring)
-            for account in (attempt.payer, attempt.payee)
-        }
-        create_backdated_network(folder, DAYS + 1)
-        self.network = ScoredNetwork(folder, self.keep)
-        self.network.ask_for_scores()
-        self.stage.print_line(
-            f"history: {len(payments):,} payments by {len(accounts):,} customers in the last {DAYS} days"
-        )
-        self.customers = write_history(self.network, self.town, accounts, payments)
-        self.terminal, self.factory = (
-            Terminal(self.stage, folder),
-            TransactionFactory.of(self.network),
-        )
-        return self.network
+        return network
 
-    def tell(self, stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
-        """Run chapters 2 to 7. Return whether all checks passed, and the summary."""
-        chapters = (
-            self.train_and_approve_model,
-            self.start_service,
-            self.detect_mule_ring,
-            self.officer,
-            self.detect_drift,
-            self.replay_scores,
-        )
-        passed = all(chapter() for chapter in chapters)
-        stage.print_table(
-            "Summary", [(LABELS.get(name, name), str(value)) for name, value in self.facts.items()]
-        )
-        nodes = [*network.members, OBSERVER]
-        return passed, self.facts | {"state_roots": network.wait_for_same_state(nodes)}
+    def upgrade_new_network(self) -> None:
+        """Do nothing, because the history contains the upgrades."""
 
-    def train_and_approve_model(self) -> bool:
-        self.stage.begin_chapter(
-            "Train and approve a model",
-            "Anna trains a model on two months of simulated payments from other towns. It is not "
-            "used until a second person has reviewed its model card and approved it.",
-        )
-        (self.network.folder / "scores.toml").write_text(
-            RULE.format(account=self.network.set_up_service())
-        )
-        code, output = self.terminal.run("fraud", "train", "--features", "2", *signer_args("anna"))
-        if code != 0:
-            return self.stage.check(False, "the model could not be trained")
-        self.facts["model"] = model = output.split(":")[0][:12]
-        self_approval_code, _ = self.terminal.run("fraud", "approve", model, *signer_args("anna"))
-        peer_approval_code, _ = self.terminal.run("fraud", "approve", model, *signer_args("ben"))
-        return self.stage.check(
-            (self_approval_code, peer_approval_code) == (1, 0),
-            "Anna cannot approve her own model; Ben approved it",
-        )
+    def run_chapters(self) -> None:
+        self.factory = TransactionFactory.of(self.network)
+        ids = {name: customer.account.hex() for name, customer in self.customers.items()}
+        self.accounts = write_bank_files(self.terminal, self.network, self.month, ids)
+        self.approve_model_and_rules()
+        self.monitor_month()
+        self.detect_mule_ring()
+        self.hold_large_payment()
+        self.block_listed_payee()
+        self.clear_namesake()
+        self.detect_drift()
+        self.simulate_outage()
 
-    def start_service(self) -> bool:
-        self.stage.begin_chapter(
-            "Start the fraud service and set a threshold",
-            "Payments that score 75 % or more are held for review, which affects one "
-            "legitimate payment in a thousand. Payments without a score are allowed.",
+    def approve_model_and_rules(self) -> None:
+        self.console.begin_chapter(
+            "Approve a model and monitoring rules",
+            "Anna trains a model on simulated payments from other towns. She also proposes the "
+            "five starter rules, with the first changed to hold payments. Ben must approve both.",
         )
-        self.stage.print_command("tallystick fraud run")
+        run, size = self.terminal.run, " --populations 1" if self.options.quick else ""
+        model = self.summary["model"] = run(f"fraud train --features 2{size} {ANNA}")[:12]
+        run(f"fraud approve {model} {ANNA}", exit_codes=(1,))
+        self.console.print_success("Anna cannot approve her own model")
+        run(f"fraud approve {model} {BEN}")
+        bank_id, rules = self.network.bank_ids[BANK], self.folder / "rules.toml"
+        run(f"fraud rules init rules.toml --bank {bank_id} --asset {ASSET} --legal-threshold 10000")
+        rules.write_text(rules.read_text().replace('action = "alert"', 'action = "hold" ', 1))
+        proposal = re.findall("[0-9a-f]{12}", run(f"fraud rules propose rules.toml {ANNA}"))[0]
+        run(f"fraud rules activate {proposal} {BEN}", last=8)
+        run(f"payees import payees.csv --as {BANK}")
+        run(f"fraud screening import opensanctions list.csv --name eu --bank {BANK}")
+        self.console.print_command("tallystick fraud run")
         self.network.start(FRAUD)
-        code, _ = self.terminal.run("change", "scores.toml", "--yes", *GOVERNOR, last=1)
-        self.network.wait_ready(FRAUD, SECONDS_MAX)
+        run(f"change scores.toml --yes --as {BANK}", last=3)
+        self.terminal.execute(f"holds set-reviewers {self.accounts['ben']} --as {BANK}")
+        self.terminal.execute(f"controls stop-debits {self.accounts['blocked']} --as {BANK}")
+        self.network.wait_ready(FRAUD)
         self.network.wait_until_scored()
-        statuses = [self.pay(payment).status for payment in self.usual]
-        self.terminal.run("fraud", "status")
-        settled = code == 0 and set(statuses) == {Status.SETTLED}
-        return self.stage.check(settled, f"{len(statuses)} ordinary payments settled immediately")
+        self.officer = Browser(self.network, "anna")
 
-    def detect_mule_ring(self) -> bool:
-        self.stage.begin_chapter(
+    def monitor_month(self) -> None:
+        self.console.begin_chapter(
+            "Monitor the month", "Five patterns are planted in ordinary payments."
+        )
+        for pattern in PATTERNS:
+            number, _ = self.wait_for_alert(pattern, partial(has_title, pattern))
+            self.console.print_line(f"case {number:<3} {NAMES[pattern]:18} {pattern}")
+        count = sum(len(self.list_cases(pattern)) == 1 for pattern in PATTERNS)
+        self.expect(count, len(PATTERNS), "each pattern has one case", "patterns with one case")
+        numbers = [case["number"] for case in self.officer.get_json("/v1/cases?limit=200")["cases"]]
+        alerts = sum(bool(alert["payment"]) for n in numbers for alert in self.list_alerts(n))
+        payments = sum(
+            BANK in (self.customers[payment.payer].bank, self.customers[payment.payee].bank)
+            for payment in self.month.payments
+        )
+        self.summary |= {"alerts": alerts, "payments": payments}
+        claim = f"at most 1 % of the bank's payments raised an alert: {alerts} of {payments:,}"
+        self.check(alerts * 100 <= payments, claim)
+
+    def detect_mule_ring(self) -> None:
+        self.console.begin_chapter(
             "Detect a money mule ring",
-            "Victims pay mules, who keep a fee and forward the rest. The model was not "
-            "trained on this ring. Every payment is within the AML limits, and is sent "
-            "even if the previous one was held.",
+            "Payments that score 75 % or more are held. Victims pay mules, who keep a fee and "
+            "forward the rest. The model was not trained on this ring. Every payment is within "
+            "the AML limits, and is sent even if the previous one was held.",
         )
-        self.waits: list[tuple[Customer, Outcome]] = []
-        for payment in self.ring:
-            outcome = self.pay(payment)
-            payer = self.customers[payment.payer]
-            label = "[yellow]held for review[/]" if outcome.status == Status.HELD else "settled"
-            payee = self.customers[payment.payee].account
-            self.stage.print_line(
-                f"{payer.account.hex()[:6]} → {payee.hex()[:6]} {format_money(payment.amount_minor):>10} {ASSET}  {label}"
+        usual = [payment for payment in self.month.payments if self.is_screened(payment)][-5:]
+        statuses = {Status(self.submit([payment])[0].status) for payment in usual}
+        self.expect(statuses, {Status.SETTLED}, "five ordinary payments settle immediately")
+        held = []
+        for payment in self.month.ring:
+            (outcome,) = self.submit([payment])
+            payer, payee = (
+                self.customers[name].account.hex()[:6] for name in (payment.payer, payment.payee)
             )
-            self.waits += [(payer, outcome)] * (outcome.status == Status.HELD)
-        self.network.wait_until_scored()
-        self.facts["payments of the ring"] = len(self.ring)
-        self.facts["of them, waiting"] = len(self.waits)
-        return self.stage.check(
-            bool(self.waits),
-            f"{len(self.waits)} of the ring's {len(self.ring)} payments were held for review",
-        )
-
-    def officer(self) -> bool:
-        payer, outcome = self.waits[0]
-        self.stage.begin_chapter(
-            f"Review a held payment at {payer.bank}",
-            "The compliance officer sees the reasons at "
-            f"{self.network.get_endpoint(BOOKS)[0]}/compliance. The customer sees only that the "
-            "payment is held.",
-        )
-        browser = Browser(self.network, payer.bank)
-        link = f"/waiting/{outcome.digest.hex()}"
+            amount, status = format_money(payment.amount_minor), Status(outcome.status).name.lower()
+            self.console.print_line(f"{payer} → {payee} {amount:>10} {ASSET}  {status}")
+            held += [outcome.digest.hex()] * (outcome.status == Status.HELD)
+        count = len(self.month.ring)
+        self.summary |= {"payments of the ring": count, "of them, waiting": len(held)}
+        self.check(held, f"{len(held)} of the ring's {count} payments were held for review")
 
         def read_reasons() -> list[str]:
-            rows = re.findall(r"<tr\b.*?</tr>", browser.get_page("/compliance"), re.DOTALL)
-            return next((extract_texts(row, "li") for row in rows if link in row), [])
+            rows = re.findall(r"<tr\b.*?</tr>", self.officer.get_page("/compliance"), re.DOTALL)
+            return next(
+                (extract_texts(row, "li") for row in rows if f"/waiting/{held[0]}" in row), []
+            )
 
-        shown_reasons = self.poll_until(read_reasons) or []
-        for reason in shown_reasons:
-            self.stage.print_line(f"• {reason}")
-        self.facts["reasons on the page"] = len(shown_reasons)
-        code, _ = self.terminal.run(
-            "holds", "deny", outcome.digest.hex(), "--as", payer.bank, last=1
+        reasons = wait_until(read_reasons, "the officer's page shows no reasons", BUSY_S)
+        self.summary["reasons on the page"] = len(reasons)
+        self.console.print_line(
+            f"{self.network.get_endpoint(BOOKS)[0]}/compliance explains the first:"
         )
-        return self.stage.check(
-            bool(shown_reasons) and code == 0,
-            "the officer denied the payment; the next training run will use this decision",
+        for reason in reasons:
+            self.console.print_line(f"• {reason}")
+        self.terminal.run(f"holds deny {held[0]} --as {BANK}", first=1)
+
+    def hold_large_payment(self) -> None:
+        self.console.begin_chapter(
+            "Hold a payment by rule",
+            "The bank now acts on screening and its monitoring rules instead of the score. One "
+            "rule holds a large payment to a new payee.",
+        )
+        self.terminal.run(f"change screening.toml --yes --as {BANK}", last=3)
+        self.network.wait_until_scored()
+        shops = self.month.town.shops
+        self.expect(self.pay("payer", shops[0], 31_50), "settled", "a small payment settles")
+        self.expect(
+            self.pay("payer", shops[1], 3_000_00), "held", "a large one is held", "large payment"
         )
 
-    def detect_drift(self) -> bool:
-        self.stage.begin_chapter(
+    def block_listed_payee(self) -> None:
+        self.console.begin_chapter(
+            "Block a listed payee",
+            "Anna confirms the hit, which ends the payment and blocks its amount. The bank seizes "
+            "the amount with Ben's endorsement, and exports the case.",
+        )
+        status = self.pay("payer", self.month.parts["listed"], 750_00)
+        self.expect(status, "held", "the payment is held", "listed payee")
+        case = self.decide_hit("payer", "confirm_hit", "The date of birth matches the entry.")
+        run, ben, blocked = self.terminal.run, self.accounts["ben"], self.accounts["blocked"]
+        listing = f"fraud screening payments --bank {BANK}"
+        (payment,) = wait_until(
+            lambda: self.terminal.query(listing)["payments"], "nothing was blocked", BUSY_S
+        )
+        seize = payment["command"].removeprefix("tallystick ")
+        seize = seize.replace("BLOCKED_ACCOUNT", blocked).replace("REVIEWER", ben)
+        run(f"{seize} --as {BANK}", last=2, exit_codes=ANY_EXIT)
+        reviewer = f"--keystore ben.json {PASSWORD} --account {ben} --token-file tokens/{BANK}.jwt"
+        run(f"approval endorse seizure.json {reviewer}", first=1)
+        run(f"approval sign seizure.json --as {BANK}", last=1)
+        run(f"approval send seizure.json --as {BANK}", last=2)
+        self.expect(self.fetch_funds(blocked), (750_00, 0), "750.00 USD is in the blocked account")
+        (self.folder / "case.zip").write_bytes(self.officer.download(f"/cases/{case}/export"))
+        run("cases verify case.zip --genesis genesis.json")
+        self.console.print_success("the case's export verifies offline, including the seizure")
+
+    def clear_namesake(self) -> None:
+        self.console.begin_chapter(
+            "Clear a namesake",
+            f"{NAMES['namesake']} only resembles the listed person. Anna clears the hit.",
+        )
+        account = self.customers[self.month.parts["namesake"]].account.hex()
+        balance_minor, reserved_minor = self.fetch_funds(account)
+        self.expect(self.pay("namesake", self.month.town.shops[0], 42_00), "held", "it is held")
+        self.decide_hit("namesake", "clear_hit", "Born in 1994, not 1961.")
+        expected = balance_minor - 42_00, reserved_minor
+        wait_until(
+            lambda: self.fetch_funds(account) == expected, "the payment did not settle", BUSY_S
+        )
+        self.summary["cleared namesake"] = "settled"
+        self.console.print_success("the held payment settles without being sent again")
+
+    def detect_drift(self) -> None:
+        self.console.begin_chapter(
             "Detect drift and roll back the model",
-            f"A new savings scheme causes {DRIFT_PAYMENTS:,} large transfers between strangers. The "
-            "model does not adapt automatically; it reports that the payments have drifted.",
+            f"A new savings scheme causes {DRIFT_PAYMENTS:,} large transfers between strangers. "
+            "The model does not adapt automatically; it reports that the payments have drifted.",
         )
-        rng = Random(SEED)
-        accounts = [
-            person.account for person in self.town.people if person.account in self.customers
+        rng, network = Random(SEED), self.network
+        people = [
+            person.account for person in self.month.town.people if person.account in self.customers
         ]
-        payments = [
-            replace(
-                self.usual[0],
-                payer=payer,
-                payee=payee,
-                amount_minor=rng.randint(1_000_00, 4_000_00),
+        for bank in network.members[1:]:
+            payers = [name for name in people if self.customers[name].bank == bank]
+            payees = [name for name in people if name not in payers]
+            pairs = [(rng.choice(payers), rng.choice(payees)) for _ in range(DRIFT_PAYMENTS // 3)]
+            self.submit(
+                [PaymentAttempt(0, *pair, rng.randint(1_000_00, 4_000_00)) for pair in pairs]
             )
-            for payer, payee in (rng.sample(accounts, 2) for _ in range(DRIFT_PAYMENTS))
-        ]
-        for bank in self.network.members:
-            bank_payments = [
-                payment for payment in payments if self.customers[payment.payer].bank == bank
-            ]
-            self.send(
-                bank,
-                [sign_transfer(self.factory, self.customers, payment) for payment in bank_payments],
-            )
-        self.network.wait_until_scored()
-        drift_count = self.poll_until(
-            lambda: self.network.fetch_metrics(FRAUD)["tallystick_fraud_feature_drift"]
+        network.wait_until_scored()
+        count = wait_until(
+            lambda: network.fetch_metrics(FRAUD)["tallystick_fraud_feature_drift"],
+            "the metric for the drift alert stays at zero",
         )
-        code, _ = self.terminal.run("fraud", "status")
-        passed = self.stage.check(
-            bool(drift_count) and code == 1,
-            "drift was detected, and the metric for the drift alert is raised",
+        self.summary["features that drifted"] = int(count)
+        self.terminal.run("fraud status", exit_codes=(1,))
+        self.terminal.run(f"fraud rollback {BEN}")
+        wait_until(lambda: not self.fetch_status()["is_approved"], "the model is still active")
+        self.console.print_success("drift was detected, and one command rolled the model back")
+        self.pay("structuring", self.month.town.shops[0], 12_00)
+        network.wait_until_scored()
+        height = network.fetch_metrics(FRAUD)["tallystick_fraud_height"]
+        wait_until(
+            lambda: self.fetch_status()["height"] >= height, "the scores were not saved", BUSY_S
         )
-        self.terminal.run("fraud", "rollback", *signer_args("ben"))
-        is_rolled_back = self.poll_until(
-            lambda: not self.network.run_json_command("fraud", "status")["is_approved"]
+        self.summary["scores replayed"] = self.terminal.run("fraud replay").split()[0]
+        self.console.print_success("each payment gets its live score again, from that time's model")
+
+    def simulate_outage(self) -> None:
+        self.console.begin_chapter(
+            "Stop the fraud service",
+            "The screening rule holds payments that have no result. Other tiers and banks continue.",
         )
-        self.facts["features that drifted"] = int(drift_count or 0)
+        self.network.kill(FRAUD)
+        shop = self.month.town.shops[0]
+        statuses = ", ".join(
+            self.pay(role, shop, 12_00) for role in ("namesake", "structuring", "listed")
+        )
+        claim = "only the payment that needs screening is held"
+        self.expect(statuses, "held, settled, settled", claim, "without the service")
+        if self.options.keep:
+            self.network.start(FRAUD)
+
+    def is_screened(self, payment: PaymentAttempt) -> bool:
+        """Return whether the payer is in the tier of bank-a to which the bank's rules apply."""
         return (
-            self.stage.check(bool(is_rolled_back), "the model was rolled back with one command")
-            and passed
+            self.customers[payment.payer].bank == BANK
+            and payment.payer not in self.month.town.limits
         )
 
-    def replay_scores(self) -> bool:
-        self.stage.begin_chapter(
-            "Reproduce the scores",
-            "Every payment in the ledger is scored again with the model that was active at the "
-            "time.",
-        )
-        for payment in self.usual:
-            self.pay(payment)
-        self.network.wait_until_scored()
-        height = self.network.fetch_metrics(FRAUD)["tallystick_fraud_height"]
-        self.poll_until(
-            lambda: self.network.run_json_command("fraud", "status")["height"] >= height
-        )
-        code, output = self.terminal.run("fraud", "replay")
-        self.facts["scores replayed"] = output.split()[0]
-        return self.stage.check(code == 0, "the replayed scores match the live scores")
+    def submit(self, payments: Sequence[PaymentAttempt]) -> list[Outcome]:
+        """Submit payments that may be held to the node of their payers' bank."""
+        bank = self.customers[payments[0].payer].bank
+        bodies = [
+            sign_transfer(self.factory, self.customers, payment, True) for payment in payments
+        ]
 
-    # -- helpers --
-
-    def pay(self, payment: PaymentAttempt) -> Outcome:
-        """Submit a payment that may be held to the payer's bank, whose node requests the fraud
-        score.
-        """
-        payer, payee = self.customers[payment.payer], self.customers[payment.payee].account
-        raw = self.factory.payment(
-            payer.signer, payer.account, payee, ASSET, payment.amount_minor, token_bytes(32)
-        )
-        return self.send(payer.bank, [raw])[0]
-
-    def send(self, bank: str, raws: Sequence[bytes]) -> list[Outcome]:
         async def submit_and_wait() -> list[Outcome]:
             async with NodeClient.for_node(self.network, bank, bank) as client:
-                return await submit_until_final(client, raws)
+                return await submit_until_final(client, bodies)
 
         return asyncio.run(submit_and_wait())
 
-    @staticmethod
-    def poll_until(probe: Callable[[], Any]) -> Any:
-        """Poll `probe` until it returns a true value or `SECONDS_MAX` passes, and return its last
-        result.
-        """
-        deadline_s = time.monotonic() + SECONDS_MAX
-        while not (result := probe()) and time.monotonic() < deadline_s:
-            time.sleep(0.2)
-        return result
+    def pay(self, role: str, payee: bytes, amount_minor: int) -> str:
+        """Pay as the customer who plays a part, and return the payment's status."""
+        (outcome,) = self.submit([PaymentAttempt(0, self.month.parts[role], payee, amount_minor)])
+        status = Status(outcome.status).name.lower()
+        self.console.print_line(
+            f"{NAMES[role]} pays {format_money(amount_minor)} {ASSET}: {status}"
+        )
+        return status
+
+    def fetch_status(self) -> dict[str, Any]:
+        return self.terminal.query("fraud status", ANY_EXIT)
+
+    def fetch_funds(self, account: str) -> tuple[int, int]:
+        """Return an account's balance and its reserved funds, in cents."""
+        self.officer.wait_for_books()
+        (balance,) = self.officer.get_json(f"/v1/accounts/{account}/balances")["balances"]
+        return int(balance["balance_minor"]), int(balance.get("reserved_minor") or 0)
+
+    def list_cases(self, role: str) -> list[int]:
+        """Return the numbers of the open cases of the customer who plays a part."""
+        account = self.customers[self.month.parts[role]].account.hex()
+        return [
+            case["number"]
+            for case in self.officer.get_json(f"/v1/cases?account={account}")["cases"]
+        ]
+
+    def list_alerts(self, case: int) -> list[dict[str, Any]]:
+        return list(self.officer.get_json(f"/v1/cases/{case}")["alerts"])
+
+    def wait_for_alert(self, role: str, matches: Callable[[Any], object]) -> tuple[int, str]:
+        """Wait until a customer's case has a matching alert. Return the case and the alert's id."""
+
+        def find_alerts() -> list[tuple[int, str]]:
+            cases = self.list_cases(role)
+            return [
+                (case, alert["id"])
+                for case in cases
+                for alert in self.list_alerts(case)
+                if matches(alert)
+            ]
+
+        return wait_until(find_alerts, f"{NAMES[role]} has no case with the expected alert")[-1]
+
+    def decide_hit(self, role: str, action: str, reason: str) -> int:
+        """Decide the sanctions hit on a customer's payment, and return its case."""
+        self.officer.wait_for_books()
+        case, hit = self.wait_for_alert(
+            role, lambda alert: alert["source"] == "sanctions" and alert["payment"]
+        )
+        path = f"/cases/{case}"
+        self.console.print_line(f"{self.network.get_endpoint(BOOKS)[0]}{path}: {reason}")
+        self.officer.send(path, path, action=action, alert=hit, text=reason)
+        return case
+
+
+def has_title(title: str, alert: dict[str, Any]) -> bool:
+    return bool(alert["title"] == title)

@@ -7,6 +7,7 @@ element.
 """
 
 import re
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from typing import Final
@@ -28,29 +29,18 @@ class MessageValidator:
 
     def __init__(self, schema_folder: Path = PUBLISHED_SCHEMAS) -> None:
         self._schema_folder = schema_folder if schema_folder.is_dir() else None
-        self._loaded_schemas: dict[str, etree.XMLSchema] = {}
+        self.name = (
+            "lxml and the published schemas" if self._schema_folder else "xsdata and pyiso20022"
+        )
         self._parser = XmlParser(
             config=ParserConfig(fail_on_unknown_properties=True, fail_on_converter_warnings=True)
-        )
-
-    @property
-    def name(self) -> str:
-        return (
-            "lxml and the published schemas"
-            if self._schema_folder
-            else "xsdata and the pyiso20022 classes"
         )
 
     def find_errors(self, content: bytes) -> list[str]:
         """Return the validation errors of the documents in a file, or an empty list if all are
         valid.
         """
-        root = etree.fromstring(content)
-        documents = [
-            element
-            for element in root.iter("{*}AppHdr", "{*}Document")
-            if isinstance(element.tag, str)
-        ]
+        documents = list(etree.fromstring(content).iter("{*}AppHdr", "{*}Document"))
         if not documents:
             return ["the file contains no ISO 20022 message"]
         return [error for element in documents if (error := self._find_document_error(element))]
@@ -61,17 +51,9 @@ class MessageValidator:
             return f"{element.tag} is not in an ISO 20022 namespace"
         message_type = namespace_match[1]
         if self._schema_folder is not None:
-            schema = self._loaded_schemas.get(message_type)
-            if schema is None:
-                schema = self._loaded_schemas[message_type] = etree.XMLSchema(
-                    file=str(self._schema_folder / f"{message_type}.xsd")
-                )
-            standalone = etree.fromstring(etree.tostring(element))
-            return (
-                ""
-                if schema.validate(standalone)
-                else f"{message_type}: {schema.error_log.last_error.message}"
-            )
+            schema = _load_schema(self._schema_folder / f"{message_type}.xsd")
+            is_valid = schema.validate(etree.fromstring(etree.tostring(element)))
+            return "" if is_valid else f"{message_type}: {schema.error_log.last_error.message}"
         area = message_type.partition(".")[0]
         name = message_type.replace(".", "_")
         module = import_module(f"pyiso20022.{area}.{name}.{name}")
@@ -81,3 +63,8 @@ class MessageValidator:
         except (ParserError, TypeError, ValueError) as error:
             return f"{message_type}: {error}"
         return ""
+
+
+@cache
+def _load_schema(path: Path) -> "etree.XMLSchema":
+    return etree.XMLSchema(file=str(path))

@@ -2,7 +2,7 @@
 same on every run; only the date changes.
 
 Names and addresses are fictitious, and every IBAN has valid check digits. The services that process
-the messages are in `localnet.bank_services`.
+the messages are in `demos.bank`.
 """
 
 import random
@@ -10,14 +10,13 @@ import uuid
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import chain
 from typing import Final
 from xml.sax.saxutils import escape
 
 NAMESPACE: Final = "urn:iso:std:iso:20022:tech:xsd:"
 BICS: Final = ("ALDRDEFF", "BRCHFRPP", "CEDRATWW", "DOGWESMM")
 """The BICs of bank-a to bank-d."""
-UNKNOWN_BIC: Final = "NOWHITMM"
-"""The BIC of a bank that is not on this network."""
 
 _COUNTRIES: Final = {"DE": ("Bonn", 18), "FR": ("Lyon", 23), "AT": ("Graz", 16), "ES": ("Vigo", 20)}
 """For each country, a town and the number of IBAN digits after the check digits."""
@@ -61,11 +60,11 @@ class DayGenerator:
     date.
     """
 
-    def __init__(self, seed: int = 20022) -> None:
+    def __init__(self, seed: int = 20022, bics: Sequence[str] = BICS) -> None:
         self._random = random.Random(seed)
         self.now = datetime.now(UTC)
         self.customers = {
-            bic: [self._generate_customer(bic, index) for index in range(8)] for bic in BICS
+            bic: [self._generate_customer(bic, index) for index in range(8)] for bic in bics
         }
 
     def _generate_customer(self, bic: str, index: int) -> Customer:
@@ -77,12 +76,8 @@ class DayGenerator:
 
     def payments(self, bic: str, count: int) -> list[DemoPaymentOrder]:
         """Return `count` payments from one bank's customers to customers of the other banks."""
-        payees = [
-            customer
-            for other_bic in BICS
-            if other_bic != bic
-            for customer in self.customers[other_bic]
-        ]
+        customers = chain.from_iterable(self.customers.values())
+        payees = [customer for customer in customers if customer.bic != bic]
         return [
             DemoPaymentOrder(
                 str(uuid.UUID(int=self._random.getrandbits(128), version=4)),

@@ -1,97 +1,182 @@
-"""Shared steps of all demos: creating the network, running CLI commands in its directory, and
-stopping it unless `--keep` is given.
+"""The base class of all demos: it creates a network, runs the chapters, and stops the network
+unless `--keep` is given.
 
-`run_demo` passes a stage and a running network to a demo's scenario, which returns whether all
-checks passed and a summary for `--json`. Output formatting is in `demos.display`, and process
-management is in `localnet.network`.
+A demo ends at its first failed check, with a `ScriptError` that says what was expected. Output
+formatting is in `demos.display`, and process management is in `localnet.network`.
 """
 
 import argparse
 import json
-import shlex
 import shutil
-import subprocess
 import sys
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar, TypeVar
 
 from demos.display import DemoConsole
+from demos.terminal import Terminal
+from localnet.gateway import open_root_wallet
 from localnet.network import (
     BOOKS,
+    BUSY_S,
     OBSERVER,
     LocalNetwork,
     ScriptError,
     stop_leftover_processes,
-    tallystick_command,
 )
-from tallystick import LocalSigner, Wallet
+from tallystick import BlockingWallet, Interim, Outcome, Rejected, Settled
 from tallystick.contracts.protocol_levels import NEWEST
 
+CENTRAL_BANK = "central-bank"
 ROLE_LABELS = {OBSERVER: "read-only observer", BOOKS: "history and web pages"}
+THREADS_MAX = 64
 
-DemoScenario = Callable[[DemoConsole, LocalNetwork], tuple[bool, dict[str, Any]]]
-"""A demo scenario. It returns whether all checks passed, and the summary for `--json`."""
-
-
-@dataclass(frozen=True, slots=True)
-class DemoSetup:
-    """The initial network configuration for a demo."""
-
-    headline: str
-    observer: bool = True
-    """Whether to start the regulator's observer with the validators."""
-    books: bool = False
-    """Whether to start the books service (history, statements and web pages)."""
-    window_s: int = 60
-    """See `network init --window`."""
-    ready_timeout_s: float = 45.0
-    """How long to wait for each process to start."""
-    latest_level: bool = True
-    """Whether the network is upgraded to the latest protocol level before the demo starts."""
-    found: Callable[[Path], LocalNetwork] | None = None
-    """Creates the network in a directory that does not exist yet. If None, the current release
-    creates it.
-    """
-    validator_owners: str = "four banks"
+T = TypeVar("T")
+R = TypeVar("R")
 
 
-def run_demo(
-    console: DemoConsole, options: argparse.Namespace, setup: DemoSetup, scenario: DemoScenario
-) -> int:
-    """Create a network, run a demo scenario on it and clean up. Return 0 if all checks passed."""
-    started_s = time.monotonic()
-    folder = options.folder.resolve()
-    console.console.print(f"[bold]Tallystick[/]: {setup.headline}")
-    network = start_network(console, folder, options, setup)
-    passed = False
-    try:
-        passed, summary = scenario(console, network)
-    finally:
-        if not (options.keep and passed):
-            network.stop()
-    report_end(console, options, summary, started_s)
-    if options.keep and passed:
-        print_next_steps(console, network)
-    elif passed:
-        console.console.print(
-            "[dim]Add --keep to leave the network running and try it yourself.[/]"
+class Demo:
+    """One story on one network. A subclass sets `headline` and implements `run_chapters`."""
+
+    headline: ClassVar[str]
+    services: ClassVar[tuple[str, ...]] = (OBSERVER, BOOKS)
+    """The processes that start with the validators."""
+    window_s: ClassVar[int] = 60
+    """The length of an expiry window. A short one lets a payment expire during the demo."""
+    network: LocalNetwork
+
+    def __init__(self, console: DemoConsole, options: argparse.Namespace) -> None:
+        self.console, self.options = console, options
+        self.folder: Path = options.folder.resolve()
+        self.terminal = Terminal(console, self.folder)
+        self.summary: dict[str, Any] = {}
+        """What `--json` writes."""
+        self.servers = ExitStack()
+        """Stops the processes that `--keep` leaves running."""
+        self.clients = ExitStack()
+        """Closes everything that ends with the last chapter."""
+        self._wallets: dict[str, BlockingWallet] = {}
+
+    def run(self) -> None:
+        """Run the whole demo. Raise `ScriptError` if a step or a check fails."""
+        started_s = time.monotonic()
+        self.console.console.print(f"[bold]Tallystick[/]: {self.headline}")
+        clear_folder(self.folder)
+        with self.servers:
+            with self.clients:
+                self.start_network()
+                self.run_chapters()
+            self.compare_state_roots()
+            if self.options.keep:
+                self.servers.pop_all()
+        if self.options.json:
+            self.options.json.write_text(json.dumps(self.summary, indent=1) + "\n")
+        self.console.console.print(
+            f"\n[dim]Finished in {time.monotonic() - started_s:.0f} seconds. The network's files "
+            f"are in {self.folder}[/]"
         )
-    return 0 if passed else 1
+        self.print_next_steps()
 
+    def create_network(self) -> LocalNetwork:
+        """Create the network in `folder`, which does not exist yet."""
+        return LocalNetwork.init(self.folder, engine=self.options.engine, window_s=self.window_s)
 
-def report_end(
-    console: DemoConsole, options: argparse.Namespace, summary: dict[str, Any], started_s: float
-) -> None:
-    """Write the summary for `--json`, and print the duration and the network's directory."""
-    if options.json:
-        options.json.write_text(json.dumps(summary, indent=1) + "\n")
-    console.console.print(
-        f"\n[dim]Finished in {time.monotonic() - started_s:.0f} seconds. The network's files are "
-        f"in {options.folder.resolve()}[/]"
-    )
+    def start_network(self) -> None:
+        """Run the first chapter, which ends with a running network."""
+        self.console.begin_chapter(
+            "Create a network",
+            "Generate the genesis file, keys and certificates. Start four validators"
+            + (", plus a regulator's observer." if OBSERVER in self.services else "."),
+        )
+        network = self.network = self.create_network()
+        network.keep = self.options.keep
+        self.servers.callback(network.stop)
+        self.console.print_line(f"genesis   {self.folder / 'genesis.json'}")
+        names = [*network.members, *self.services]
+        for name in names:
+            network.start(name)
+        with self.console.progress("starting the nodes", len(names)) as advance:
+            for name in names:
+                network.wait_ready(name)
+                advance(1)
+        self.upgrade_new_network()
+        for name in names:
+            self.console.print_line(
+                f"{name:10} process {network.running[name].pid:<8} {network.get_endpoint(name)[0]}"
+                f"   [dim]{ROLE_LABELS.get(name, 'validator')}[/]"
+            )
+
+    def upgrade_new_network(self) -> None:
+        """Raise the protocol level from 1, at which a new network starts."""
+        self.terminal.execute(f"network level raise --latest --as {CENTRAL_BANK}")
+        self.network.wait_for_level(NEWEST)
+
+    def run_chapters(self) -> None:
+        """Run the chapters after the first."""
+        raise NotImplementedError
+
+    def compare_state_roots(self) -> None:
+        """Wait until all nodes have the same state root, and add the roots to the summary."""
+        roots = self.network.wait_for_same_state([*self.network.members, OBSERVER])
+        self.summary["state_roots"] = roots
+        self.console.print_success(f"all {len(roots)} nodes have the same state root")
+
+    def check(self, condition: object, claim: str, details: object = "") -> None:
+        """Print `claim` if `condition` is true. Otherwise fail, and show `details`."""
+        if not condition:
+            raise ScriptError(f"check failed: {claim}\n{details}".strip())
+        self.console.print_success(claim)
+
+    def expect(self, actual: object, expected: object, claim: str, key: str = "") -> None:
+        """Check that two values are equal. With `key`, add the value to the summary."""
+        self.check(actual == expected, claim, f"expected {expected!r}, but got {actual!r}")
+        if key:
+            self.summary[key] = actual
+
+    def get_wallet(self, name: str) -> BlockingWallet:
+        """Return the wallet of a participant's root account, which is opened on first use."""
+        if name not in self._wallets:
+            self._wallets[name] = self.clients.enter_context(self.open_wallet(name))
+        return self._wallets[name]
+
+    def open_wallet(self, name: str) -> BlockingWallet:
+        return open_root_wallet(self.network, name)
+
+    def issue(self, account: bytes | str, amount: str, asset: str = "USD") -> Settled:
+        """Issue money to an account as the central bank."""
+        creditor = account.hex() if isinstance(account, bytes) else account
+        return require_settled(self.get_wallet(CENTRAL_BANK).issue(creditor, amount, asset))
+
+    def print_next_steps(self) -> None:
+        console, network = self.console, self.network
+        if not self.options.keep:
+            console.console.print(
+                "[dim]Add --keep to leave the network running and try it yourself.[/]"
+            )
+            return
+        command, roots = Path(sys.executable).with_name("tallystick"), network.root_accounts
+        console.print_heading("The network is still running")
+        for name in sorted(network.running.keys() & {*network.members, OBSERVER, BOOKS}):
+            console.print_line(f"{name:10} {network.get_endpoint(name)[0]}")
+        console.print_heading("Try next")
+        console.print_command(f"cd {self.folder}")
+        console.print_command(f"{command} status --token-file tokens/regulator.jwt")
+        console.print_command(f"{command} issue {roots['bank-a']} 100.00 USD --as central-bank")
+        console.print_command(f"{command} pay {roots['bank-b']} 12.50 USD --as bank-a")
+        console.print_command(f"{command} account history --as bank-b")
+        if BOOKS in network.running:
+            console.print_heading("Open the web pages")
+            url = network.get_endpoint(BOOKS)[0]
+            console.print_line(f"{url}/   (your browser will warn about the demo's certificate)")
+            bank_token = "" if network.document.get("confidential") else "bank-a.jwt or "
+            console.print_line(
+                f"sign in with the token in {self.folder}/tokens/{bank_token}regulator.jwt"
+            )
+        console.print_heading("Stop the network")
+        console.print_command(f"kill $(cat {self.folder}/pids)")
 
 
 def clear_folder(folder: Path) -> None:
@@ -106,132 +191,31 @@ def clear_folder(folder: Path) -> None:
         shutil.rmtree(folder)
 
 
-def start_network(
-    console: DemoConsole, folder: Path, options: argparse.Namespace, setup: DemoSetup
-) -> LocalNetwork:
-    nodes_text = f"one validator for each of {setup.validator_owners}" + (
-        ", plus a regulator's observer" if setup.observer else ""
-    )
-    console.begin_chapter(
-        "Create a network", f"Generate the genesis file, keys and certificates. Start {nodes_text}."
-    )
-    clear_folder(folder)
-    if setup.found is not None:
-        network = setup.found(folder)
-    else:
-        network = LocalNetwork.init(
-            folder, members=4, keep=options.keep, engine=options.engine, window_s=setup.window_s
-        )
-    console.print_line(f"genesis   {folder / 'genesis.json'}")
-    names = [*network.members, *([OBSERVER] * setup.observer), *([BOOKS] * setup.books)]
-    try:
-        for name in names:
-            network.start(name)
-        with console.progress("starting the nodes", len(names)) as bar:
-            for name in names:
-                network.wait_ready(name, setup.ready_timeout_s)
-                bar.advance()
-        if setup.latest_level:
-            network.raise_level(NEWEST)
-    except BaseException:
-        network.stop()
-        raise
-    for name in names:
-        role = ROLE_LABELS.get(name, "validator")
-        console.print_line(
-            f"{name:10} process {network.running[name].pid:<8} {network.get_endpoint(name)[0]}   [dim]{role}[/]"
-        )
-    return network
+def map_concurrently(function: Callable[[T], R], items: Iterable[T]) -> list[R]:
+    """Call `function` for all items at the same time, and return the results in their order."""
+    with ThreadPoolExecutor(THREADS_MAX) as pool:
+        return list(pool.map(function, items))
 
 
-@dataclass(frozen=True, slots=True)
-class Terminal:
-    """Runs `tallystick` commands in the network's directory, and prints each command and its
-    output.
-    """
-
-    stage: DemoConsole
-    folder: Path
-
-    def run(self, *args: str, last: int = 0) -> tuple[int, str]:
-        """Run a command and return its exit status and output. Print the last `last` lines of the
-        output, or all lines if `last` is 0.
-        """
-        self.stage.print_command(f"tallystick {shlex.join(args)}")
-        completed = subprocess.run(
-            tallystick_command(*args), capture_output=True, text=True, check=False, cwd=self.folder
-        )
-        output = (completed.stdout + completed.stderr).strip()
-        self.stage.print_output("\n".join(output.splitlines()[-last:]))
-        return completed.returncode, output
-
-    def check_offline_verification(self, path: Path, description: str) -> bool:
-        """Check that a receipt or proof verifies offline, and that it fails after one byte is
-        changed.
-        """
-        name = str(path.relative_to(self.folder))
-        exit_code, _ = self.run("receipt", "verify", name, "--genesis", "genesis.json")
-        passed = self.stage.check(exit_code == 0, f"{description} verifies")
-        tampered_path = path.with_stem(f"{path.stem}-changed")
-        tampered_path.write_bytes(tamper_with_document(path.read_bytes()))
-        name = str(tampered_path.relative_to(self.folder))
-        exit_code, _ = self.run("receipt", "verify", name, "--genesis", "genesis.json", last=1)
-        return (
-            self.stage.check(
-                exit_code == 1,
-                f"with one byte changed, verification fails as it should (exit {exit_code})",
-            )
-            and passed
-        )
+def require_settled(outcome: Outcome) -> Settled:
+    if not isinstance(outcome, Settled):
+        raise ScriptError(f"a transaction did not settle: {outcome}")
+    return outcome
 
 
-def tamper_with_document(document: bytes) -> bytes:
-    """Return `document` with one digit changed in the middle of its longest hex string."""
-    hex_strings = [
-        part
-        for part in document.split(b'"')
-        if len(part) >= 64 and not part.strip(b"0123456789abcdef")
-    ]
-    longest = max(hex_strings, key=len)
-    offset = document.index(longest) + len(longest) // 2
-    digit = b"1" if document[offset : offset + 1] == b"0" else b"0"
-    return document[:offset] + digit + document[offset + 1 :]
+def wait_until_final(wallet: BlockingWallet, outcome: Outcome) -> Outcome:
+    """Return `outcome` if it is final, and otherwise wait for the payment's final outcome."""
+    if isinstance(outcome, Interim):
+        return wallet.wait_for_outcome(outcome, timeout_s=BUSY_S)
+    return outcome
 
 
-def print_next_steps(console: DemoConsole, network: LocalNetwork) -> None:
-    folder = network.folder
-    command = Path(sys.executable).with_name("tallystick")
-    roots = {entry["name"]: entry["root_account"] for entry in network.document["participants"]}
-    console.console.print("\n[bold]The network is still running[/]")
-    for name in sorted(network.running.keys() & {*network.members, OBSERVER, BOOKS}):
-        console.print_line(f"{name:10} {network.get_endpoint(name)[0]}")
-    console.console.print("\n[bold]Try next[/]")
-    for line in (
-        f"cd {folder}",
-        f"{command} status --token-file tokens/regulator.jwt",
-        f"{command} issue {roots['bank-a']} 100.00 USD --as central-bank",
-        f"{command} pay {roots['bank-b']} 12.50 USD --as bank-a",
-        f"{command} account history --as bank-b",
-    ):
-        console.print_command(line)
-    if BOOKS in network.running:
-        console.console.print("\n[bold]Open the web pages[/]")
-        console.print_line(
-            f"{network.get_endpoint(BOOKS)[0]}/   (your browser will warn about the demo's certificate)"
-        )
-        bank_token = "" if network.document.get("confidential") else "bank-a.jwt or "
-        console.print_line(f"sign in with the token in {folder}/tokens/{bank_token}regulator.jwt")
-    console.console.print("\n[bold]Stop the network[/]")
-    console.print_command(f"kill $(cat {folder}/pids)")
+def describe_outcome(outcome: Outcome) -> str:
+    """Return the reason code of a rejection, the state of a pending payment, or the outcome."""
+    if isinstance(outcome, Rejected):
+        return outcome.reason.code
+    return outcome.state if isinstance(outcome, Interim) else type(outcome).__name__.lower()
 
 
 def format_money(amount_minor: int) -> str:
     return f"{amount_minor // 100:,}.{amount_minor % 100:02}"
-
-
-def load_root_wallet(network: LocalNetwork, name: str) -> Wallet:
-    """Return an unopened wallet for a participant's root account."""
-    folder = network.folder / "wallets"
-    password = (folder / f"{name}.password").read_text()
-    signer = LocalSigner.from_keystore(folder / f"{name}.keystore.json", password)
-    return Wallet(network.folder, signer, token=network.token(name))

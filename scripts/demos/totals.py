@@ -54,21 +54,15 @@ def read_kafka_balances(back_end: BackEnd, expected: dict[str, int]) -> dict[str
     """Return the balances obtained by summing all Kafka events. Retry until the latest events have
     arrived.
     """
-    balances: dict[str, int] = {}
 
-    def has_all_events() -> bool:
+    def sum_events() -> dict[str, int]:
         moved: Counter[str] = Counter()
         for entry in asyncio.run(back_end.read_kafka_events()):
-            if entry["asset"] == ASSET:
-                moved[entry["account"]] += int(entry["moved_minor"])
-        balances.clear()
-        balances.update(
-            {account: total_minor for account, total_minor in moved.items() if total_minor}
-        )
-        return balances == expected
+            moved[entry["account"]] += int(entry["moved_minor"]) if entry["asset"] == ASSET else 0
+        return {account: total_minor for account, total_minor in moved.items() if total_minor}
 
-    wait_until(has_all_events, "the totals in Kafka do not match the ledger", EVENT_TIMEOUT_S)
-    return balances
+    wait_until(lambda: sum_events() == expected, "Kafka does not match the ledger", EVENT_TIMEOUT_S)
+    return sum_events()
 
 
 def read_redis_balances(

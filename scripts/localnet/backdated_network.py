@@ -7,11 +7,13 @@ a shutdown, and the books service indexes it from the first block.
 """
 
 import shutil
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
-from hashlib import sha256
+from functools import partial
 from itertools import groupby
 from pathlib import Path
+from random import Random
 from secrets import token_bytes
 from typing import Final
 
@@ -25,10 +27,11 @@ from tallystick.consensus.pbft.state import RECORD, EngineRecord
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
+from tallystick.network.wire.blocks import Header
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import invariant, require_present
-from tallystick.network.wire.genesis import RuleEntry
-from tallystick.network.wire.ids import AccountId, Height, Link, PaymentId, View
+from tallystick.network.wire.genesis import Genesis, RuleEntry
+from tallystick.network.wire.ids import AccountId, Epoch, Height, Link, PaymentId, View
 from tallystick.network.wire.transactions import RaiseLevel, Ready
 from tallystick.network.wire.vote_signing import Phase, ready_message, vote_message
 from tallystick.node.config import load_config
@@ -36,10 +39,12 @@ from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.node.core.ports import Pairs
 from tallystick.node.node_keys import FIRST_STORAGE_KEY, KeyFiles
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.store_factory import NodeStore, open_store
+from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import (
     FIRM_LIMIT_MINOR,
     PERSON_LIMIT_MINOR,
@@ -84,19 +89,23 @@ def write_history(
     customer_ids: Iterable[bytes],
     payments: Sequence[PaymentAttempt],
     after_block: Callable[["BlockWriter", dict[bytes, Customer]], None] = lambda *_: None,
+    at_first_bank: Container[bytes] = (),
 ) -> dict[bytes, Customer]:
     """Open and fund an account for each of `customer_ids`, and write `payments` to the ledger at
     their simulated times.
 
     Call this before any validator first starts. `after_block` runs after each block of payments,
-    and may add more blocks. Returns the customers by name.
+    and may add more blocks. The customers are spread over the banks, apart from those in
+    `at_first_bank`. Returns the customers by name.
     """
-    first_folder, *other_folders = (network.node_folder(member) for member in network.members)
-    config = load_config(first_folder / "node.toml")
-    store = open_store(config.data, open_keys(config.storage.sources, config.source.parent))
-    try:
+    with open_shared_ledger(network) as store:
         writer = BlockWriter(network, store)
-        customers = _open_customer_accounts(network, writer, town, sorted(customer_ids))
+        banks = network.members
+        bank_by_customer = {
+            name: banks[0 if name in at_first_bank else name[0] % len(banks)]
+            for name in sorted(customer_ids)
+        }
+        customers = _open_customer_accounts(writer, town, bank_by_customer)
         for _, group in groupby(payments, key=lambda payment: payment.time_ms // BLOCK_MS):
             block_payments = list(group)
             writer.factory.now_ms = block_payments[-1].time_ms
@@ -105,20 +114,43 @@ def write_history(
             )
             after_block(writer, customers)
         writer.finish()
-    finally:
-        store.close()
-    for folder in other_folders:
-        copy_ledger(first_folder, folder)
     return customers
 
 
+@contextmanager
+def open_shared_ledger(network: LocalNetwork) -> Iterator[NodeStore]:
+    """Yield the first validator's store, and copy its ledger to the others afterwards."""
+    first, *others = map(network.node_folder, network.members)
+    config = load_config(first / "node.toml")
+    with closing(open_store(config.data, open_keys(config.storage.sources, first))) as store:
+        yield store
+    for folder in others:
+        copy_ledger(first, folder)
+
+
+def generate_payments(
+    rng: Random, town: Population, days: int, start_ms: int
+) -> list[PaymentAttempt]:
+    """Return a town's legitimate payments in the `days` from `start_ms`, in time order."""
+    payments = (
+        payment
+        for day in range(days)
+        for payment in generate_legitimate_day(rng, town, day, start_ms + day * DAY_MS)
+        if payment.time_ms < start_ms + days * DAY_MS and payment.payer != payment.payee
+    )
+    return sorted(payments, key=lambda payment: payment.time_ms)
+
+
 def sign_transfer(
-    factory: TransactionFactory, customers: dict[bytes, Customer], payment: PaymentAttempt
+    factory: TransactionFactory,
+    customers: dict[bytes, Customer],
+    payment: PaymentAttempt,
+    may_hold: bool = False,
 ) -> bytes:
-    """Return a simulated payment as a signed `Transfer`."""
+    """Return a simulated payment as a signed transaction."""
     payer, payee = customers[payment.payer], customers[payment.payee].account
     return factory.transfer(
-        payer.signer, payer.account, payee, ASSET, payment.amount_minor, token_bytes(32)
+        payer.signer, payer.account, payee, ASSET, payment.amount_minor, token_bytes(32), may_hold
     )
 
 
@@ -131,25 +163,43 @@ def copy_ledger(source: Path, folder: Path) -> None:
     shutil.copy(source / "keys" / "storage.key", folder / "keys" / "storage.key")
 
 
-def write_guard_file(path: Path, height: Height, link: Link) -> bytes:
-    """Write a new double-sign guard file that records a vote for this block, and return the record.
-    It is the same for every validator.
-    """
-    guard = DoubleSignGuard(0, None)
-    invariant(
-        guard.may_commit(View(0), height, link), "a new double-sign guard refused its first vote"
-    )
-    record = guard.encode_next_record()
-    file = GuardFile(path)
-    try:
-        invariant(
-            file.read() is None, "cannot replace the ledger of a validator that has already signed"
+class Validators:
+    """Signs for all validators of a network that has not been started."""
+
+    def __init__(self, network: LocalNetwork, genesis: Genesis) -> None:
+        self._keys = {
+            member.id: network.node_folder(member.name) / "keys" for member in genesis.members
+        }
+        self.signers = {
+            id_: KeyFiles().open_vote_key(id_, keys / "vote.key")
+            for id_, keys in self._keys.items()
+        }
+
+    def certify(self, header: Header, link: Link) -> Certificate:
+        """Return the quorum certificate that makes a block final."""
+        position, parent = (
+            (Epoch(header.epoch), View(0), Height(header.height)),
+            Link(header.parent_link),
         )
-        file.write(record)
-        file.sync()
-    finally:
-        file.close()
-    return record
+        message = vote_message(header.chain, header.lane, *position, Phase.COMMIT, link, parent)
+        votes = tuple(CertVote(id_, signer.sign(message)) for id_, signer in self.signers.items())
+        return Certificate(Phase.COMMIT, *position, link, parent, votes)
+
+    def record_last_vote(self, certificate: Certificate) -> Pairs:
+        """Write every double-sign guard file with a vote for the certified block. Return the
+        ledger's rows for the guard and the consensus engine, which are the same for all.
+        """
+        guard = DoubleSignGuard(0, None)
+        is_allowed = guard.may_commit(View(0), certificate.height, certificate.link)
+        invariant(is_allowed, "a new double-sign guard refused its first vote")
+        record = guard.encode_next_record()
+        for keys in self._keys.values():
+            with closing(GuardFile(keys / "guard")) as file:
+                invariant(file.read() is None, "the validator has already signed another ledger")
+                file.write(record)
+                file.sync()
+        engine_record = RECORD.encode(EngineRecord(View(0), certificate, None))
+        return {schema.GUARD: record, schema.ENGINE: engine_record}
 
 
 class BlockWriter:
@@ -161,18 +211,13 @@ class BlockWriter:
         self.factory.now_ms = genesis.created_ms
         self.store = store
         self.ledger = Ledger(genesis, store)
+        self.root_signers = {name: load_root_signer(network, name) for name in network.bank_ids}
         self._checker = BodyChecker(genesis)
-        self._keys = {
-            member.id: network.node_folder(member.name) / "keys" for member in genesis.members
-        }
-        self._vote_signers = {
-            id_: KeyFiles().open_vote_key(id_, key_folder / "vote.key")
-            for id_, key_folder in self._keys.items()
-        }
+        self._validators = Validators(network, genesis)
         self._last_certificate: Certificate | None = None
 
     def seal(self, raw_bodies: Sequence[bytes]) -> list[Outcome]:
-        """Execute transactions in one block dated `press.now_ms`, and return their outcomes."""
+        """Execute transactions in one block dated `factory.now_ms`, and return their outcomes."""
         ledger = self.ledger
         bodies = [
             body for body in map(self._checker.check, raw_bodies) if isinstance(body, CheckedBody)
@@ -184,97 +229,56 @@ class BlockWriter:
         layer = ledger.execute(parent, time_ms, ledger.members.ids[0], bodies)
         if len(layer.bodies) < len(bodies):
             raise ScriptError(f"backdated block {ledger.height + 1} exceeds its budget")
-        position = ledger.members.epoch, View(0), Height(layer.header.height)
-        message = vote_message(
-            ledger.chain, ledger.genesis.lane, *position, Phase.COMMIT, layer.link, parent
-        )
-        votes = tuple(
-            CertVote(id_, voter.sign(message)) for id_, voter in self._vote_signers.items()
-        )
-        self._last_certificate = Certificate(Phase.COMMIT, *position, layer.link, parent, votes)
+        self._last_certificate = self._validators.certify(layer.header, layer.link)
         ledger.apply(layer.link, self._last_certificate)
         if ledger.height % _BATCH_SIZE == 0:
             self.store.write([ledger.rows.drain()])
-        return [
-            OUTCOME.decode(outcome)
-            for outcome in require_present(
-                layer.record, "the executed block has no record"
-            ).outcomes
-        ]
+        record = require_present(layer.record, "the executed block has no record")
+        return list(map(OUTCOME.decode, record.outcomes))
 
-    def upgrade_protocol(self, level: int, governor: LocalSigner) -> None:
+    def upgrade_protocol(self, level: int) -> None:
         """Add a block that upgrades the network to the next protocol level, `level`."""
         factory = self.factory
         digest = level_digest(LEVELS[level])
         until_ms = max(self.ledger.time_ms, factory.now_ms or 0) + MINUTE_MS
         message = ready_message(factory.chain, factory.lane, level, digest, until_ms)
         statements = tuple(
-            Ready(id_, until_ms, signer.sign(message)) for id_, signer in self._vote_signers.items()
+            Ready(id_, until_ms, signer.sign(message))
+            for id_, signer in self._validators.signers.items()
         )
-        envelope = (
-            factory.chain,
-            factory.lane,
-            factory.root("central-bank"),
-            PaymentId(token_bytes(32)),
-        )
-        upgrade = RaiseLevel(*envelope, until_ms, ZERO, level, digest, statements)
-        self.seal([factory.sign(upgrade, governor)])
+        sender = factory.chain, factory.lane, factory.root("central-bank")
+        id_ = PaymentId(token_bytes(32))
+        upgrade = RaiseLevel(*sender, id_, until_ms, ZERO, level, digest, statements)
+        self.seal([factory.sign(upgrade, self.root_signers["central-bank"])])
+
+    def upgrade_to_latest(self) -> None:
+        """Upgrade a network at level 1 to the latest protocol level."""
+        for level in range(2, max(LEVELS) + 1):
+            self.upgrade_protocol(level)
 
     def finish(self) -> None:
         """Write the remaining blocks, and the state of the double-sign guards and consensus engines
         after the last block.
         """
-        ledger = self.ledger
-        records = {
-            write_guard_file(key_folder / "guard", ledger.height, ledger.link)
-            for key_folder in self._keys.values()
-        }
-        engine_record = RECORD.encode(EngineRecord(View(0), self._last_certificate, None))
-        self.store.write(
-            [ledger.rows.drain(), {schema.GUARD: records.pop(), schema.ENGINE: engine_record}]
-        )
+        certificate = require_present(self._last_certificate, "the history has no block")
+        self.store.write([self.ledger.rows.drain(), self._validators.record_last_vote(certificate)])
 
 
 def _open_customer_accounts(
-    network: LocalNetwork, writer: BlockWriter, town: Population, customer_ids: Sequence[bytes]
+    writer: BlockWriter, town: Population, bank_by_customer: dict[bytes, str]
 ) -> dict[bytes, Customer]:
-    factory, banks = writer.factory, network.members
-    root_signers = {
-        participant: load_root_signer(network, participant)
-        for participant in (*banks, "central-bank")
-    }
+    factory, names = writer.factory, list(bank_by_customer)
+    issue = partial(factory.issue, "central-bank", writer.root_signers["central-bank"])
     customers = {}
-    for start in range(0, len(customer_ids), _BATCH_SIZE):
-        batch = [
-            (
-                customer_id,
-                banks[customer_id[0] % len(banks)],
-                LocalSigner(sha256(customer_id + token_bytes(32)).digest()),
-            )
-            for customer_id in customer_ids[start : start + _BATCH_SIZE]
-        ]
-        outcomes = writer.seal(
-            [
-                factory.open_account(
-                    bank,
-                    root_signers[bank],
-                    signer.key,
-                    FIRM_TIER if customer_id in town.limits else PERSON_TIER,
-                    token_bytes(32),
-                )
-                for customer_id, bank, signer in batch
-            ]
-        )
-        accounts = [AccountId(outcome.opened) for outcome in outcomes]
-        issuer = root_signers["central-bank"]
-        writer.seal(
-            [
-                factory.issue(
-                    "central-bank", issuer, account_id, ASSET, FUNDS_MINOR, token_bytes(32)
-                )
-                for account_id in accounts
-            ]
-        )
-        for (customer_id, bank, signer), account in zip(batch, accounts, strict=True):
-            customers[customer_id] = Customer(bank, account, signer)
+    for start in range(0, len(names), _BATCH_SIZE):
+        signers = {name: LocalSigner.generate() for name in names[start : start + _BATCH_SIZE]}
+        openings = []
+        for name, signer in signers.items():
+            bank, tier = bank_by_customer[name], FIRM_TIER if name in town.limits else PERSON_TIER
+            root = writer.root_signers[bank]
+            openings.append(factory.open_account(bank, root, signer.key, tier, token_bytes(32)))
+        accounts = [AccountId(outcome.opened) for outcome in writer.seal(openings)]
+        writer.seal([issue(account, ASSET, FUNDS_MINOR, token_bytes(32)) for account in accounts])
+        for (name, signer), account in zip(signers.items(), accounts, strict=True):
+            customers[name] = Customer(bank_by_customer[name], account, signer)
     return customers

@@ -9,8 +9,9 @@ import json
 import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from types import TracebackType
+from secrets import token_bytes
 from typing import Any, Self
 
 import aiohttp
@@ -31,6 +32,7 @@ from tallystick.network.wire.genesis import (
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Issue, OpenAccount, Payment, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import encode
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import sign_transaction
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
@@ -119,12 +121,7 @@ class NodeClient:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
 
@@ -155,21 +152,8 @@ class TransactionFactory:
     def open_account(
         self, participant: str, signer: LocalSigner, key: bytes, tier: int, id_: bytes
     ) -> bytes:
-        return self.sign(
-            OpenAccount(
-                self.chain,
-                self.lane,
-                self.root(participant),
-                PaymentId(id_),
-                self._deadline_ms(),
-                ZERO,
-                (key,),
-                1,
-                tier,
-                id_[:16],
-            ),
-            signer,
-        )
+        envelope = self.build_envelope(self.root(participant), id_)
+        return self.sign(OpenAccount(*envelope, (key,), 1, tier, id_[:16]), signer)
 
     def issue(
         self,
@@ -180,20 +164,8 @@ class TransactionFactory:
         amount_minor: int,
         id_: bytes,
     ) -> bytes:
-        return self.sign(
-            Issue(
-                self.chain,
-                self.lane,
-                self.root(participant),
-                PaymentId(id_),
-                self._deadline_ms(),
-                ZERO,
-                creditor,
-                asset,
-                amount_minor,
-            ),
-            signer,
-        )
+        envelope = self.build_envelope(self.root(participant), id_)
+        return self.sign(Issue(*envelope, creditor, asset, amount_minor), signer)
 
     def transfer(
         self,
@@ -203,39 +175,18 @@ class TransactionFactory:
         asset: str,
         amount_minor: int,
         id_: bytes,
-        remark_root: bytes = ZERO,
-        valid_until_ms: int = 0,
+        may_hold: bool = False,
     ) -> bytes:
-        return self.sign(
-            Transfer(
-                self.chain,
-                self.lane,
-                account,
-                PaymentId(id_),
-                valid_until_ms or self._deadline_ms(),
-                remark_root,
-                creditor,
-                asset,
-                amount_minor,
-            ),
-            signer,
-        )
+        """Return a signed `Transfer`, or with `may_hold` a `Payment` that may be held."""
+        fields = *self.build_envelope(account, id_), creditor, asset, amount_minor
+        return self.sign(Payment(*fields, 0, ZERO) if may_hold else Transfer(*fields), signer)
 
-    def payment(
-        self,
-        signer: LocalSigner,
-        account: AccountId,
-        creditor: AccountId,
-        asset: str,
-        amount_minor: int,
-        id_: bytes,
-    ) -> bytes:
-        """Build a signed payment like `transfer`, but one that may be held for review."""
-        envelope = self.chain, self.lane, account, PaymentId(id_), self._deadline_ms(), ZERO
-        return self.sign(Payment(*envelope, creditor, asset, amount_minor, 0, ZERO), signer)
-
-    def _deadline_ms(self) -> int:
-        return (self.now_ms or unix_ms()) + self._valid_for_ms
+    def build_envelope(
+        self, account: AccountId, id_: bytes
+    ) -> tuple[int, int, AccountId, PaymentId, int, bytes]:
+        """Return the fields with which every transaction starts."""
+        deadline_ms = (self.now_ms or unix_ms()) + self._valid_for_ms
+        return self.chain, self.lane, account, PaymentId(id_), deadline_ms, ZERO
 
 
 def find_highest_tier_limits(network: LocalNetwork, asset: str) -> tuple[int, int, int]:
@@ -268,6 +219,35 @@ def load_root_signer(network: LocalNetwork, participant: str) -> LocalSigner:
     folder = network.folder / "wallets"
     password = (folder / f"{participant}.password").read_text().strip()
     return LocalSigner.from_keystore(Path(folder / f"{participant}.keystore.json"), password)
+
+
+def load_root_wallet(network: LocalNetwork, participant: str) -> Wallet:
+    """Return an unopened wallet for a participant's root account."""
+    signer = load_root_signer(network, participant)
+    return Wallet(network.folder, signer, token=network.token(participant))
+
+
+async def open_funded_accounts(
+    network: LocalNetwork, bank: str, node: str, keys: Sequence[bytes], funds_minor: int
+) -> list[AccountId]:
+    """Open an account of the highest tier for each key, and issue `funds_minor` US cents to it."""
+    factory = TransactionFactory.of(network)
+    tier, _, _ = find_highest_tier_limits(network, "USD")
+
+    async def settle(participant: str, raw_bodies: Sequence[bytes]) -> list[Outcome]:
+        async with NodeClient.for_node(network, node, participant) as client:
+            outcomes = await submit_until_final(client, raw_bodies)
+        if reason := max(outcome.reason for outcome in outcomes):
+            raise ScriptError(f"could not open and fund the accounts of {bank}: reason {reason}")
+        return outcomes
+
+    root, issuer = load_root_signer(network, bank), load_root_signer(network, "central-bank")
+    openings = [factory.open_account(bank, root, key, tier, token_bytes(32)) for key in keys]
+    accounts = [AccountId(outcome.opened) for outcome in await settle(bank, openings)]
+    issue = partial(factory.issue, "central-bank", issuer)
+    issues = [issue(account, "USD", funds_minor, token_bytes(32)) for account in accounts]
+    await settle("central-bank", issues)
+    return accounts
 
 
 def decode_outcomes(reply: Reply) -> dict[bytes, Outcome]:

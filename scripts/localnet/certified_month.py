@@ -6,17 +6,21 @@ the ledger and its state snapshots. Any node of the network can be started after
 
 import asyncio
 from dataclasses import dataclass
+from functools import partial
+from itertools import permutations
 from pathlib import Path
 from random import Random
+from secrets import token_bytes
 
 from localnet.backdated_network import (
+    ASSET,
     BlockWriter,
     Customer,
     copy_ledger,
     create_backdated_network,
+    generate_payments,
     write_history,
 )
-from localnet.bulk_client import load_root_signer
 from localnet.network import OBSERVER, LocalNetwork
 from tallystick.cli.ledger.ledger_source import load_node_keys
 from tallystick.common.clock import unix_ms
@@ -24,7 +28,6 @@ from tallystick.common.time_units import DAY_MS, MINUTE_MS
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.node.config import load_config
 from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotPolicy, SnapshotService
-from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import generate_population
 
 SEED = 3_000_000
@@ -41,25 +44,20 @@ class Month:
     payments: int
 
 
-def generate_month(folder: Path, people: int = 300, days: int = 30, segments: int = 8) -> Month:
+def generate_month(
+    folder: Path, people: int = 300, days: int = 30, segments: int = 8, interbank: bool = False
+) -> Month:
     """Create a network in `folder` whose history ends now, with snapshots that split it into about
     `segments` parts. The protocol upgrades are spread over the first half.
+
+    With `interbank`, the banks also pay each other from their settlement accounts every day.
+    Customers' payments do not touch those accounts, so they use none of the banks' liquidity.
     """
     rng = Random(SEED)
     span_ms = days * DAY_MS
     begin_ms = unix_ms() - span_ms - MINUTE_MS
     town = generate_population(rng, "audit", people, days)
-    attempts = (
-        attempt
-        for day in range(days)
-        for attempt in generate_legitimate_day(rng, town, day, begin_ms + day * DAY_MS)
-    )
-    payments = [
-        attempt
-        for attempt in attempts
-        if attempt.time_ms < begin_ms + span_ms and attempt.payer != attempt.payee
-    ]
-    payments.sort(key=lambda payment: payment.time_ms)
+    payments = generate_payments(rng, town, days, begin_ms)
     create_backdated_network(folder, days + 1)
     network = LocalNetwork(folder)
     validator = network.node_folder(network.members[0])
@@ -69,19 +67,20 @@ def generate_month(folder: Path, people: int = 300, days: int = 30, segments: in
         config.read_text().replace("[storage]\n", '[storage]\nsnapshots = "snapshots"\n')
     )
     keys = load_node_keys(load_config(validator / "node.toml"))
-    governor = load_root_signer(network, "central-bank")
     policy = SnapshotPolicy(observer / "snapshots", span_ms // segments, 10**10)
     levels = {
         level: begin_ms + (level - 1) * span_ms // (2 * NEWEST) for level in range(2, NEWEST + 1)
     }
     snapshots_ms = [begin_ms + number * policy.interval_ms for number in range(1, segments)]
+    interbank_ms = [begin_ms + day * DAY_MS for day in range(days * interbank)]
 
     def after_block(writer: BlockWriter, _: object) -> None:
-        for level in [
-            due_level for due_level, due_ms in levels.items() if due_ms <= writer.ledger.time_ms
-        ]:
-            writer.upgrade_protocol(level, governor)
-            del levels[level]
+        if interbank_ms and interbank_ms[0] <= writer.ledger.time_ms:
+            del interbank_ms[0]
+            _write_interbank_payments(writer, network.members, rng)
+        while levels and levels[min(levels)] <= writer.ledger.time_ms:
+            writer.upgrade_protocol(min(levels))
+            del levels[min(levels)]
         if snapshots_ms and snapshots_ms[0] <= writer.ledger.time_ms:
             del snapshots_ms[0]
             writer.store.write([writer.ledger.rows.drain()])
@@ -95,3 +94,14 @@ def generate_month(folder: Path, people: int = 300, days: int = 30, segments: in
     customers = write_history(network, town, customer_ids, payments, after_block)
     copy_ledger(validator, observer)
     return Month(network, config, customers, len(payments))
+
+
+def _write_interbank_payments(writer: BlockWriter, banks: list[str], rng: Random) -> None:
+    """Add a block in which each bank is funded and pays every other bank."""
+    factory, signers = writer.factory, writer.root_signers
+    issue = partial(factory.issue, "central-bank", signers["central-bank"])
+    bodies = [issue(factory.root(bank), ASSET, 150_000_00, token_bytes(32)) for bank in banks]
+    for payer, payee in rng.sample(list(permutations(banks, 2)), len(banks) * (len(banks) - 1)):
+        parties = signers[payer], factory.root(payer), factory.root(payee)
+        bodies.append(factory.transfer(*parties, ASSET, rng.randint(1, 50_000_00), token_bytes(32)))
+    writer.seal(bodies)

@@ -6,10 +6,8 @@ only its own tokens. The parties share nothing but an exchange folder of public 
 """
 
 import json
-import shlex
 import shutil
 import signal
-import subprocess
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -21,9 +19,9 @@ from localnet.network import (
     BUSY_S,
     OBSERVER,
     LocalNetwork,
-    ScriptError,
     find_free_ports,
-    tallystick_command,
+    run_tallystick,
+    wait_for_same_state,
     wait_until,
 )
 
@@ -32,7 +30,6 @@ PORTS_PER_PARTY = 3
 PARTIES_MAX = 8
 JOINT_GOVERNOR = "governor"
 SPARE_ID_MIN = 500
-COMMAND_TIMEOUT_S = 300
 
 CommandListener = Callable[[str, Sequence[str], str], None]
 """Receives the party, arguments and standard output of each command that has finished."""
@@ -79,21 +76,7 @@ class Party(LocalNetwork):
         `ScriptError` if it exits with another code.
         """
         self.folder.mkdir(mode=0o700, exist_ok=True)
-        result = subprocess.run(
-            tallystick_command(*args),
-            cwd=self.folder,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=COMMAND_TIMEOUT_S,
-        )
-        output = result.stdout + result.stderr
-        if result.returncode != exit_code:
-            raise ScriptError(
-                f"{self.name}: `tallystick {shlex.join(args)}` exited with "
-                f"{result.returncode}:\n{output}"
-            )
+        result = run_tallystick(self.folder, *args, exit_codes=(exit_code,))
         self.consortium.on_command(self.name, args, result.stdout)
         return result.stdout
 
@@ -220,15 +203,7 @@ class Consortium:
 
     def wait_for_same_state(self) -> dict[str, str]:
         """Wait until all nodes have the same state root, and return the roots by party."""
-        roots: dict[str, str] = {}
-
-        def has_one_root() -> bool:
-            for name, party in self.parties.items():
-                roots[name] = party.fetch_status()["state_root"]
-            return len(set(roots.values())) == 1
-
-        wait_until(has_one_root, "the nodes did not reach the same state", BUSY_S)
-        return roots
+        return wait_for_same_state(self.parties, BUSY_S)
 
     def stop(self) -> None:
         """Stop every party's processes."""

@@ -3,8 +3,6 @@ tests.
 """
 
 import http.client
-import json
-import subprocess
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -12,16 +10,12 @@ from localnet.network import (
     BOOKS,
     ChildProcess,
     LocalNetwork,
-    ScriptError,
     find_free_ports,
     tallystick_command,
     wait_until,
 )
 
 FRAUD: Final = "fraud"
-PEOPLE: Final = ("anna", "ben")
-"""The users who train and approve models."""
-GOVERNOR: Final = ("--as", "central-bank")
 
 
 @dataclass(slots=True)
@@ -40,49 +34,6 @@ class ScoredNetwork(LocalNetwork):
         for name in self.members:
             config = self.node_folder(name) / "node.toml"
             config.write_text(f'score_service = "{self.entry(FRAUD)["url"]}"\n{config.read_text()}')
-
-    def set_up_service(self) -> str:
-        """Generate keys for the service and for `PEOPLE`, open the service's account, and write
-        fraud.toml. Return the account.
-        """
-        (self.folder / "password").write_text("for trying out\n")
-        (self.folder / "password").chmod(0o600)
-        keys = {
-            name: self.run_json_command(
-                "keys", "new", f"{name}.json", "--fast", "--password-file", "password"
-            )["public_key"]
-            for name in (*PEOPLE, "score")
-        }
-        account: str = self.run_json_command(
-            "account", "open", "--key", keys.pop("score"), *GOVERNOR
-        )["opened"]
-        lines = (
-            'books = "books/books.toml"',
-            f'account = "{account}"',
-            'keystore = "score.json"',
-            'password_file = "password"',
-            f'listen = "127.0.0.1:{self.port}"',
-            "\n[people]",
-            *(f'{name} = "{key}"' for name, key in keys.items()),
-        )
-        (self.folder / "fraud.toml").write_text("\n".join(lines) + "\n")
-        return account
-
-    def run_json_command(self, *args: str) -> dict[str, Any]:
-        """Run a command with `--json` and return the parsed output. Raise `ScriptError` if it
-        reports an error.
-        """
-        command = tallystick_command(*args, "--json")
-        result = subprocess.run(
-            command, cwd=self.folder, capture_output=True, text=True, check=False
-        )
-        try:
-            output: dict[str, Any] = json.loads(result.stdout)
-        except ValueError:
-            raise ScriptError(result.stdout + result.stderr) from None
-        if "error" in output:
-            raise ScriptError(str(output["error"]))
-        return output
 
     def wait_until_scored(self, timeout_s: float = 180.0) -> None:
         """Wait until the fraud service has scored every payment ordered so far."""
@@ -119,8 +70,3 @@ class ScoredNetwork(LocalNetwork):
             raise ConnectionError(str(error)) from error
         finally:
             connection.close()
-
-
-def signer_args(name: str) -> tuple[str, ...]:
-    """Return the CLI options with which one of `PEOPLE` signs a decision about a model."""
-    return "--as", name, "--keystore", f"{name}.json", "--password-file", "password"

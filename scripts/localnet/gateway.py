@@ -8,13 +8,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from localnet.network import (
-    BOOKS,
-    ChildProcess,
-    LocalNetwork,
-    find_free_ports,
-    tallystick_command,
-)
+from localnet.bulk_client import TransactionFactory, load_root_signer
+from localnet.network import BOOKS, ChildProcess, LocalNetwork, find_free_ports, tallystick_command
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.services.books.app.processes import open_books
@@ -29,7 +24,6 @@ from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.network_file import NetworkFile
 
 BICS: Mapping[str, str] = {
@@ -91,7 +85,7 @@ class LocalGateway:
         books = tomllib.loads((template / "books.toml").read_text())
         for name in books.keys() & BOOKS_PATH_SETTINGS:
             books[name] = str(template / books[name])
-        self.books.write_text(_format_toml(books))
+        self.books.write_text(format_toml(books))
         settings = {
             "books": "books.toml",
             "keystore": str(network_folder / "wallets" / f"{self.bank}.keystore.json"),
@@ -102,7 +96,7 @@ class LocalGateway:
             "hand_over": self.passes,
             "entries": "bank" if self.passes else "none",
         }
-        self.config.write_text(_format_toml(settings))
+        self.config.write_text(format_toml(settings))
         asyncio.run(self._initialize_store())
 
     async def _initialize_store(self) -> None:
@@ -183,24 +177,16 @@ class LocalGateway:
         return client.request(method, path, body)
 
 
-def _format_toml(values: Mapping[str, object]) -> str:
+def format_toml(values: Mapping[str, object]) -> str:
     """Format simple values as TOML, whose syntax for them is the same as JSON's."""
     return "".join(f"{name} = {json.dumps(value)}\n" for name, value in values.items())
 
 
 def open_root_wallet(network: LocalNetwork, name: str) -> BlockingWallet:
     """Open a wallet for a participant's root account. The caller must close it."""
-    wallets = network.folder / "wallets"
-    password = (wallets / f"{name}.password").read_text().strip()
-    signer = LocalSigner.from_keystore(wallets / f"{name}.keystore.json", password)
-    return BlockingWallet.connect(
-        NetworkFile.load(network.folder), signer, None, network.token(name)
-    )
+    signer = load_root_signer(network, name)
+    return BlockingWallet.connect(network.folder, signer, token=network.token(name))
 
 
 def get_root_account(network: LocalNetwork, name: str) -> AccountId:
-    genesis = NetworkFile.load(network.folder).genesis
-    participant_id = next(
-        participant.id for participant in genesis.participants if participant.name == name
-    )
-    return Terms.of(genesis).root_account(participant_id)
+    return TransactionFactory.of(network).root(name)

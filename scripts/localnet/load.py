@@ -11,7 +11,6 @@ import time
 from collections.abc import Coroutine
 from concurrent.futures import Future
 from itertools import pairwise
-from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from localnet.network import LocalNetwork
@@ -60,12 +59,7 @@ class BackgroundLoad:
             )
         return self
 
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         self._loop.call_soon_threadsafe(self._ending.set)
         try:
             for payer in self._payer_futures:

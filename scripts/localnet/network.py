@@ -7,16 +7,18 @@ The node itself is in `tallystick.node`, and its client is in `tallystick.wallet
 
 import json
 import os
+import shlex
 import signal
 import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Self
+from statistics import mode
+from typing import Any, Self, TypeVar
 from urllib.parse import urlsplit
 
 from tallystick.contracts.protocol_levels import LEVELS
@@ -28,8 +30,11 @@ FIRST_PORT = "TALLYSTICK_FIRST_PORT"
 """The environment variable that sets the port at which `find_free_ports` starts searching."""
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 START_S = 60.0
+COMMAND_TIMEOUT_S = 1_800
 BUSY_S = 120.0
 """How long a process may take to respond or catch up on a busy machine."""
+
+T = TypeVar("T")
 
 
 class ScriptError(Exception):
@@ -128,6 +133,16 @@ class ChildProcess:
                     ticks += sum(int(fields[index]) for index in (11, 12, 13, 14))
         return ticks / TICKS_PER_S
 
+    def memory_mb(self, kind: str = "RssAnon") -> int:
+        """Return the process's memory use in MB.
+
+        `RssAnon` is its current anonymous memory. `VmHWM` is its peak resident size, including
+        mapped database pages that the kernel can reclaim.
+        """
+        status = Path(f"/proc/{self.pid}/status").read_text()
+        line = next(line for line in status.splitlines() if line.startswith(f"{kind}:"))
+        return int(line.split()[1]) // 1024
+
 
 @dataclass(slots=True)
 class LocalNetwork:
@@ -155,34 +170,16 @@ class LocalNetwork:
         arguments, and for further `options`.
         """
         port = base_port or find_free_ports(2 * members + 4)
-        command = (
-            "network",
-            "init",
-            str(folder),
-            "--members",
-            str(members),
-            "--base-port",
-            str(port),
-            "--engine",
-            engine,
-            "--window",
-            str(window_s),
-            "--validity",
-            str(validity_s),
-            *(("--vote-key", vote_key) if vote_key else ()),
-            *options,
-        )
-        result = subprocess.run(
-            tallystick_command(*command),
-            capture_output=True,
-            text=True,
-            check=False,
-            cwd=folder.parent,
-        )
-        if result.returncode != 0:
-            raise ScriptError(
-                f"network init failed ({result.returncode}): {result.stderr.strip() or result.stdout.strip()}"
-            )
+        settings = {
+            "members": members,
+            "base-port": port,
+            "engine": engine,
+            "window": window_s,
+            "validity": validity_s,
+            "vote-key": vote_key,
+        }
+        flags = [f"--{name}={value}" for name, value in settings.items() if value]
+        run_tallystick(folder.parent, "network", "init", str(folder), *flags, *options)
         return cls(folder, keep)
 
     @property
@@ -198,6 +195,11 @@ class LocalNetwork:
     def bank_ids(self) -> dict[str, int]:
         """The participant ids, by name."""
         return {bank["name"]: bank["id"] for bank in self.document["participants"]}
+
+    @property
+    def root_accounts(self) -> dict[str, str]:
+        """The participants' root accounts in hex, by name."""
+        return {bank["name"]: bank["root_account"] for bank in self.document["participants"]}
 
     def node_folder(self, name: str) -> Path:
         if name == BOOKS:
@@ -289,16 +291,8 @@ class LocalNetwork:
         """
         current_level = max(self._fetch_levels())
         for next_level in range(current_level + 1, level + 1):
-            command = tallystick_command(
-                "network", "level", "raise", str(next_level), "--as", "central-bank"
-            )
-            result = subprocess.run(
-                command, cwd=self.folder, capture_output=True, text=True, check=False
-            )
-            if result.returncode != 0:
-                raise ScriptError(
-                    f"could not raise the protocol level to {next_level}: {result.stderr or result.stdout}"
-                )
+            args = "network", "level", "raise", str(next_level), "--as", "central-bank"
+            run_tallystick(self.folder, *args)
         self.wait_for_level(level)
 
     def raise_to_latest_level(self) -> None:
@@ -319,7 +313,7 @@ class LocalNetwork:
         return [int(status["level"]) for status in self.fetch_statuses()]
 
     def fetch_statuses(self) -> list[dict[str, Any]]:
-        """Return the status of each running validator, waiting up to `BUSY_TIMEOUT_S` for each."""
+        """Return the status of each running validator, waiting up to `BUSY_S` for each."""
         return [self.status(name, BUSY_S) for name in self.members if name in self.running]
 
     def kill(self, name: str) -> None:
@@ -394,12 +388,7 @@ class LocalNetwork:
 
     def find_leader(self) -> str:
         """Return the name of the current leader, according to most running validators."""
-        votes: dict[int, int] = {}
-        for name in self.members:
-            if name in self.running:
-                leader = int(self.status(name)["leader"])
-                votes[leader] = votes.get(leader, 0) + 1
-        leader = max(votes, key=lambda node: votes[node])
+        leader = mode(status["leader"] for status in self.fetch_statuses())
         members = self.status(next(iter(self.running)))["members"]
         return next(str(entry["name"]) for entry in members if entry["id"] == leader)
 
@@ -408,55 +397,75 @@ class LocalNetwork:
         return self.running[name].cpu_s()
 
     def memory_mb(self, name: str, kind: str = "RssAnon") -> int:
-        """Return a node's memory use in MB.
-
-        `RssAnon` is its current anonymous memory. `VmHWM` is its peak resident size, including
-        mapped database pages that the kernel can reclaim.
-        """
-        status = Path(f"/proc/{self.running[name].pid}/status").read_text()
-        line = next(line for line in status.splitlines() if line.startswith(f"{kind}:"))
-        return int(line.split()[1]) // 1024
+        """Return a process's memory use in MB. See `ChildProcess.memory_mb`."""
+        return self.running[name].memory_mb(kind)
 
     def wait_for_same_state(self, names: Iterable[str], timeout_s: float = 120.0) -> dict[str, str]:
         """Wait until all nodes in `names` have the same state root. Return the hex roots by node
         name.
         """
-        names = list(names)
-        deadline = time.monotonic() + timeout_s
-        roots: dict[str, str] = {}
-        while time.monotonic() < deadline:
-            states = {}
-            for name in names:
-                try:
-                    status = self.status(name)
-                except OSError:
-                    break
-                states[name] = (status["height"], str(status["state_root"]))
-            roots = {name: root for name, (_, root) in states.items()}
-            if len(states) == len(names) and len(set(roots.values())) == 1:
+        return wait_for_same_state(dict.fromkeys(names, self), timeout_s)
+
+
+def wait_for_same_state(nodes: Mapping[str, LocalNetwork], timeout_s: float) -> dict[str, str]:
+    """Wait until the named nodes, each reached through its network, have the same state root."""
+
+    def fetch_equal_roots() -> dict[str, str]:
+        with suppress(OSError):
+            roots = {name: network.status(name)["state_root"] for name, network in nodes.items()}
+            if len(set(roots.values())) == 1:
                 return roots
-            time.sleep(0.1)
-        raise ScriptError(
-            f"the nodes did not reach the same state within {timeout_s:.0f} s: {roots}"
-        )
+        return {}
+
+    return wait_until(fetch_equal_roots, f"{', '.join(nodes)} have different states", timeout_s)
 
 
-def wait_until(
-    condition: Callable[[], object], timeout_message: str, seconds: float = START_S
-) -> None:
-    """Poll until `condition` returns a true value. After `seconds`, raise `ScriptError` with the
-    message `timeout_message`.
+def wait_until(condition: Callable[[], T], timeout_message: str, seconds: float = START_S) -> T:
+    """Poll until `condition` returns a true value, and return it. After `seconds`, raise
+    `ScriptError` with the message `timeout_message`.
     """
     deadline = time.monotonic() + seconds
-    while not condition():
+    while not (value := condition()):
         if time.monotonic() > deadline:
             raise ScriptError(f"timed out after {seconds:.0f} seconds: {timeout_message}")
         time.sleep(0.05)
+    return value
 
 
 def tallystick_command(*arguments: str) -> list[str]:
     """Return the command line that runs `tallystick` with the current interpreter."""
     return [sys.executable, "-m", "tallystick", *arguments]
+
+
+def run_tallystick(
+    folder: Path, *args: str, exit_codes: Container[int] = (0,), program: Sequence[str] = ()
+) -> subprocess.CompletedProcess[str]:
+    """Run a command in `folder`. Raise `ScriptError` with its output if it exits with another code
+    than `exit_codes`. `program` selects another release's `tallystick`.
+    """
+    result = subprocess.run(
+        [*(program or tallystick_command()), *args],
+        cwd=folder,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=COMMAND_TIMEOUT_S,
+    )
+    if result.returncode not in exit_codes:
+        raise ScriptError(
+            f"`tallystick {shlex.join(args)}` in {folder} exited with status {result.returncode}:\n"
+            f"{result.stdout}{result.stderr}"
+        )
+    return result
+
+
+def query_tallystick(folder: Path, *args: str, exit_codes: Container[int] = (0,)) -> dict[str, Any]:
+    """Like `run_tallystick`, but add `--json` and return the parsed output."""
+    result = run_tallystick(folder, *args, "--json", exit_codes=exit_codes)
+    if not result.stdout:
+        raise ScriptError(f"`tallystick {shlex.join(args)}` printed no JSON:\n{result.stderr}")
+    return dict(json.loads(result.stdout))
 
 
 def find_free_ports(count: int, first: int = 0) -> int:

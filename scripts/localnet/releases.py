@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from localnet.network import OBSERVER, LocalNetwork, ScriptError, find_free_ports
+from localnet.network import OBSERVER, LocalNetwork, ScriptError, find_free_ports, run_tallystick
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 PREVIOUS_COMMIT = "f95818e"
@@ -186,10 +186,7 @@ def run_release_command(
     """Run `tallystick` with the given interpreter and return its output. Raise `ScriptError` if the
     exit status is not in `allowed_statuses`.
     """
-    command = [*release_command(python), *args]
-    result = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
-    if result.returncode not in allowed_statuses:
-        raise ScriptError(
-            f"{' '.join(command)} exited with status {result.returncode}\n{result.stdout}{result.stderr}"
-        )
-    return result.stdout
+    program = release_command(python)
+    return run_tallystick(
+        cwd or Path.cwd(), *args, exit_codes=allowed_statuses, program=program
+    ).stdout

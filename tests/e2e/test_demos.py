@@ -1,4 +1,4 @@
-"""Every demo succeeds under both engines and leaves no process running."""
+"""Every demo passes its own checks, reports the expected summary and leaves no process running."""
 
 import json
 import subprocess
@@ -8,65 +8,117 @@ from pathlib import Path
 import pytest
 
 import demo
+from demos.network import Demo
 from localnet.releases import find_release_unavailable_reason
+
+SUMMARIES = {
+    "settlement": {"balances_equal": True, "supply_conserved": True},
+    "treasury": {
+        "intraday repo": "repaid",
+        "unmatched deal": "expired",
+        "after the cut-off": "AFTER_CUSTOMER_CUTOFF",
+        "left at the close": "UNSETTLED_AT_CLOSE",
+        "statements": "match",
+    },
+    "iso": {"settled": 20, "ISO 20022": "ACSC, RJCT", "netted together": 3},
+    "compliance": {
+        "lapsed": "expired",
+        "over the monthly limit": "LIMIT_EXCEEDED",
+        "under a court order": "DECLINED",
+        "separate lists": "DECLINED, settled, settled, DECLINED",
+        "wages paid once": 80,
+        "pending payments ended": 4,
+        "listed party got": "0.00",
+    },
+    "fraud": {"patterns with one case": 5, "without the service": "held, settled, settled"},
+    "custody": {
+        "root key": "offline",
+        "customer": "Corner Shop, paid",
+        "gateway": "ACSC, ACSC, RJCT",
+        "paid after approval": "250,000.00 EUR",
+    },
+    "consortium": {
+        "validators": 5,
+        "vote key replaced": True,
+        "while suspended": "DECLINED",
+        "settled after reinstatement": 2,
+    },
+    "recovery": {"receipts_lost": 0},
+    "upgrade": {"limit": "750,000.00 USD"},
+    "audit": {
+        "replay": {"sound": True, "worker_killed": True},
+        "export": {"answers": 3, "sound": True, "edit_caught": True},
+    },
+}
+"""Part of each demo's summary. tests/services/test_service_outages.py runs the services demo."""
+RAFT_DEMOS = ("settlement", "treasury", "iso", "compliance", "custody", "consortium", "recovery")
+"""The histories of `fraud` and `audit` are certified as under PBFT. test_releases.py covers an
+upgrade under Raft.
+"""
+RELEASED_NAMES = (
+    "settlement ledger disaster upgrade consortium confidential waiting controls compliance "
+    "monitoring custody dvp settlement-day iso fraud services audit"
+)
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("engine", ["pbft", pytest.param("raft", marks=pytest.mark.rotating)])
-@pytest.mark.parametrize("name", list(demo.DEMOS))
+@pytest.mark.parametrize(
+    ("name", "engine"),
+    [
+        *((name, "pbft") for name in SUMMARIES),
+        *(pytest.param(name, "raft", marks=pytest.mark.rotating(one_in=8)) for name in RAFT_DEMOS),
+    ],
+)
 def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path: Path) -> None:
     if name == "upgrade" and (reason := find_release_unavailable_reason()):
         pytest.skip(reason)
-    if (name, engine) == ("upgrade", "raft"):
-        pytest.skip("test_releases tells the same story under Raft")
-    if name in ("fraud", "monitoring") and engine == "raft":
-        pytest.skip("its past is certified as under PBFT")
-    if (name, engine) == ("services", "pbft"):
-        pytest.skip("tests/services/test_service_outages.py plays it")
-    if (name, engine) == ("audit", "raft"):
-        pytest.skip("its history is certified as under PBFT")
     if name == "audit":
         pytest.importorskip("ray", reason="only ./scripts/setup --all installs Ray")
-    facts, folder = tmp_path / "facts.json", tmp_path / "new" / "network"
-    command = [sys.executable, str(demo.__file__), name, "--engine", engine]
+    summary_file, folder = tmp_path / "summary.json", tmp_path / "new" / "network"
+    command = [sys.executable, str(demo.__file__), name, "--quick", "--engine", engine]
     result = subprocess.run(
-        [*command, "--folder", str(folder), "--json", str(facts)],
+        [*command, "--folder", str(folder), "--json", str(summary_file)],
         capture_output=True,
         text=True,
         check=False,
         timeout=840,
     )
     assert result.returncode == 0, result.stdout + result.stderr
-    if name == "audit":  # it starts no validators
-        assert json.loads(facts.read_text())["replay"] == {"sound": True, "worker_killed": True}
-        exported = {"answers": 3, "sound": True, "edit_caught": True}
-        assert json.loads(facts.read_text())["export"] == exported
-        return
-    roots = json.loads(facts.read_text())["state_roots"]
-    assert (len(roots), len(set(roots.values()))) == (5, 1)
-    if name == "compliance":
-        summary = json.loads(facts.read_text())
-        assert summary["separate lists"] == "DECLINED, settled, settled, DECLINED"
-        assert summary["wages paid once"] == 400
-        assert (summary["pending payments ended"], summary["listed party got"]) == (4, "0.00")
-    if name == "confidential":
-        summary = json.loads(facts.read_text())
-        assert (summary["ISO 20022"], summary["netted together"]) == ("ACSC, RJCT", 3)
-        views = summary["views"]
-        assert views["deal, bank-b to bank-c"] == ["bank-b", "bank-c", "regulator"]
-        assert views["netted, bank-c to bank-a"] == ["bank-a", "bank-c", "regulator"]
-    if name == "consortium":
-        summary = json.loads(facts.read_text())
-        assert (summary["validators"], summary["vote key replaced"]) == (5, True)
-        assert summary["while suspended"] == "DECLINED"
-        assert summary["settled after reinstatement"] == 2
-    if name == "monitoring":
-        # Without the fraud service, only the payment under a screening row is held.
-        assert json.loads(facts.read_text())["without the service"] == "held, settled, settled"
+    summary = json.loads(summary_file.read_text())
+    assert {key: summary[key] for key in SUMMARIES[name]} == SUMMARIES[name]
+    if name == "iso":
+        assert summary["views"]["deal, bank-b to bank-c"] == ["bank-b", "bank-c", "regulator"]
+        assert summary["views"]["netted, bank-c to bank-a"] == ["bank-a", "bank-c", "regulator"]
     if name == "custody":
-        summary = json.loads(facts.read_text())
-        assert (summary["root key"], summary["customer"]) == ("offline", "Corner Shop, paid")
-        assert summary["gateway"] == "ACSC, ACSC, RJCT"
-        assert summary["paid after approval"] == "250,000.00 EUR"
-        assert not list((folder / "wallets").glob("bank-b.*"))
-    assert (folder / "pids").read_text() == ""
+        assert not list(folder.rglob("wallets/bank-b.*"))
+    if name != "audit":  # it starts no validators
+        roots = summary["state_roots"]
+        assert (len(roots), len(set(roots.values()))) == (5, 1)
+        assert (folder / "pids").read_text() == ""
+
+
+def test_every_demo_is_tested_and_every_released_name_selects_one() -> None:
+    assert {*SUMMARIES, "services"} == set(demo.DEMOS)
+    for name in RELEASED_NAMES.split():
+        options = demo.parse_options([name, "--keep", "--engine", "raft"])
+        assert demo.ALIASES.get(options.name, options.name) in demo.DEMOS
+    assert demo.parse_options([]).name == "settlement"
+
+
+def test_failed_check_is_explained_and_stops_servers_despite_keep(tmp_path, monkeypatch, capsys):
+    stopped = []
+
+    class FailingDemo(Demo):
+        headline = "fails"
+
+        def start_network(self) -> None:
+            self.servers.callback(stopped.append, "network")
+
+        def run_chapters(self) -> None:
+            self.expect("[/rejected]", "settled", "the payment settles")
+
+    monkeypatch.setitem(demo.DEMOS, "settlement", FailingDemo)
+    assert demo.main(["--keep", "--folder", str(tmp_path / "network")]) == 1
+    message = "check failed: the payment settles\nexpected 'settled', but got '[/rejected]'"
+    assert message in capsys.readouterr().out
+    assert stopped == ["network"]

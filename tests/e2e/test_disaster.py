@@ -16,7 +16,7 @@ import pytest
 from typer.testing import CliRunner
 
 from demos.disaster import back_up_keys, destroy_disk, find_missing_receipts, wait_until_listening
-from demos.network import load_root_wallet
+from localnet.bulk_client import load_root_wallet
 from localnet.network import BUSY_S, LocalNetwork, tallystick_command, wait_until
 from localnet.releases import (
     find_release_unavailable_reason,

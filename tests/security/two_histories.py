@@ -136,7 +136,7 @@ class _HistoryBuilder:
     def open_and_fund_accounts(self) -> None:
         accounts, outcomes = self.history.accounts, self.history.outcomes
         for level in range(2, NEWEST + 1):
-            self.writer.upgrade_protocol(level, self._signers["central-bank"])
+            self.writer.upgrade_protocol(level)
         for bank in (VIEWER, THIRD):
             keys, seed = (self._signers[bank].key,), sha256(bank.encode()).digest()[:16]
             self.add_block(self.sign(f"{bank} opens", OpenAccount, bank, keys, 1, 3, seed))

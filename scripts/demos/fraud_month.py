@@ -1,12 +1,14 @@
-"""The generated month of the `monitoring` demo, with one planted pattern for each starter rule."""
+"""The generated month of the `fraud` demo, with one planted pattern for each starter rule."""
 
 from dataclasses import dataclass, replace
 from itertools import count
+from operator import attrgetter
 from random import Random
 from typing import Final
 
 from tallystick.common.time_units import DAY_MS, HOUR_MS
 from tallystick.services.fraud.payment_record import CustomerKind
+from tallystick.services.fraud.synthetic.held_out_patterns import BLIND_PATTERNS
 from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import (
     FIRM_LIMIT_MINOR,
@@ -41,13 +43,14 @@ class Month:
     town: Population
     payments: list[PaymentAttempt]
     parts: dict[str, bytes]
+    ring: list[PaymentAttempt]
+    """The payments of a money mule ring, which are not part of the month."""
 
     @property
     def accounts(self) -> set[bytes]:
         """Every account that the ledger needs."""
-        parties = {
-            account for payment in self.payments for account in (payment.payer, payment.payee)
-        }
+        payments = *self.payments, *self.ring
+        parties = {account for payment in payments for account in (payment.payer, payment.payee)}
         return parties | set(self.parts.values())
 
 
@@ -73,7 +76,8 @@ def generate_month(now_ms: int) -> Month:
         for payment in day
         if payment.time_ms < start_ms + DAYS * DAY_MS and payment.payer != payment.payee
     ]
-    return Month(town, sorted(payments, key=lambda payment: payment.time_ms), roles)
+    ring, by_time = BLIND_PATTERNS["layered mules"](rng, town, 0), attrgetter("time_ms")
+    return Month(town, sorted(payments, key=by_time), roles, sorted(ring, key=by_time))
 
 
 def _pick_account(town: Population, role: str, at_first_bank: bool) -> bytes:
