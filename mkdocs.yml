@@ -151,6 +151,7 @@ nav:
       - repository/CONTRIBUTING.md
       - repository/contracts/CHANGING.md
       - Package designs:
+          - cli: repository/cli/DESIGN.md
           - consensus: repository/consensus/DESIGN.md
           - consensus/pbft: repository/consensus/pbft/DESIGN.md
           - consensus/raft: repository/consensus/raft/DESIGN.md

@@ -7,7 +7,7 @@ instead of sending when it is given `--approvals FILE`. `wallet.core.approvals` 
 """
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -24,7 +24,6 @@ from tallystick.cli.level.outdated_clients import warn_of_outdated_clients
 from tallystick.cli.level.upgrade import report_next_steps, send_approved_upgrades
 from tallystick.cli.level.upgrade_approvals import encode_approvals, read_approvals, show_upgrades
 from tallystick.cli.wallet_support.instruction_output import format_leg
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import (
     DEFAULT_NETWORK_FILE,
     TIMEOUT_S,
@@ -41,7 +40,6 @@ from tallystick.cli.wallet_support.outcome_output import build_payment_document
 from tallystick.cli.wallet_support.output import (
     escape_controls,
     format_timestamp,
-    report_errors,
     show_json,
     show_pairs,
 )
@@ -49,11 +47,14 @@ from tallystick.cli.wallet_support.quorum_check import ForceChange, check_quorum
 from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.proofs.json_format import transaction_to_document
 from tallystick.network.wire.transactions import (
     ActivateSpare,
+    Change,
     ChangeAsset,
     ChangeBank,
     ChangeMembers,
+    ChangePolicy,
     Instruction,
     LiftEpochLimit,
     Payment,
@@ -61,13 +62,14 @@ from tallystick.network.wire.transactions import (
     ReplaceSeed,
     Transfer,
 )
+from tallystick.network.wire.transactions.codec import encode
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core import approvals
+from tallystick.wallet.core.approvals import Approval
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.errors import BadFile
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.approvals import Approval
-    from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.submission.retry import Wait
+from tallystick.wallet.submission.retry import Wait
 
 app = top_level_group("approval")
 app.command("list")(listed.list_approvals)
@@ -86,9 +88,8 @@ File = Annotated[
 @app.command()
 def show(file: File, network: Network = DEFAULT_NETWORK_FILE, json: Json = False) -> None:
     """Show the transaction, its signers so far, and how many signatures are missing."""
-    with report_errors(json):
-        wallet = WalletOptions(network).create_wallet(key=False)
-        _show_approvals(read_approvals(file, wallet.digester), wallet, json)
+    wallet = WalletOptions(network).create_wallet(key=False)
+    _show_approvals(read_approvals(file, wallet.digester), wallet, json)
 
 
 @app.command()
@@ -101,28 +102,24 @@ def sign(
     json: Json = False,
 ) -> None:
     """Show the transaction and add your signature to the file. Works offline."""
-    from tallystick.wallet.core import approvals
-
     options = WalletOptions(network, name, keystore, password_file)
-    with report_errors(json):
-        wallet = options.create_wallet(key=False)
-        series = read_approvals(file, wallet.digester)
-        if not json:
-            _show_approvals(series, wallet, json)
-        check_writable(file)
-        signer = options.load_signer()
-        series = [approvals.sign(approval, signer) for approval in series]
-        write_output(file, encode_approvals(series))
-        if json:
-            _show_approvals(series, wallet, json)
-        elif series[0].is_complete:
-            typer.echo(f"all required signatures collected; next: tallystick approval send {file}")
-        else:
-            typer.echo(f"signed; {series[0].missing} more needed")
+    wallet = options.create_wallet(key=False)
+    series = read_approvals(file, wallet.digester)
+    if not json:
+        _show_approvals(series, wallet, json)
+    check_writable(file)
+    signer = options.load_signer()
+    series = [approvals.sign(approval, signer) for approval in series]
+    write_output(file, encode_approvals(series))
+    if json:
+        _show_approvals(series, wallet, json)
+    elif series[0].is_complete:
+        typer.echo(f"all required signatures collected; next: tallystick approval send {file}")
+    else:
+        typer.echo(f"signed; {series[0].missing} more needed")
 
 
 @app.command("send")
-@expand_option_groups
 def send_(
     file: File,
     reader: Reader,
@@ -135,10 +132,7 @@ def send_(
     A validator set change is refused if the new set would have no quorum.
     """
 
-    async def submit(wallet: "Wallet") -> "Outcome":
-        from tallystick.wallet.core import approvals
-        from tallystick.wallet.core.signed_transaction import encode_signed
-
+    async def submit(wallet: Wallet) -> Outcome:
         series = read_approvals(file, wallet.digester)
         if len(series) > 1:
             raise typer.Exit(await send_approved_upgrades(wallet, series, timeout, json))
@@ -166,14 +160,13 @@ def send_(
 
 
 @app.command()
-@expand_option_groups
 def endorse(file: File, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
     """Endorse a change of limits as its author, or a seizure or extension as its cosigner.
 
     The endorsement is a transaction from your account. Another account must sign the file.
     """
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def call(wallet: Wallet) -> Outcome:
         transaction = _read_approval(file, wallet).transaction
         description_lines = list(
             describe_transaction_change(transaction, wallet.terms, wallet.network.genesis)
@@ -187,49 +180,43 @@ def endorse(file: File, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json
 
 
 @app.command()
-@expand_option_groups
 def review(
     file: File, reader: Reader, days: Days = DEFAULT_REPLAY_DAYS, json: Json = False
 ) -> None:
     """Show a change next to the current values, and replay it on past payments."""
-    from tallystick.network.wire.transactions import Change, ChangePolicy
 
-    async def build_review(wallet: "Wallet") -> dict[str, Any]:
+    async def build_review(wallet: Wallet) -> dict[str, Any]:
         change = _read_approval(file, wallet).transaction
         if not isinstance(change, Change | ChangePolicy):
             raise BadFile(f"{file} is not a change", hint="Use `tallystick approval show`.")
         plan = await wallet.review_change(change)
         return {"sentences": plan.sentences} | await build_replay_document(wallet, plan, days)
 
-    with report_errors(json):
-        document = reader.run(build_review, key=False)
-        if json:
-            show_json(document)
-        else:
-            lines = [*document["sentences"], *format_replay_lines(document)]
-            typer.echo("\n".join(map(escape_controls, lines)))
+    document = reader.run(build_review, key=False)
+    if json:
+        show_json(document)
+    else:
+        lines = [*document["sentences"], *format_replay_lines(document)]
+        typer.echo("\n".join(map(escape_controls, lines)))
 
 
 def _has_payload_commitment(payment: Transfer | Payment | Instruction) -> bool:
     return any(payment.payload_root if isinstance(payment, Transfer) else payment.request)
 
 
-def _read_approval(file: Path, wallet: "Wallet") -> "Approval":
+def _read_approval(file: Path, wallet: Wallet) -> Approval:
     return read_approvals(file, wallet.digester)[0]
 
 
-def _show_approvals(series: "list[Approval]", wallet: "Wallet", json: bool) -> None:
+def _show_approvals(series: list[Approval], wallet: Wallet, json: bool) -> None:
     if len(series) > 1:
         show_upgrades(series, json)
     else:
         _show_approval(series[0], wallet, json)
 
 
-def _show_approval(approval: "Approval", wallet: "Wallet", json: bool) -> None:
+def _show_approval(approval: Approval, wallet: Wallet, json: bool) -> None:
     """Print an approval's transaction and the signatures collected so far."""
-    from tallystick.network.proofs.json_format import transaction_to_document
-    from tallystick.network.wire.transactions.codec import encode
-
     terms = wallet.terms
     genesis = wallet.network.genesis
     fields: dict[str, Any] = transaction_to_document(approval.transaction)

@@ -4,7 +4,7 @@ The words that they print are derived here from the transaction's bytes.
 """
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -13,7 +13,6 @@ from tallystick.cli.wallet_support.approval_output import (
     describe_approval,
     show_approval,
 )
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Holder, Json, Reader, Timeout
 from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
@@ -21,23 +20,19 @@ from tallystick.cli.wallet_support.output import (
     exit_with_error,
     format_timestamp,
     is_interactive,
-    report_errors,
     show_json,
     show_table,
 )
 from tallystick.cli.wallet_support.submission import send_and_report
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.errors import DecisionUnknown, WalletError
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
 
 ApprovalId = Annotated[
     str, typer.Argument(metavar="ID", help="The approval's id, from `tallystick approval list`.")
 ]
 
 
-@expand_option_groups
 def list_approvals(
     *,
     includes_ended: Annotated[
@@ -49,7 +44,7 @@ def list_approvals(
 ) -> None:
     """List the transactions that await approval, newest first."""
 
-    async def print_approvals(wallet: "Wallet") -> None:
+    async def print_approvals(wallet: Wallet) -> None:
         # Fetch one extra approval to detect whether there are more.
         approvals = await wallet.list_approvals(limit=limit + 1)
         if includes_ended and len(approvals) <= limit:
@@ -78,22 +73,18 @@ def list_approvals(
             if has_more:
                 typer.echo(f"There are more than {limit:,} approvals. Raise --limit to see them.")
 
-    with report_errors(json):
-        reader.run(print_approvals, key=False)
+    reader.run(print_approvals, key=False)
 
 
-@expand_option_groups
 def show_status(approval_id: ApprovalId, *, reader: Reader, json: Json = False) -> None:
     """Show a listed approval's terms, state and history."""
 
-    async def call(wallet: "Wallet") -> None:
+    async def call(wallet: Wallet) -> None:
         show_approval(await wallet.fetch_approval(approval_id), wallet, json)
 
-    with report_errors(json):
-        reader.run(call, key=False)
+    reader.run(call, key=False)
 
 
-@expand_option_groups
 def approve(
     approval_id: ApprovalId,
     *,
@@ -108,7 +99,7 @@ def approve(
     of `pay`; 3 also means that more signatures are required.
     """
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def call(wallet: Wallet) -> Outcome:
         approval = await wallet.fetch_approval(approval_id)
         if not json:
             show_approval(approval, wallet, json)
@@ -122,7 +113,6 @@ def approve(
     send_and_report(holder, call, json)
 
 
-@expand_option_groups
 def decline(
     approval_id: ApprovalId,
     *,
@@ -132,13 +122,12 @@ def decline(
 ) -> None:
     """Decline a listed approval, or withdraw your own. It needs no key."""
 
-    async def call(wallet: "Wallet") -> None:
+    async def call(wallet: Wallet) -> None:
         approval = await wallet.fetch_approval(approval_id)
         declined_approval = await wallet.decline_approval(approval, reason)
         show_approval(declined_approval, wallet, json)
 
-    with report_errors(json):
-        try:
-            reader.run(call, key=False)
-        except DecisionUnknown as error:
-            exit_with_error(error, json, EXIT_NOT_FINAL)
+    try:
+        reader.run(call, key=False)
+    except DecisionUnknown as error:
+        exit_with_error(error, json, EXIT_NOT_FINAL)

@@ -7,23 +7,24 @@ it. The governor (the participant that administers the network) can add or remov
 import json
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.output import is_interactive
 from tallystick.cli.wallet_support.quorum_check import ForceChange, check_quorum
 from tallystick.cli.wallet_support.submission import Sender, Sending
+from tallystick.network.wire.bls import KEY_BYTES, SIGNATURE_BYTES
+from tallystick.network.wire.ids import NodeId, ParticipantId
+from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
+from tallystick.network.wire.transactions import LiftEpochLimit, Transaction
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core import tx_builder
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.tx_builder import build_envelope, parse_id
+from tallystick.wallet.core.validator_changes import LIFT_LIMIT_EFFECT, ValidatorChange
 from tallystick.wallet.errors import BadFile
-
-if TYPE_CHECKING:
-    from tallystick.network.wire.membership import CheckpointKey
-    from tallystick.network.wire.transactions import Transaction
-    from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.core.validator_changes import ValidatorChange
 
 DESCRIPTOR_BYTES_MAX = 64 * 1024
 """Maximum size of a node descriptor file. A typical one is about 2,000 bytes."""
@@ -32,7 +33,6 @@ app = top_level_group("members")
 
 
 @app.command("activate-spare")
-@expand_option_groups
 def activate_spare(
     member: Annotated[int, typer.Option(help="Validator id to retire from the next epoch.")],
     spare: Annotated[int, typer.Option(help="Pre-approved spare id that replaces it.")],
@@ -59,9 +59,6 @@ def activate_spare(
     Your bank's root account signs. No approval from other banks is needed. The command refuses if
     the new validator set would have no quorum.
     """
-    from tallystick.wallet.core import tx_builder
-    from tallystick.wallet.core.tx_builder import parse_id
-
     vote_key_bytes = _parse_hex(vote_key)
     tls_hash_bytes = _parse_hex(tls_key_hash)
     checkpoint_keys = []
@@ -69,7 +66,7 @@ def activate_spare(
         key, possession = _split_fields(checkpoint_key, count=2)
         checkpoint_keys.append(_parse_checkpoint_key(spare, key, possession))
 
-    def build_transaction(wallet: "Wallet") -> "ValidatorChange":
+    def build_transaction(wallet: Wallet) -> ValidatorChange:
         return tx_builder.build_activate_spare(
             wallet.terms,
             account=wallet.account,
@@ -86,7 +83,6 @@ def activate_spare(
 
 
 @app.command("change")
-@expand_option_groups
 def change(
     leaving: Annotated[
         list[int] | None, typer.Option(help="Id of a validator to remove. May be repeated.")
@@ -113,11 +109,6 @@ def change(
     The governor's root account must sign. The command refuses if the new validator set would have
     no quorum.
     """
-    from tallystick.network.wire.ids import NodeId, ParticipantId
-    from tallystick.network.wire.membership import MemberEntry, SpareEntry
-    from tallystick.wallet.core import tx_builder
-    from tallystick.wallet.core.tx_builder import parse_id
-
     entries = []
     checkpoint_keys = []
     for text in joining or []:
@@ -135,7 +126,7 @@ def change(
         for spare_id, participant_id in pairs
     ]
 
-    def build_transaction(wallet: "Wallet") -> "ValidatorChange":
+    def build_transaction(wallet: Wallet) -> ValidatorChange:
         return tx_builder.build_validator_set_change(
             wallet.terms,
             account=wallet.account,
@@ -151,7 +142,6 @@ def change(
 
 
 @app.command("lift-limit")
-@expand_option_groups
 def lift_limit(
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     *,
@@ -162,11 +152,8 @@ def lift_limit(
     After the 65th change, software that supports only protocol level 6 or earlier cannot verify new
     receipts or send payments. This cannot be undone.
     """
-    from tallystick.network.wire.transactions import LiftEpochLimit
-    from tallystick.wallet.core.tx_builder import build_envelope, parse_id
-    from tallystick.wallet.core.validator_changes import LIFT_LIMIT_EFFECT
 
-    def build_transaction(wallet: "Wallet") -> "Transaction":
+    def build_transaction(wallet: Wallet) -> Transaction:
         if not yes:
             advice = "`tallystick network level clients` lists outdated clients."
             typer.echo(f"{LIFT_LIMIT_EFFECT} {advice}", err=True)
@@ -180,9 +167,9 @@ def lift_limit(
 
 
 def _check_and_send(
-    sender: Sender, build: "Callable[[Wallet], ValidatorChange]", force: bool
+    sender: Sender, build: Callable[[Wallet], ValidatorChange], force: bool
 ) -> None:
-    async def send(wallet: "Wallet") -> "Outcome":
+    async def send(wallet: Wallet) -> Outcome:
         transaction = build(wallet)
         await check_quorum(wallet, transaction, force)
         return await wallet.send(wallet.sign(transaction), timeout_s=sender.timeout_s)
@@ -225,11 +212,7 @@ def _parse_hex(text: str, size: int = 32) -> bytes:
     return value
 
 
-def _parse_checkpoint_key(member: int, key: str, possession: str) -> "CheckpointKey":
-    from tallystick.network.wire.bls import KEY_BYTES, SIGNATURE_BYTES
-    from tallystick.network.wire.ids import NodeId
-    from tallystick.network.wire.membership import CheckpointKey
-
+def _parse_checkpoint_key(member: int, key: str, possession: str) -> CheckpointKey:
     return CheckpointKey(
         NodeId(member), _parse_hex(key, KEY_BYTES), _parse_hex(possession, SIGNATURE_BYTES)
     )

@@ -22,8 +22,8 @@ from tallystick.cli.onboarding.node_descriptors import (
     Card,
     Invitation,
     encode_json_file,
-    is_ip_address,
 )
+from tallystick.common.address import is_ip_address
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.network.transport.tls import create_tls_identity

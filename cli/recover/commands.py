@@ -11,8 +11,16 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.options import Config, Json, load_node_settings
-from tallystick.cli.operator_support.output import fail, format_error, print_result
-from tallystick.network.wire.errors import OperationalError
+from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.cli.recover.files import (
+    build_plan_from_files,
+    check_output_is_not_an_input,
+    plan_to_json,
+    read_plan,
+    write_plan,
+)
+from tallystick.node.maintenance.disaster.plan import build_plan, describe_plan
+from tallystick.node.preflight import load_genesis
 
 recover_app = top_level_group("recover")
 
@@ -53,10 +61,7 @@ def freeze(
         if not sys.stdin.isatty():
             fail(f"{FREEZE_WARNING} Pass --yes to confirm")
         typer.confirm(f"{FREEZE_WARNING} Freeze {settings.name}?", abort=True, err=True)
-    try:
-        report = freeze_node(settings, out, generation, never_voted)
-    except (OSError, OperationalError) as error:
-        fail(format_error(error))
+    report = freeze_node(settings, out, generation, never_voted)
     height = 0 if report.final is None else report.final.height
     print_result(
         as_json,
@@ -80,20 +85,10 @@ def plan(
     plan. Needs no keys, and refuses if a final payment could be lost.
     """
     from tallystick.cli.ledger.ledger_source import read_genesis
-    from tallystick.cli.recover.files import (
-        build_plan_from_files,
-        check_output_is_not_an_input,
-        plan_to_json,
-        write_plan,
-    )
-    from tallystick.node.maintenance.disaster.plan import describe_plan
 
-    try:
-        check_output_is_not_an_input(out, [*report_files, genesis])
-        recovery_plan = build_plan_from_files(read_genesis(genesis), report_files)
-        write_plan(out, recovery_plan)
-    except (OSError, OperationalError) as error:
-        fail(format_error(error))
+    check_output_is_not_an_input(out, [*report_files, genesis])
+    recovery_plan = build_plan_from_files(read_genesis(genesis), report_files)
+    write_plan(out, recovery_plan)
     print_result(
         as_json,
         {"plan": str(out), **plan_to_json(recovery_plan)},
@@ -111,17 +106,11 @@ def apply(
     """On every stopped validator: verify the plan and prepare to resume from its block. A validator
     without a ledger first downloads one from the survivors, which must be running.
     """
-    from tallystick.cli.recover.files import plan_to_json, read_plan
     from tallystick.cli.recover.local_node import apply_recovery_plan
-    from tallystick.node.maintenance.disaster.plan import build_plan, describe_plan
-    from tallystick.node.preflight import load_genesis
 
     settings = load_node_settings(config)
-    try:
-        recovery_plan = build_plan(load_genesis(settings), read_plan(plan_file))
-        result = apply_recovery_plan(settings, recovery_plan, as_json)
-    except (OSError, OperationalError) as error:
-        fail(format_error(error))
+    recovery_plan = build_plan(load_genesis(settings), read_plan(plan_file))
+    result = apply_recovery_plan(settings, recovery_plan, as_json)
     if result.was_running:
         outcome = f"{settings.name} already takes part in this generation. Nothing was changed."
     elif result.is_revived:

@@ -49,8 +49,22 @@ Commands that send transactions, read the ledger or verify proofs use these exit
 After a command has sent a transaction, it exits with the code for the outcome, or with 3. This
 applies even if the command is interrupted or cannot write its output.
 
-With `--json`, standard output contains exactly one JSON document. An error has the form
-`{"error": {"code": …, "sentence": …, "hint": …}}`."""
+## Errors
+
+With `--json`, standard output contains exactly one JSON document. For every command, an error has
+the form `{"error": {"code": …, "sentence": …, "hint": …}}`. If a server fails after it has
+printed its ready document, read the error on standard error.
+
+Besides the reason codes and the SDK's error codes, `code` can have these values.
+
+| Code | Meaning |
+|---|---|
+| `USAGE` | The command line is invalid. |
+| `FAILED` | The command failed, and no more specific code applies. |
+| `INCOMPLETE` | A set-up command stopped, and may have sent transactions. Run it again. |
+| `MISSING_LIBRARY` | An optional dependency is not installed. |
+| `INTERRUPTED` | The command was interrupted, or you declined a prompt. |
+| `INTERNAL_ERROR` | A bug. Standard error has the traceback. |"""
 
 
 def generate() -> str:
