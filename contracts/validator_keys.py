@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.contracts.state import WorkingSet, decode_record
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import U64
@@ -34,8 +35,6 @@ MOVED: Final = b"moved/"
 """+ a validator id in decimal → the `MoveRecord` of its last replacement by a spare id."""
 ROTATIONS: Final = b"rotations/"
 """+ a bank id in decimal → how many validator set changes the bank has made."""
-
-_DAY_MS: Final = 86_400_000
 
 
 class NumberRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -81,11 +80,11 @@ def retire_keys(
 
 def was_rekeyed_today(working_set: WorkingSet, member: int) -> bool:
     record = decode_record(NUMBER_RECORD, working_set.record(REKEYED + b"%d" % member))
-    return record is not None and record.number == working_set.time_ms // _DAY_MS
+    return record is not None and record.number == working_set.time_ms // DAY_MS
 
 
 def record_rekeying(working_set: WorkingSet, member: int) -> None:
-    today = NumberRecord(1, working_set.time_ms // _DAY_MS)
+    today = NumberRecord(1, working_set.time_ms // DAY_MS)
     working_set.written_records[REKEYED + b"%d" % member] = NUMBER_RECORD.encode(today)
 
 
