@@ -25,6 +25,7 @@ from tests.vectors.levels.instructions import AUTHORIZED, MAY_HOLD, RELEASE
 
 BANK, DAILY_LIMIT, SIGNING_LIMIT, STEPS = 90, 1_000, 50, 60
 PARTIES = "root", "reviewer", "attester", "customer", "gateway", "payee", "other bank"
+ROOT_SEEDS = range(12)
 
 
 class Run(GrantScenario):
@@ -256,15 +257,21 @@ def play(level, party, seed):
 
 @pytest.mark.parametrize("party", PARTIES)
 def test_one_party_never_achieves_what_needs_two(party):
-    for seed in range(6 if party == "root" else 1):
+    for seed in ROOT_SEEDS if party == "root" else range(4):
         play(8, party, seed)
 
 
 def test_same_runs_find_the_faults_of_level_7():
     findings = set()
-    for seed in range(6):
-        with pytest.raises(AssertionError) as failure:
+    for seed in ROOT_SEEDS:
+        try:
             play(7, "root", seed)
-        findings.add(str(failure.value).partition("\n")[0])
-    assert "released without two reviewers" in findings
-    assert len(findings) >= 3
+        except AssertionError as failure:
+            findings.add(str(failure).partition("\n")[0])
+    assert findings == {
+        "exceeded the 24-hour limit",
+        "released without two reviewers",
+        "seized alone",
+        "took back its own authorization",
+        "took over the joint account",
+    }
