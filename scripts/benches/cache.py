@@ -70,7 +70,9 @@ def keep_growing(paths: Sequence[Path], payments: int) -> Iterator[list[int]]:
 
     def append_blocks() -> None:
         with ExitStack() as stack:
-            databases = [stack.enter_context(closing(sqlite3.connect(path, 30))) for path in paths]
+            databases = [
+                stack.enter_context(closing(sqlite3.connect(path, timeout=30))) for path in paths
+            ]
             last_block = databases[0].execute("SELECT max(height), max(time_ms) FROM blocks_1")
             height, time_ms = last_block.fetchone()
             while not stopped.wait(1 / BLOCKS_PER_S):

@@ -32,7 +32,7 @@ EDITED_ROW = 3
 class AuditDemo(Demo):
     """The history is certified as under PBFT, whichever engine is selected."""
 
-    headline = "auditors export a month to Parquet, query and verify it, and replay it"
+    headline = "auditors export a month to Parquet, query, verify and replay it"
 
     def start_network(self) -> None:
         if find_spec("ray") is None:
@@ -70,7 +70,8 @@ class AuditDemo(Demo):
             self.terminal.write_file(f"question-{number}.sql", wrapper.format(sql) + ";\n")
             self.console.print_line(f"[bold]{question}[/]")
             output = self.terminal.run(f"audit query export --file question-{number}.sql")
-            self.check("bank-" in output, f"question {number} has an answer", "it has no rows")
+            rows = output.splitlines()[1:]
+            self.check(rows, f"question {number} has an answer", "the query returned no rows")
 
     def catch_edited_row(self) -> None:
         forged = self.folder / "forged"
@@ -80,7 +81,7 @@ class AuditDemo(Demo):
         self.console.print_injected_fault(
             f"a forger reduces a payment in a copy of {day.name}, and updates the manifest"
         )
-        output = self.terminal.run("audit verify forged --genesis genesis.json", 2, FAILURE)
+        output = self.terminal.run("audit verify forged --genesis genesis.json", exit_codes=FAILURE)
         location = f"{day.name}/payments.parquet: row {EDITED_ROW} "
         self.check(location in output, "the edited row is named", output)
 

@@ -56,7 +56,7 @@ CYCLE: Final = (
 class IsoDemo(Demo):
     """bank-a and bank-b have gateways, and bank-a screens its payments."""
 
-    headline = "payment teams exchange ISO 20022 messages that other banks cannot see"
+    headline = "payment teams exchange ISO 20022 messages on a confidential network"
 
     def create_network(self) -> LocalNetwork:
         layout = "--operators", "4", "--participants", str(len(BANKS)), "--latest-level"
@@ -280,7 +280,7 @@ class IsoDemo(Demo):
         backup = bank.folder / "backup"
         shutil.copytree(config.parent, backup, ignore=shutil.ignore_patterns("people-keys*"))
         count = self.summary["records erased"] = sum(map(len, bank.query(show)["records"].values()))
-        bank.run(f"{erase} erased.json", last=2)
+        bank.run(f"{erase} erased.json", first=1)
         self.check(count, f"the key of {count} records was destroyed, and a certificate says so")
         bank.run(show, exit_codes=FAILURE)
         secrets = customer.name.encode(), customer.iban.encode()

@@ -34,7 +34,7 @@ RECOVERY_TARGET_S = 60
 class RecoveryDemo(Demo):
     """The regulator's observer joins during the demo."""
 
-    headline = "operators repair a disk, restore a backup and rebuild two lost validators"
+    headline = "operators repair a disk, restore a backup and rebuild validators"
     services = (BOOKS,)
     window_s = 5
 

@@ -32,7 +32,7 @@ SETTLE_TIMEOUT_S = 10.0
 class ServicesDemo(Demo):
     """The servers' files are in a directory of their own, which every run reuses."""
 
-    headline = "platform engineers crash each back-end service while payments continue"
+    headline = "platform engineers crash each back-end service under load"
 
     def create_network(self) -> LocalNetwork:
         """Create the network, and start the services that its processes need at startup."""

@@ -49,7 +49,7 @@ Order = tuple[str, str, int]
 class TreasuryDemo(Demo):
     """Each party signs with its own key, and learns a deal's terms only from its text."""
 
-    headline = "treasurers trade a bond, run a repo, net a gridlock and close the day"
+    headline = "treasurers trade a bond, net a gridlock and close the day"
     window_s = 2
 
     def run_chapters(self) -> None:
