@@ -37,14 +37,11 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import Period, RestrictionFlag
 from tallystick.node.api import control_schemas as schemas
 from tallystick.node.api.dependencies import DEPENDENCIES
-from tallystick.node.api.ledger_reads import (
-    require_certified_ledger,
-    respond_with_record,
-    with_quorum_read,
-)
+from tallystick.node.api.ledger_reads import with_quorum_read
 from tallystick.node.api.ports import AccountView, Ledger
 from tallystick.node.api.route_terms import ACCOUNT_READERS, NEEDED, OWN_LOOKUP, READ, READERS
 from tallystick.node.api.signed_reads import SignedRead, begin_signed_read
+from tallystick.node.api.state_reads import require_certified_ledger, respond_with_record
 from tallystick.node.api.visibility import (
     check_account_access,
     check_bank_access,
