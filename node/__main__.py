@@ -2,7 +2,10 @@
 rest of the CLI.
 """
 
+import gc
+
 from tallystick.cli.node.commands import node_app
 
 if __name__ == "__main__":
+    gc.set_threshold(50_000)  # with the default, collections take a tenth of the import time
     node_app()

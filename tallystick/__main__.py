@@ -1,5 +1,6 @@
 """Entry point of the `tallystick` command. `cli.command_table` lists its commands."""
 
+import gc
 import signal
 import threading
 
@@ -45,6 +46,7 @@ def _root(
 
 def main() -> None:
     """Run the `tallystick` console script."""
+    gc.set_threshold(50_000)  # with the default, collections take a tenth of the import time
     mark_single_command_process()
     app()
 

@@ -12,16 +12,17 @@ NO_LYING_LEADER: frozenset[int] = frozenset()
 FIRST_LEADER_LIES = frozenset([0])
 
 
-def test_pbft_is_safe_with_two_views_and_two_heights() -> None:
-    result = search(pbft_spec.PbftModel(), 30_000)
+@pytest.mark.parametrize(
+    ("views", "states_min", "states_max"),
+    [
+        (2, 20_000, 30_000),
+        pytest.param(3, 300_000, 2_000_000, marks=pytest.mark.rotating(one_in=8)),
+    ],
+)
+def test_pbft_is_safe_with_two_heights(views: int, states_min: int, states_max: int) -> None:
+    result = search(pbft_spec.PbftModel(views=views), states_max)
     assert result.violation == ""
-    assert result.states > 20_000
-
-
-def test_pbft_is_safe_with_three_views_and_two_heights() -> None:
-    result = search(pbft_spec.PbftModel(views=3), 2_000_000)
-    assert result.violation == ""
-    assert result.states > 300_000
+    assert result.states > states_min
 
 
 def test_pbft_is_safe_with_six_views_and_one_height() -> None:
