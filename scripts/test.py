@@ -200,8 +200,8 @@ def read_commit_hash() -> str:
 def main() -> int:
     parser = build_parser()
     options, extra_args = parser.parse_known_args()
-    if options.record_costs and not (options.all or options.long):
-        parser.error("--record-costs needs --all or --long, which run every function of a file")
+    if options.record_costs and (not (options.all or options.long) or "-k" in extra_args):
+        parser.error("--record-costs measures whole files: use it with --all or --long, without -k")
     os.chdir(ROOT)
     # The tests start hundreds of processes. Without cached bytecode, each would recompile every
     # module.
@@ -230,14 +230,18 @@ def main() -> int:
     verdict = f"FAILED: {'; '.join(failed)}" if failed else "everything passed"
     print(*failures, *[repeat_hint] * options.all, sep="\n")
     print(f"{verdict} ({(time.monotonic() - start_s) / 60:.1f} minutes)")
-    print(format_totals(outcomes, options.compatibility and "compatibility" not in checks))
+    print(
+        format_totals(
+            outcomes, len(failed), options.compatibility and "compatibility" not in checks
+        )
+    )
     return 1 if failed else 0
 
 
 def list_checks(options: argparse.Namespace) -> dict[str, list[list[str]]]:
     """Return the commands of each check that runs alongside the tests."""
     checks = {
-        name: [[*LOW_PRIORITY, str(BIN / program), *args]]
+        name: [[str(BIN / program), *args]]
         for name, (program, *args) in STATIC_CHECKS.items()
         if not options.services
     }
@@ -302,13 +306,18 @@ def read_reports(folder: Path, kind: str) -> list[dict[str, Any]]:
     return [json.loads(path.read_text()) for path in sorted(folder.glob(f"*.{kind}"))]
 
 
-def format_totals(outcomes: Sequence[dict[str, Any]], skipped_compatibility: bool) -> str:
-    """Return the last line of a run: the totals, and what was skipped for lack of `../shared`."""
+def format_totals(
+    outcomes: Sequence[dict[str, Any]], failed_steps: int, skipped_compatibility: bool
+) -> str:
+    """Return the last line of a run: the totals, and what was skipped for lack of `../shared`.
+
+    A check or stage can fail without a failed test, so at least `failed_steps` are reported.
+    """
     passed, skipped, skipped_without_shared = (
         sum(stage[key] for stage in outcomes)
         for key in ("passed", "skipped", "skipped_without_shared")
     )
-    failed = sum(len(stage["failures"]) for stage in outcomes)
+    failed = max(failed_steps, sum(len(stage["failures"]) for stage in outcomes))
     totals = f"{passed} passed, {failed} failed, {skipped} skipped"
     omitted = ["the compatibility check"] * skipped_compatibility
     if skipped_without_shared:
