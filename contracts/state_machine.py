@@ -248,6 +248,13 @@ def _find_ordering_error(
     return None
 
 
+def _create_working_set(state: StateReader, block: BlockInput) -> WorkingSet:
+    working_set = WorkingSet(state, block, get_assessment)
+    if working_set.level.guards_pending:
+        working_set.controls.on_screened_credit = partial(allow_attester_block, working_set)
+    return working_set
+
+
 def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     """Execute a block that passed `check_block`, and return its state changes and outcomes.
 
@@ -257,12 +264,10 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     The result is deterministic: the same state and block give the same result on every node. Raises
     only `InvariantError`, which indicates a bug.
     """
-    working_set = WorkingSet(state, block, get_assessment)
+    working_set = _create_working_set(state, block)
     entries_max = block.parameters.block_transactions_max
     level = working_set.level
     contracts = _CONTRACTS_BY_LEVEL[level.number]
-    if level.guards_pending:
-        working_set.controls.on_screened_credit = partial(allow_attester_block, working_set)
     if len(block.transactions) == 1 and type(block.transactions[0].transaction) is RaiseLevel:
         # An upgrade block runs no other logic of the current level and has a version 1 receipt.
         if level.lapses:
