@@ -15,17 +15,10 @@ from tallystick.cli.operator_support.books_session import (
 )
 from tallystick.cli.operator_support.options import BooksConfigFile, ErasureCertificates, Json
 from tallystick.cli.operator_support.output import CommandError, fail, print_result
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.node.storage.folder_contents import is_folder_unused
 from tallystick.services.books.app.bootstrap import NAME, BooksPlan, create_books_folder
-from tallystick.services.books.app.processes import (
-    run_books,
-    run_follower,
-    run_proof_generation,
-    run_rebuild,
-)
 from tallystick.services.books.backup.creation import create_backup
 from tallystick.services.books.backup.manifest import read_manifest
 from tallystick.services.books.backup.stores import open_backup_store
@@ -63,6 +56,7 @@ def run(
     """Index certified blocks and serve the API and web pages until SIGTERM. Logs JSON lines to
     standard error.
     """
+    from tallystick.services.books.app.processes import run_books
     from tallystick.services.iso.reports.message_source import GatewayMessages
 
     def on_ready(address: str) -> None:
@@ -89,6 +83,8 @@ def follow(
     """Index certified blocks without serving requests, for API servers that run elsewhere. `run`
     includes this.
     """
+    from tallystick.services.books.app.processes import run_follower
+
     exit_code = run_follower(load_config(config), config, with_input)
     raise typer.Exit(exit_code)
 
@@ -102,6 +98,8 @@ def rebuild(config: BooksConfigFile, as_json: Json = False) -> None:
     and notes is kept. If the setting `banks` has changed, the command applies it, and fetches the
     blocks from the nodes again if it adds a bank. Restart the services afterwards.
     """
+    from tallystick.services.books.app.processes import run_rebuild
+
     final_height = 0
 
     def show_progress(height: int, last_height: int) -> None:
@@ -173,7 +171,7 @@ def restore(
     Before you restore, stop every service that uses the books database. If the command is
     interrupted, run it again.
     """
-
+    from tallystick.cli.operator_support.record_kinds import KINDS
     from tallystick.services.books.backup import restoration
 
     settings = load_config(config)
@@ -247,6 +245,7 @@ def prove(
 
     `tallystick books run` also generates these proofs when a user requests a verifiable statement.
     """
+    from tallystick.services.books.app.processes import run_proof_generation
 
     def show_progress(height: int, last_height: int) -> None:
         if sys.stderr.isatty():

@@ -8,7 +8,6 @@ from typing import Annotated, Any, Final
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.request.commands import read_text_or_file
 from tallystick.cli.wallet_support.instruction_output import build_leg_document, format_leg
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Force, Holder, Json, Payer, Timeout
 from tallystick.cli.wallet_support.outcome_output import YES_NO, build_outcome_document
@@ -25,6 +24,7 @@ from tallystick.cli.wallet_support.output import (
     show_pairs,
 )
 from tallystick.cli.wallet_support.submission import send_and_report
+from tallystick.cli.wallet_support.text_arguments import read_text_or_file
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason

@@ -5,7 +5,7 @@ from typing import Annotated, Any
 
 import typer
 
-from tallystick.cli.request.commands import ReviewDays, parse_split, read_text_or_file
+from tallystick.cli.request.commands import parse_split
 from tallystick.cli.wallet_support.options import (
     TIMEOUT_S,
     Amount,
@@ -13,6 +13,7 @@ from tallystick.cli.wallet_support.options import (
     Holder,
     Json,
     Payer,
+    ReviewDays,
     Timeout,
 )
 from tallystick.cli.wallet_support.output import (
@@ -21,6 +22,7 @@ from tallystick.cli.wallet_support.output import (
     show_pairs,
 )
 from tallystick.cli.wallet_support.submission import Sending, send_and_report
+from tallystick.cli.wallet_support.text_arguments import read_text_or_file
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.authorization import Authorization
 from tallystick.wallet.core.outcomes import Outcome

@@ -13,8 +13,15 @@ import typer
 from tallystick.cli.pay.payment_file.command import pay_file, preview_file
 from tallystick.cli.pay.payment_file.journal import Journal
 from tallystick.cli.pay.payment_file.options import FileJob, FileOptions
-from tallystick.cli.request.commands import ReviewDays, read_text_or_file
-from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Asset, Json, Payer, Timeout
+from tallystick.cli.wallet_support.options import (
+    TIMEOUT_S,
+    Amount,
+    Asset,
+    Json,
+    Payer,
+    ReviewDays,
+    Timeout,
+)
 from tallystick.cli.wallet_support.output import EXIT_USAGE, is_interactive
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import (
@@ -23,6 +30,7 @@ from tallystick.cli.wallet_support.submission import (
     rerun_hint,
     send_and_report,
 )
+from tallystick.cli.wallet_support.text_arguments import read_text_or_file
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.card_numbers import refuse_card_numbers
 from tallystick.wallet.argument_checks import convert_refusals

@@ -30,6 +30,7 @@ from tallystick.cli.wallet_support.output import (
 )
 from tallystick.cli.wallet_support.proof_files import read_proof
 from tallystick.cli.wallet_support.submission import ExplainedOutcome, fetch_outcome_context
+from tallystick.cli.wallet_support.text_arguments import read_text_or_file
 from tallystick.cli.wallet_support.verification_output import show_verification_result
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
 from tallystick.common.atomic_files import check_writable, write_output
@@ -204,8 +205,6 @@ def verify(
     Exit codes: 0 if valid and final, 1 if invalid or unreadable, 3 if valid but interim (true at
     its height, but not the final outcome).
     """
-    from tallystick.cli.request.commands import read_text_or_file
-
     trusted_genesis = load_genesis_file(genesis)
     verifier = Verifier(trusted_genesis)
     expected = ExpectedPayment(payee, payer, amount, asset, reference)

@@ -2,7 +2,6 @@
 payments and sign payee credentials.
 """
 
-import os
 from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Literal
@@ -21,6 +20,7 @@ from tallystick.cli.wallet_support.options import (
 )
 from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.submission import send_and_report
+from tallystick.cli.wallet_support.text_arguments import read_text_or_file
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -29,21 +29,9 @@ from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import BadFile, NotSent
-from tallystick.wallet.tabular.text_encoding import to_utf8
-from tallystick.wallet.transport.network_file import read_size_limited_file
 
 ANY_AMOUNT = "any"
 """The AMOUNT argument that lets the payer choose the amount."""
-TEXT_FILE_BYTES_MAX = 16_384
-
-ReviewDays = Annotated[
-    int | None,
-    typer.Option(
-        min=1,
-        max=30,
-        help="If an AML rule objects, hold the payment for manual review for up to this many days.",
-    ),
-]
 
 
 def request(
@@ -287,17 +275,6 @@ def parse_split(shares: list[str]) -> dict[str, str]:
             raise NotSent(RejectReason.BAD_FIELD, f"the split lists {account} twice; combine them")
         split[account] = amount
     return split
-
-
-def read_text_or_file(text_or_path: str) -> str:
-    """Return `text_or_path` if it is a request or credential text, or otherwise the contents of the
-    file at that path.
-    """
-    if not os.path.isfile(text_or_path) and (":" in text_or_path or "%3A" in text_or_path.upper()):  # noqa: PTH113  # never raises
-        return text_or_path
-    return to_utf8(read_size_limited_file(Path(text_or_path), TEXT_FILE_BYTES_MAX)).decode(
-        "utf-8", "replace"
-    )
 
 
 def _save_request(text: str, out: Path | None, force: bool) -> None:

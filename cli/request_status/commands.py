@@ -9,7 +9,6 @@ import typer
 
 from tallystick.cli.account.history import build_entry_document
 from tallystick.cli.instructions.commands import build_authorization_document
-from tallystick.cli.request.commands import read_text_or_file
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Holder, Json, Timeout
 from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
@@ -20,6 +19,7 @@ from tallystick.cli.wallet_support.output import (
     show_pairs,
     show_table,
 )
+from tallystick.cli.wallet_support.text_arguments import read_text_or_file
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.payment_requests.status import RequestStatus

@@ -102,6 +102,14 @@ Approvals = Annotated[
 TransactionId = Annotated[
     str, typer.Option("--id", help="Idempotency key: hex, UETR or reference. Random if omitted.")
 ]
+ReviewDays = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=30,
+        help="If an AML rule objects, hold the payment for manual review for up to this many days.",
+    ),
+]
 Out = Annotated[Path | None, typer.Option("--out", "-o", help="Save the proof to this file.")]
 Force = Annotated[bool, typer.Option("--force", help="Overwrite an existing file.")]
 GenesisFile = Annotated[
