@@ -63,8 +63,8 @@ class Replica:
         self.pool = pool = create_mempool(self.ledger, self.node_id)
         self.clock = clock = WallClockTracker(final_ms=now_ms)
         self.proposal_validator = validator = ProposalValidator(self.ledger, pool, clock)
-        intake = Intake(self.ledger, pool, signer, verify, clock, validator.is_proposed_alone)
-        self.intake = intake
+        block_lookups = validator.is_proposed_alone, validator.is_valid_in_waiting_block
+        self.intake = intake = Intake(self.ledger, pool, signer, verify, clock, *block_lookups)
         self._batches = self.intake.batches
         self.block_builder = BlockBuilder(self.node_id, self.ledger, pool, clock, intake.upgrades)
         self.catch_up = CatchUp(self.ledger, verify)

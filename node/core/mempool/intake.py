@@ -98,16 +98,18 @@ class Intake:
         verify: VerifyVote,
         clock: WallClockTracker,
         is_awaited: Callable[[BodyId], bool],
+        is_valid_in_waiting_block: Callable[[CheckedBody], bool],
     ) -> None:
         """Set up the handlers for transactions from clients, from other validators and from disk.
 
         `is_awaited` returns whether a non-final block consists of only the given transaction.
+        `is_valid_in_waiting_block` returns whether a block lacks it and is allowed to contain it.
         """
         self.clock = clock
         self.checks = PendingVerifications()
         self.batches = Batches(ledger, pool, BatchAcknowledgements(ledger, signer, verify))
         self.clients = ClientIntake(self.batches, self.checks, clock, is_awaited)
-        self.members = PeerIntake(self.batches, self.checks, clock)
+        self.members = PeerIntake(self.batches, self.checks, clock, is_valid_in_waiting_block)
         self.disk = DiskIntake(self.batches, self.checks)
         self.upgrades = PendingUpgrades(ledger, pool)
 

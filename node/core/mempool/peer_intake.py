@@ -10,7 +10,7 @@ limit. `node.core.sync.block_server` serves final blocks, and `node.core.sync.fe
 requests.
 """
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -80,6 +80,7 @@ class PeerIntake:
     batches: Batches
     checks: PendingVerifications
     clock: WallClockTracker
+    is_valid_in_waiting_block: Callable[[CheckedBody], bool]
     serve_limiter: PeerRateLimiter = field(
         default_factory=lambda: PeerRateLimiter(RESPONSE_CHARGE_BYTES_MIN)
     )
@@ -138,7 +139,7 @@ class PeerIntake:
         admissible_bodies = timely_bodies
         transaction_types = {type(body.transaction) for body in timely_bodies}
         if not transaction_types <= self.batches.pool.supported_types:
-            admissible_bodies = [body for body in timely_bodies if self._can_admit(body, origin)]
+            admissible_bodies = [body for body in timely_bodies if self._can_admit(body)]
         new_bodies = self.batches.filter_orderable(admissible_bodies)
         if new_bodies:
             digest = batch_digest([body.body_id for body in new_bodies])
@@ -159,14 +160,17 @@ class PeerIntake:
             if held_ids.issuperset(origin.forwarded_ids):
                 self._send_acknowledgement(origin.sender, origin.forwarded_ids, step)
 
-    def _can_admit(self, body: CheckedBody, origin: FromMember) -> bool:
+    def _can_admit(self, body: CheckedBody) -> bool:
         """Return whether a transaction of this type may enter the mempool.
 
         It may if the current protocol level supports the type, if it is a protocol upgrade that
-        would succeed, or if we requested it because a block contains it. The sender may be at a
-        higher level than we are.
+        would succeed, or if it is valid in a block that is waiting for it. That block may be at a
+        higher level than we are. Any other transaction could not be ordered, and would occupy its
+        sender's quota until it expires, although a malicious leader may have made us request it.
         """
-        if type(body.transaction) in self.batches.pool.supported_types or not origin.forwarded_ids:
+        if type(body.transaction) in self.batches.pool.supported_types:
+            return True
+        if self.is_valid_in_waiting_block(body):
             return True
         ledger = self.batches.ledger
         is_upgrade = type(body.transaction) is RaiseLevel

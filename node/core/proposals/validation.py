@@ -148,6 +148,16 @@ class ProposalValidator:
         """
         return any(data.ids == body_id for data in self.uncommitted.values())
 
+    def is_valid_in_waiting_block(self, body: CheckedBody) -> bool:
+        """Return whether a block is waiting for this transaction, and is allowed to contain it."""
+        for block_hash, missing_ids in self._missing_by_block.items():
+            if body.body_id in missing_ids:
+                header = self.uncommitted[block_hash].header
+                parent = Link(header.parent_link)
+                if self.ledger.block_fault(parent, header.time_ms, [body]) is None:
+                    return True
+        return False
+
     def on_view_entered(self) -> None:
         """Discard the deferred validations on a view change. The engine requests again any that it
         still needs.

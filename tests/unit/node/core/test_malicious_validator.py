@@ -11,12 +11,19 @@ from tallystick.network.proofs.merkle import EMPTY_ROOT, merkle_root
 from tallystick.network.wire import bounds
 from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.ids import NodeId
-from tallystick.network.wire.vote_signing import Phase, build_disagree_message
+from tallystick.network.wire.transactions import RaiseLevel, Ready
+from tallystick.network.wire.transactions.codec import body_ids
+from tallystick.network.wire.vote_signing import (
+    Phase,
+    build_disagree_message,
+    build_proposal_message,
+)
 from tallystick.node.core.events import PeerFrame
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_data import BLOCK_DATA, decode_block
+from tallystick.node.core.ledger.block_data import BLOCK_DATA, decode_block, encode_block
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.messages import BlockDataResponse
+from tallystick.node.core.mempool import pool
+from tallystick.node.core.messages import BlockDataResponse, BodiesResponse
 from tallystick.node.core.proposals import validation
 from tallystick.node.core.sync import catch_up
 from tallystick.node.core.sync.block_server import serve_block_range
@@ -192,6 +199,44 @@ def test_validator_resumes_voting_when_large_ancestors_become_final(monkeypatch)
     network.advance_time(6 * validation.REQUEST_DELAY_MS + 50)
     assert network.heights() == [8] * 4
     assert network.get_replica(1).status().view == 0
+
+
+def propose_transactions(network, bodies):
+    """Have the leader propose these transactions without executing them."""
+    ledger, ids = network.get_replica(LEADER).ledger, body_ids(bodies)
+    data = ledger.execute(ledger.link, network.now_ms, NodeId(LEADER), []).to_block_data()
+    header = replace(data.header, tx_root=merkle_root(ids))
+    block = encode_block(replace(data, header=header, ids=b"".join(ids)))
+    message = build_proposal_message(ledger.chain, 0, 0, 0, block.height, block.link, ledger.link)
+    proposal = Proposal(0, 0, block.data, network.keys.sign(LEADER, message))
+    for receiver in (1, 2, 3):
+        network.deliver_consensus(LEADER, receiver, proposal)
+
+
+@pytest.mark.parametrize("block_size", [1, 4])
+def test_leader_cannot_use_up_another_validators_quota(monkeypatch, block_size):
+    """The leader gives only validator 3 transactions that no block may contain. The others would
+    fetch them from validator 3, and count them against its quota until they expire.
+    """
+    monkeypatch.setattr(pool, "PEER_PENDING_MAX", block_size)
+    network = ReplicaNetwork()
+    network.submit_one(2, network.issue())
+    ready = tuple(Ready(NodeId(node), network.now_ms, bytes(64)) for node in range(4))
+    fields = {"level": 2, "meaning": bytes(32), "ready": ready}
+    bodies = tuple(
+        network.sign(RaiseLevel(**network._common_fields(1), **fields), 1)
+        for _ in range(block_size)
+    )
+    propose_transactions(network, bodies)
+    network.deliver_bodies(LEADER, 3, BodiesResponse(bodies))
+    network.advance_time(500)
+    network.crash(LEADER)
+    network.advance_time(2_000)
+    token = network.submit(3, network.pay())
+    network.advance_time(100)
+    assert token in network.replies
+    assert network.replies[token][0].state == "final"
+    assert [len(network.get_replica(node).pool) for node in (1, 2, 3)] == [0, 0, 0]
 
 
 def test_flood_of_disagreements_does_not_hide_those_of_other_validators():
