@@ -44,6 +44,8 @@ class RunReport:
         """The function or file that is being charged. Rotating cases are never quick, so they are
         not measured.
         """
+        self._file_account: str | None = None
+        """The file that pays for shared fixtures. Those of a rotating group are not measured."""
         self._clocks_s = _read_clocks()
         # At low priority, the elapsed time depends on the other processes.
         self._waiting_weight = WAITING_WEIGHT if os.nice(0) < 10 else 0.0
@@ -55,12 +57,11 @@ class RunReport:
             self._costs_s[self._account] += max(cpu_s, elapsed_s * self._waiting_weight)
         self._account = account
 
-    def _get_file_account(self) -> str | None:
-        return self._account and self._account.partition("::")[0]
-
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, Any, Any]:
-        self._switch_account(None if get_rotation(item) else get_function_name(item))
+        function, rotation = get_function_name(item), get_rotation(item)
+        self._file_account = None if rotation and rotation.group else function.partition("::")[0]
+        self._switch_account(None if rotation else function)
         try:
             return (yield)
         finally:
@@ -69,9 +70,7 @@ class RunReport:
     @pytest.hookimpl(wrapper=True)
     def pytest_fixture_setup(self, fixturedef: pytest.FixtureDef) -> Generator[None, Any, Any]:
         account = self._account
-        self._switch_account(
-            account if fixturedef.scope == "function" else self._get_file_account()
-        )
+        self._switch_account(account if fixturedef.scope == "function" else self._file_account)
         try:
             return (yield)
         finally:
@@ -81,7 +80,7 @@ class RunReport:
     def pytest_runtest_teardown(self, item: pytest.Item, nextitem: pytest.Item | None) -> None:
         """The CPU time of a shared fixture's servers becomes known when they are stopped."""
         if nextitem is None or nextitem.parent is not item.parent:
-            self._switch_account(self._get_file_account())
+            self._switch_account(self._file_account)
 
     def pytest_sessionfinish(self) -> None:
         (self._folder / f"{os.getpid()}.costs").write_text(json.dumps(self._costs_s))

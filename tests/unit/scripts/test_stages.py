@@ -36,8 +36,8 @@ def test_each_file_is_in_exactly_one_stage(words, left_out):
     plan = SCRIPT["plan_run"](parse_options(*words))
     files = Counter(
         file
-        for harness in (*plan.foreground, *plan.background)
-        for file in find_test_files(harness.paths) - find_test_files(harness.ignored)
+        for stage in (*plan.foreground, *plan.background)
+        for file in find_test_files(stage.paths) - find_test_files(stage.ignored)
     )
     assert files == Counter(find_test_files(["tests"]) - find_test_files(left_out))
 
@@ -55,9 +55,10 @@ def test_options_choose_the_selection(words, expected):
 
 
 def test_last_line_names_what_was_skipped_without_shared_folder():
-    harness = {"passed": 5, "skipped": 3, "skipped_without_shared": 0, "failures": ["FAILED a"]}
-    assert SCRIPT["format_totals"]([harness, harness], False) == "10 passed, 2 failed, 6 skipped"
-    assert SCRIPT["format_totals"]([harness | {"skipped_without_shared": 2}], True) == (
+    stage = {"passed": 5, "skipped": 3, "skipped_without_shared": 0, "failures": ["FAILED a"]}
+    assert SCRIPT["format_totals"]([stage, stage], 1, False) == "10 passed, 2 failed, 6 skipped"
+    assert SCRIPT["format_totals"]([], 1, False) == "0 passed, 1 failed, 0 skipped"
+    assert SCRIPT["format_totals"]([stage | {"skipped_without_shared": 2}], 0, True) == (
         "5 passed, 1 failed, 3 skipped; SKIPPED because ../shared is missing: the compatibility "
         "check, and 2 tests of published vectors or released data"
     )
