@@ -271,6 +271,8 @@ class BlockingWallet:
     appoint_recovery_endorser = _wrap_async_method(Wallet.appoint_recovery_endorser)
     endorse_root_key_recovery = _wrap_async_method(Wallet.endorse_root_key_recovery)
     complete_root_key_recovery = _wrap_async_method(Wallet.complete_root_key_recovery)
+    bank_grants = _wrap_async_method(Wallet.bank_grants)
+    revoke_bank_grants = _wrap_async_method(Wallet.revoke_bank_grants)
 
     # Earlier names, kept for compatibility
     appoint = _wrap_async_method(Wallet.appoint)

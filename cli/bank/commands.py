@@ -110,9 +110,24 @@ def suspend(bank: BankName, *, sender: Sending) -> None:
 
 
 @app.command()
-def reinstate(bank: BankName, *, sender: Sending) -> None:
-    """End a bank's suspension. The governor signs."""
-    sender.call(Wallet.reinstate_bank, bank)
+def reinstate(
+    bank: BankName,
+    yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
+    *,
+    sender: Sending,
+) -> None:
+    """End a bank's suspension. The governor signs.
+
+    If the bank's root keys were recovered, the command warns about roles and reviewers that may
+    remain, and asks for confirmation at a terminal.
+    """
+
+    async def reinstate_bank(wallet: Wallet) -> Outcome:
+        may_prompt = not (yes or sender.wallet_options.approvals)
+        await recovery.check_grants_before_reinstating(wallet, bank, may_prompt)
+        return await wallet.reinstate_bank(bank, id=sender.id, timeout_s=sender.timeout_s)
+
+    sender.send(reinstate_bank)
 
 
 @app.command()

@@ -31,6 +31,9 @@ def build_bank_document(bank: BankStanding) -> dict[str, Any]:
         "status_height": bank.status_height,
         "admitted_height": bank.admitted_height,
         "endorser": None if bank.endorser is None else bank.endorser.hex(),
+        "next_endorser": None if bank.next_endorser is None else bank.next_endorser.hex(),
+        "endorser_changes_ms": bank.endorser_changes_ms,
+        "recovered_ms": bank.recovered_ms,
         "has_objected": bank.has_objected,
         "proposal": proposal_document,
     }
@@ -43,6 +46,16 @@ def summarize_recovery(bank: BankStanding) -> str:
     if bank.proposal.is_endorsed:
         return "endorsed"
     return "objected" if bank.has_objected else "PENDING"
+
+
+def describe_endorser_change(bank: BankStanding) -> str:
+    """Return the pending change of a bank's endorser in words, or "" if none is pending."""
+    if bank.endorser_changes_ms is None:
+        return ""
+    start = format_timestamp(bank.endorser_changes_ms)
+    if bank.next_endorser is None:
+        return f"the endorser will be removed at {start}"
+    return f"account {bank.next_endorser.hex()} will become the endorser at {start}"
 
 
 def show_bank(bank: BankStanding) -> None:
@@ -63,6 +76,8 @@ def show_bank(bank: BankStanding) -> None:
             "objection": "the bank objects to any key recovery" if bank.has_objected else "none",
         }
     )
+    if change := describe_endorser_change(bank):
+        typer.secho(f"\nA change is pending: {change}.", fg="yellow", bold=True)
     if (proposal := bank.proposal) is None:
         return
     start = format_timestamp(proposal.not_before_ms)

@@ -1,20 +1,25 @@
 """The `tallystick bank recovery` commands, which replace a bank's lost root keys."""
 
+import sys
 from typing import Annotated
 
 import typer
 
 from tallystick.cli.account.commands import parse_public_key
 from tallystick.cli.bank.output import BankName, build_bank_document, show_bank
+from tallystick.cli.change.commands import confirm_signing
 from tallystick.cli.command_groups import command_group
 from tallystick.cli.wallet_support.options import Json, Reader
-from tallystick.cli.wallet_support.output import show_json
+from tallystick.cli.wallet_support.output import format_timestamp, show_json
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.bank_changes import BankStanding
 from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.errors import Denied
 
 ACCOUNT_DIGITS = 40
+REVOCATION_LEVEL = 8
+"""The first protocol level at which a recovery revokes the bank's roles and reviewers itself."""
 
 app = command_group("Recover a bank's lost root keys, or object to that.")
 
@@ -84,7 +89,8 @@ def object_to_recovery(
     """Object to the recovery of your bank's root keys. Your bank's root account signs.
 
     The objection blocks the open proposal and all later ones, even if you lose your keys. Only the
-    endorser that you appointed can override it, and only while your bank is suspended.
+    endorser that you appointed can override it, and only while your bank is suspended. Object in
+    advance, but only once `bank show` lists your endorser.
     """
     sender.call(Wallet.object_to_root_key_recovery, withdraw=is_withdrawal)
 
@@ -142,5 +148,82 @@ def endorse(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Send
 
 @app.command()
 def complete(bank: BankName, *, sender: Sending) -> None:
-    """Install the proposed root keys, 7 to 14 days after the proposal. The governor signs."""
-    sender.call(Wallet.complete_root_key_recovery, bank)
+    """Install the proposed root keys, 7 to 14 days after the proposal. The governor signs.
+
+    Below protocol level 8, the bank must then run `bank recovery revoke` before you reinstate it.
+    """
+
+    async def complete_recovery(wallet: Wallet) -> Outcome:
+        is_revoked_by_ledger = (await wallet.level()).level >= REVOCATION_LEVEL
+        outcome = await wallet.complete_root_key_recovery(
+            bank, id=sender.id, timeout_s=sender.timeout_s
+        )
+        if outcome and not is_revoked_by_ledger:
+            typer.echo(
+                "The roles and reviewers that the old keys appointed are still in force. Before "
+                "the bank is reinstated, it must run: tallystick bank recovery revoke BANK",
+                err=True,
+            )
+        return outcome
+
+    sender.send(complete_recovery)
+
+
+@app.command()
+def revoke(
+    bank: BankName,
+    yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
+    *,
+    sender: Sending,
+) -> None:
+    """Revoke all of your bank's roles and reviewers. The recovered root keys sign.
+
+    Below protocol level 8, a thief's delegates keep their rights after a recovery. Run this before
+    the bank is reinstated, and then assign the roles again. Dual approval stays in force. With
+    several signers, roles and reviewers are approved separately: repeat until nothing is left.
+    """
+
+    async def revoke_grants(wallet: Wallet) -> Outcome:
+        outcome = None
+        if grants := await wallet.bank_grants(bank):
+            typer.echo(f"These accounts lose their rights:\n{grants}", err=sender.json)
+            if grants.roles and grants.reviewers:
+                note = "This takes two transactions. If the first awaits approval, run it again."
+                typer.echo(note, err=True)
+            if not (yes or sender.wallet_options.approvals):
+                confirm_signing()
+            outcome = await wallet.revoke_bank_grants(
+                bank, id=sender.id, timeout_s=sender.timeout_s
+            )
+        if outcome is not None:
+            return outcome
+        if sender.json:
+            show_json({"roles": {}, "reviewers": []})
+        else:
+            typer.echo("The bank has no roles or reviewers to revoke.")
+        raise typer.Exit
+
+    sender.send(revoke_grants)
+
+
+async def check_grants_before_reinstating(wallet: Wallet, bank: str, may_prompt: bool) -> None:
+    """Warn if delegates of a bank's former root keys may remain, and ask at a terminal."""
+    standing = await wallet.bank_standing(bank)
+    if standing.recovered_ms is None or standing.status != "suspended":
+        return
+    try:
+        grants = await wallet.bank_grants(bank)
+    except Denied:
+        detail = "Your token cannot read its roles and reviewers."
+    else:
+        if not grants:
+            return
+        detail = f"It has these roles and reviewers:\n{grants}"
+    typer.echo(
+        f"Warning: the bank's root keys were recovered at {format_timestamp(standing.recovered_ms)}. "
+        "After a recovery below protocol level 8, a thief's delegates can act again unless the "
+        f"bank has run `tallystick bank recovery revoke`. {detail}",
+        err=True,
+    )
+    if may_prompt and sys.stdin.isatty():
+        confirm_signing()

@@ -12,6 +12,7 @@ from typing import Annotated
 
 import typer
 
+from tallystick.cli.change.handover import apply_handover, plan_handover
 from tallystick.cli.change.replay import (
     DEFAULT_REPLAY_DAYS,
     Days,
@@ -66,24 +67,31 @@ def change(
 
     async def apply_change(wallet: Wallet) -> Outcome:
         plan = await wallet.plan_change(file, id=sender.id)
+        needs_approvals = sender.wallet_options.approvals is not None
+        handover = None if needs_approvals else await plan_handover(wallet, plan)
+        sentences = [*plan.sentences, *(handover.describe() if handover else ())]
         replay_result = await build_replay_document(wallet, plan, days) if replay else {}
         if dry_run and sender.json:
             account = plan.transaction.account.hex()
             show_json(
-                {"dry_run": True, "account": account, "sentences": plan.sentences, **replay_result}
+                {"dry_run": True, "account": account, "sentences": sentences, **replay_result}
             )
             raise typer.Exit
         replay_lines = format_replay_lines(replay_result) if replay_result else ()
-        for message in (*plan.sentences, *replay_lines):
+        for message in (*sentences, *replay_lines):
             typer.echo(escape_controls(message), err=sender.json)
         if dry_run:
             typer.echo("This was a dry run: nothing was signed or sent.")
             raise typer.Exit
-        if sender.wallet_options.approvals is not None:  # signing writes the approval file
+        if needs_approvals:  # signing writes the approval file
             return await wallet.send(wallet.sign(plan.transaction))
         await _check_signer(wallet, plan)
         if not yes:
             confirm_signing()
+        if handover is not None:
+            return await apply_handover(
+                wallet, handover, may_prompt=not yes, timeout_s=sender.timeout_s
+            )
         return await wallet.apply_change(plan, timeout_s=sender.timeout_s)
 
     sender.send(apply_change)

@@ -104,6 +104,11 @@ class Endorser(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
     """`NO_ACCOUNT` if the appointment removes the endorser."""
     appointed_ms: TimeMs
 
+    @property
+    def replaces_from_ms(self) -> int:
+        """The block time from which this appointment replaces an earlier endorser."""
+        return self.appointed_ms + RECOVERY_DELAY_MS
+
 
 class RecoveryRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The state of a bank's root key recovery. Its key is `recovery/` ‖ bank id (u32)."""
@@ -128,9 +133,16 @@ class RecoveryRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
     def get_endorser(self, time_ms: int) -> Endorser | None:
         """Return the appointment in force at a block time, or None if the bank has no endorser."""
         endorser, successor = self.endorser, self.next_endorser
-        if successor is not None and time_ms >= successor.appointed_ms + RECOVERY_DELAY_MS:
+        if successor is not None and time_ms >= successor.replaces_from_ms:
             endorser = successor
         return None if endorser is None or endorser.account == NO_ACCOUNT else endorser
+
+    def get_pending_endorser(self, time_ms: int) -> Endorser | None:
+        """Return the appointment that will change or remove the endorser after a block time."""
+        current, pending = self.endorser, self.next_endorser
+        if current is None or pending is None or time_ms >= pending.replaces_from_ms:
+            return None
+        return None if pending.account == current.account else pending
 
     def with_keys_replaced(self, time_ms: int) -> "RecoveryRecord":
         """Return the record after the root account has replaced its own keys.

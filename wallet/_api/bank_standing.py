@@ -13,6 +13,7 @@ from tallystick.network.proofs.bank_records import (
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.core.bank_changes import (
     BankDecline,
@@ -135,6 +136,8 @@ class BankStandingMixin(WalletBase):
         recovery = decode_recovery(await self._fetch_record_if_supported(f"recovery/{bank_id}"))
         time_ms = self.checker.time_ms
         endorser = recovery.get_endorser(time_ms)
+        pending = recovery.get_pending_endorser(time_ms)
+        next_endorser = NO_ACCOUNT if pending is None else pending.account
         return BankStanding(
             id=entry.id,
             name=entry.name,
@@ -146,6 +149,9 @@ class BankStandingMixin(WalletBase):
             proposal=recovery.get_open_proposal(time_ms),
             has_objected=recovery.has_objected,
             endorser=None if endorser is None else AccountId(endorser.account),
+            next_endorser=None if next_endorser == NO_ACCOUNT else AccountId(next_endorser),
+            endorser_changes_ms=None if pending is None else pending.replaces_from_ms,
+            recovered_ms=recovery.recovered_ms or None,
         )
 
     async def _fetch_record_if_supported(self, name: str) -> bytes | None:

@@ -2,16 +2,32 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from hashlib import sha256
 
 from tallystick.network.proofs.bank_records import decode_recovery
+from tallystick.network.proofs.governance_records import (
+    APPOINTMENT,
+    ROLE,
+    AppointmentRecord,
+    RoleRecord,
+    setting_digest,
+)
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import ChangeBank
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Appoint,
+    ChangeBank,
+    ChangePolicy,
+    NewRole,
+)
 from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet._api.bank_changes import BankChangesMixin
 from tallystick.wallet.argument_checks import parse_or_generate_id
+from tallystick.wallet.core.bank_changes import BankGrants
+from tallystick.wallet.core.control_builder import BANK_ROLES
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.errors import Archived, NotFound, NotSent
 
@@ -179,6 +195,8 @@ class RootKeyRecoveryMixin(BankChangesMixin):
     ) -> Outcome:
         """Replace a bank's root keys with the proposed ones. The governor signs.
 
+        Below protocol level 8, the bank must call `revoke_bank_grants` before it is reinstated.
+
         Args:
             bank: The bank's name or id.
             id: The idempotency key, as in `pay`. Random by default.
@@ -209,6 +227,85 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             id=id,
         )
         return await self._submit_change(draft, id, timeout_s)
+
+    async def bank_grants(self, bank: str | int) -> BankGrants:
+        """Return the holders of a bank's roles and its reviewers, from verified records.
+
+        Args:
+            bank: The bank's name or id.
+
+        Returns:
+            The roles and reviewers. The result is false if there are none.
+
+        Raises:
+            NotSent: The bank is unknown, or the network's protocol level is too low.
+            Denied: The token is neither the bank's nor a supervisor's.
+            Unreachable: No node responded.
+        """
+        bank_id = self._resolve_bank(bank, await self._fetch_bank_entries())
+        roles, appointment = await self._fetch_grant_records(bank_id)
+        return BankGrants(
+            {name: AccountId(role.holder) for name, role in roles.items()},
+            () if appointment is None else tuple(map(AccountId, appointment.deciders)),
+        )
+
+    async def revoke_bank_grants(
+        self,
+        bank: str | int,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+        timeout_s: float | None = None,
+    ) -> Outcome | None:
+        """Vacate all of a bank's roles and remove its reviewers. The bank's root keys sign.
+
+        Roles and reviewers take one transaction each, and a suspended bank can send both. The dual
+        approval thresholds stay in force. A repeated call revokes only what remains.
+
+        Args:
+            bank: The bank's name or id.
+            id: The idempotency key, as in `pay`. The key for the reviewers is derived from it.
+            timeout_s: The maximum time to wait for each transaction, in seconds.
+
+        Returns:
+            The last transaction's outcome, which is `Settled` only if everything was revoked, or
+            None if there was nothing to revoke.
+
+        Raises:
+            NotSent: The bank is unknown, or the network's protocol level is too low.
+            Denied: The token is not the bank's.
+            NotAccepted: The validators refused a transaction before ordering it.
+            OutcomeUnknown: A transaction may still settle. Call the method again.
+        """
+        bank_id = self._resolve_bank(bank, await self._fetch_bank_entries())
+        roles, appointment = await self._fetch_grant_records(bank_id)
+        root, roles_id = self.terms.root_account(bank_id), parse_or_generate_id(id)
+        outcome = None
+        if roles:
+            vacancies = tuple(
+                NewRole(name, NO_ACCOUNT, 0, setting_digest(roles[name])) for name in sorted(roles)
+            )
+            envelope = self._build_envelope(root, roles_id)
+            vacation = ChangePolicy(*envelope, True, (), (), (), vacancies, ())
+            outcome = await self._sign_and_send(vacation, id is not None, "final", timeout_s)
+            if not isinstance(outcome, Settled):
+                return outcome
+        if appointment is not None and appointment.deciders:
+            reviewers_id = PaymentId(sha256(b"reviewers/" + roles_id).digest())
+            envelope = self._build_envelope(root, reviewers_id)
+            dismissal = Appoint(*envelope, (), appointment.two_above, setting_digest(appointment))
+            outcome = await self._sign_and_send(dismissal, id is not None, "final", timeout_s)
+        return outcome
+
+    async def _fetch_grant_records(
+        self, bank: int
+    ) -> tuple[dict[str, RoleRecord], AppointmentRecord | None]:
+        """Return the records of a bank's assigned roles, by name, and of its reviewers."""
+        roles = {}
+        for name in BANK_ROLES:
+            role = await self._fetch_record_value(f"bank-role/{bank}/{name}", ROLE)
+            if role is not None and role.holder != NO_ACCOUNT:
+                roles[name] = role
+        return roles, await self._fetch_record_value(f"appointed/{bank}", APPOINTMENT)
 
     async def _find_completed_recovery(
         self, bank: int, payment_id: PaymentId | str

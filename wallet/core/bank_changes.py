@@ -3,7 +3,7 @@
 A description is derived from the signed fields alone, so a co-signer can trust it offline.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
@@ -51,7 +51,8 @@ _ACTION_DESCRIPTIONS: Final = {
     BankAction.ENDORSE_KEYS: "Endorse the proposed root keys for {bank}. This overrides the "
     "bank's objection, so the holders of these keys will control the bank.",
     BankAction.COMPLETE_RECOVERY: "Replace the root keys of {bank} with the proposed keys. Their "
-    "holders then control the bank, and the current keys stop working.",
+    "holders then control the bank, and the current keys stop working. Below protocol "
+    "level 8, the roles and reviewers that the current keys appointed stay until they are revoked.",
 }
 _REMOVE_ENDORSER: Final = (
     "Remove the endorser of {bank}. Without one, an objection cannot be overridden, even if it is "
@@ -93,8 +94,32 @@ class BankStanding:
     """Whether the bank objects to the recovery of its root keys."""
     endorser: AccountId | None
     """The account that can override an objection while the bank is suspended."""
+    next_endorser: AccountId | None = None
+    """The endorser from `endorser_changes_ms` on. None if the pending change removes it."""
+    endorser_changes_ms: int | None = None
+    """The block time at which a pending change of endorser applies, or None if none is pending."""
+    recovered_ms: int | None = None
+    """The block time of the last recovery of the root keys, or None if there was none."""
 
     __repr__ = format_repr
+
+
+@dataclass(frozen=True, slots=True)
+class BankGrants:
+    """The accounts to which a bank's root account has delegated authority."""
+
+    roles: Mapping[str, AccountId]
+    """The holder of each assigned bank role."""
+    reviewers: tuple[AccountId, ...]
+
+    __repr__ = format_repr
+
+    def __bool__(self) -> bool:
+        return bool(self.roles or self.reviewers)
+
+    def __str__(self) -> str:
+        grants = [*self.roles.items(), *(("reviewer", account) for account in self.reviewers)]
+        return "\n".join(f"  {name}: {account.hex()}" for name, account in grants)
 
 
 @dataclass(frozen=True, slots=True)

@@ -122,6 +122,10 @@ class NameFormatter:
         name = self._bank_names.get(number)
         return f"{name} (participant {number})" if name else f"participant {number}"
 
+    def is_root_account(self, account: bytes) -> bool:
+        """Return whether an account is the root account of a known bank."""
+        return account in self._root_account_names
+
     def short_name(self, account: bytes) -> str:
         """Return the bank's name for a root account, or an abbreviated hex id for any other
         account.
@@ -202,6 +206,18 @@ def describe_change(
             f"{holder} moves to tier {tier.tier}, whose limits apply immediately."
             f"{current_tier_note}"
         )
+    yield from _describe_roles(change, for_bank, names, state)
+    if not (change.assets or change.limits or change.tiers or change.roles or limit_sets):
+        yield "Nothing changes: this only shows that the governor is active."
+
+
+def _describe_roles(
+    change: Change | ChangePolicy,
+    for_bank: bool,
+    names: NameFormatter,
+    state: GovernanceState | None,
+) -> Iterator[str]:
+    """Yield a sentence for each role assignment, and what its signers must check."""
     owner = "the bank's " if for_bank else ""
     for role in change.roles:
         current_holder_note = _describe_current_holder(role.role, state, names)
@@ -216,6 +232,13 @@ def describe_change(
         yield f"{holder} becomes {owner}{role.role}{duty_note}.{current_holder_note}"
         if role.role == FREEZE_AUTHORITY:
             yield "Check that account's keys: any two of them can then seize without a cosigner."
+        is_hosted = role.holder != change.account and not names.is_root_account(role.holder)
+        if role.role == GOVERNOR and is_hosted:
+            yield (
+                "Below protocol level 8, that account's bank can take the role by replacing the "
+                "account's keys. The account must be the successor first, with its keys checked "
+                "after that."
+            )
     author = None if state is None else state.roles.get(LIMIT_AUTHOR)
     may_have_author = state is None or (author is not None and author.holder != NO_ACCOUNT)
     if may_have_author and any(role.role == LIMIT_AUTHOR for role in change.roles):
@@ -223,8 +246,6 @@ def describe_change(
             "Unless the current limit author endorses this change, it must still endorse every "
             f"change of limits for {AUTHOR_NOTICE_MS // DAY_MS} days."
         )
-    if not (change.assets or change.limits or change.tiers or change.roles or limit_sets):
-        yield "Nothing changes: this only shows that the governor is active."
 
 
 def format_limit_row(row: LimitRow, asset: str, terms: Terms) -> str:
