@@ -19,10 +19,10 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from tests.sim.campaign import Campaign, run_seeds, shrink_failing_seed
-from tests.sim.plan import KEY_ROTATIONS_FROM, build_plan
+from tests.sim.plan import GUARDED_FROM, build_plan
 from tests.sim.shrink import replay_command
 
-CAMPAIGN_FROM = KEY_ROTATIONS_FROM + 1_000
+CAMPAIGN_FROM = GUARDED_FROM + 1_000
 """The first seed of a campaign. Seeds from here on differ from those of the tests and include every
 kind of fault.
 """

@@ -88,7 +88,10 @@ class MemberChangeDriver:
         if pending.raw is None and not self._should_wait(pending):
             self._sign_change(pending)
         if pending.raw is not None:
-            self.clients.submit_attempt(Attempt((pending.raw,), Wait.FINAL))
+            # The removal of a moving validator follows the move closely, often in its block.
+            move = self.pending_changes[0].raw if pending.change.leaver == "moving" else None
+            bodies = (pending.raw,) if move is None else (move, pending.raw)
+            self.clients.submit_attempt(Attempt(bodies, Wait.FINAL))
         self.world.schedule(
             100 + self.rng.randrange(500), partial(self._submit_until_settled, pending)
         )
@@ -221,6 +224,9 @@ class MemberChangeDriver:
                 hostile = [node for node in candidates if node in self.plan.hostile]
                 if hostile:
                     return hostile[0]
+            case "moving":
+                if (moving := self.pending_changes[0].leaving) in candidates:
+                    return moving
         return self.rng.choice(candidates)
 
     def _find_leaders(self) -> list[int]:

@@ -6,7 +6,7 @@ unaffected. This module only plans them; `member_change_driver` submits them dur
 phase.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 
 KINDS = ("spare", "swap", "grow", "shrink", "approve")
@@ -79,3 +79,16 @@ def draw_member_changes(
         )
         next_node_id += count
     return tuple(changes)
+
+
+def draw_removal_race(
+    rng: Random, members: int, banks: int, chaos_ms: int
+) -> tuple[MemberChange, ...]:
+    """Draw a bank's move to its spare id, and the governor's swap of that validator just after."""
+    at_ms, bank = rng.randrange(chaos_ms // 4, chaos_ms * 5 // 6), rng.randrange(banks)
+    around = tuple(fault for fault in BOUNDARY_FAULTS if rng.random() < 0.2)
+    move = MemberChange(
+        at_ms, "spare", "anybody", False, False, around, "follows", (members,), bank
+    )
+    swap_ms = at_ms + rng.choice((1, 1, 5, 30))
+    return move, replace(move, at_ms=swap_ms, kind="swap", leaver="moving", ids=(members + 1,))

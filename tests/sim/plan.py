@@ -24,7 +24,7 @@ from tallystick.network.proofs.quorum_certificates import (
 from tallystick.network.wire.genesis import Parameters
 from tests.sim import maintenance_plan
 from tests.sim.maintenance_plan import MaintenancePlan
-from tests.sim.member_change_plan import MemberChange, draw_member_changes
+from tests.sim.member_change_plan import MemberChange, draw_member_changes, draw_removal_race
 
 Engine = Literal["pbft", "raft"]
 
@@ -159,6 +159,11 @@ CONSORTIUM_FROM = 19_500_000
 
 KEY_ROTATIONS_FROM = 19_600_000
 """The first seed, for both engines, in which validators rotate their vote keys."""
+
+GUARDED_FROM = 21_000_000
+"""The first seed, for both engines, that reaches protocol level 8. In one run in three with
+validator set changes, the governor removes a validator that is moving to its spare id.
+"""
 
 ACCIDENTS = ("clock-set", "sick-disk")
 """Faults that only the seventh random stream draws, each in most of its runs. These runs have no
@@ -391,6 +396,10 @@ def _with_member_changes(plan: Plan) -> Plan:
     members = max(plan.members, 4 if plan.engine == "pbft" else 3)
     chaos_ms = max(plan.chaos_ms, 4_000)
     changes = draw_member_changes(rng, members, BANKS, chaos_ms)
+    if plan.seed >= GUARDED_FROM:
+        race_rng = Random(f"plan/race/{plan.engine}/{plan.seed}")
+        if race_rng.random() < 1 / 3:
+            changes = draw_removal_race(race_rng, members, BANKS, chaos_ms)
     plan = replace(plan, members=members, chaos_ms=chaos_ms, changes=changes)
     nodes, half = (*range(members), *plan.newcomers), plan.parameters.precision_ms // 2
     offsets = {node: rng.randint(-half, half) for node in nodes} | plan.clock_offset_ms

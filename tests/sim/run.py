@@ -39,6 +39,7 @@ from tests.sim.consortium import ConsortiumWorkload
 from tests.sim.crypto import TransactionSigner
 from tests.sim.disk import SimStore
 from tests.sim.forgers import Coalition
+from tests.sim.guarded import GuardedWorkload
 from tests.sim.hostile import ByzantineValidator
 from tests.sim.key_rotation import KeyRotationDriver, follow_rotations
 from tests.sim.maintenance_driver import MaintenanceDriver
@@ -49,6 +50,7 @@ from tests.sim.plan import (
     CONSORTIUM_FROM,
     EPOCH_MS,
     FORGER,
+    GUARDED_FROM,
     HOLDS_FROM,
     IDEAL_CONDITIONS,
     KEY_ROTATIONS_FROM,
@@ -80,6 +82,7 @@ WORKLOADS = {
     BUSY_FROM: BusyDay,
     STRICT_FROM: StrictDayWorkload,
     CONSORTIUM_FROM: ConsortiumWorkload,
+    GUARDED_FROM: GuardedWorkload,
 }
 """The workloads of protocol level 4 and later, by their first seed in ascending order."""
 

@@ -74,7 +74,7 @@ class SettlingWorkload(TransactionBuilders):
     def network(cls, seed: int) -> ExitStack:
         """Return a context in which networks start at the seed's first level."""
         return held_payments.patch_protocol_level(
-            partial(_build_initial_state, cls.first_level(seed)), cls.last_level
+            partial(build_initial_state, cls.first_level(seed)), cls.last_level
         )
 
     def on_outcome(self, height: int, transaction: Transaction, outcome: Outcome) -> None:
@@ -322,7 +322,7 @@ class SettlingWorkload(TransactionBuilders):
     """Each move with the first protocol level that has it, and its weight."""
 
 
-def _build_initial_state(level: int, genesis: Genesis) -> BlockResult:
+def build_initial_state(level: int, genesis: Genesis) -> BlockResult:
     """Return the initial state of `waiting.build_level_3_state` at another protocol level."""
     state = held_payments.build_level_3_state(genesis)
     members = MEMBERSHIP.decode(require_present(state.records[MEMBERS_KEY], "members"))

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-from tallystick.network.proofs.control_records import CONTROLS_RECORD, CUSTOMER
+from tallystick.network.proofs.control_records import CONTROLS_RECORD, CUSTOMER, controls_key
 from tallystick.network.proofs.queue_records import QUEUED_ASSETS_KEY
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Outcome2, Status
 from tallystick.network.wire.bounds import TIME_MS_MAX
@@ -30,6 +30,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tests.sim.checkers import Violation, require
 from tests.sim.checkers.controls import ControlsChecker
 from tests.sim.checkers.epochs import EpochChecker
+from tests.sim.checkers.guards import GuardChecker
 from tests.sim.checkers.legs import list_affected_balances, list_movements
 from tests.sim.checkers.queues import QueueChecker
 from tests.sim.checkers.scores import ScoreChecker
@@ -119,7 +120,9 @@ class BalanceModel:
         uses = [use for use in self.id_uses.get(key, ()) if use.height <= height]
         return uses[-1].digest if uses and time_ms <= uses[-1].time_ms + self.reserved_ms else None
 
-    def apply_final_outcome(self, outcome: Outcome, time_ms: int) -> Payment | Instruction:
+    def apply_final_outcome(
+        self, outcome: Outcome, time_ms: int, has_late_results: bool
+    ) -> Payment | Instruction:
         """Apply the final outcome of a pending payment: pay or return its reserved funds."""
         position = outcome.height, outcome.index
         is_pending = outcome.digest in self.waiting
@@ -129,8 +132,9 @@ class BalanceModel:
             is_expired = payment.settle_by_ms < time_ms
             self.pending_ids[payment.account + payment.id] = time_ms + self.reserved_ms
         else:
+            may_end_at_once = has_late_results and outcome.cause == Cause.RELEASED
             require(
-                self.places[outcome.digest][0] < outcome.height,
+                may_end_at_once or self.places[outcome.digest][0] < outcome.height,
                 "I8",
                 f"it ended in its own block, at {position}",
             )
@@ -387,6 +391,9 @@ class Chain:
     def _apply_block(self, height: int, record: BlockRecord) -> None:
         count = len(record.bodies)
         require(count <= len(record.outcomes), "I8", f"outcomes are missing at {height}")
+        if self.controls is not None:
+            self.controls.guards.begin_block(self.controls.level, record.header.time_ms)
+        is_guarded = self.controls is not None and self.controls.guards.is_guarded
         touched: set[tuple[bytes, str]] = set()
         executed: list[tuple[Transaction, Outcome]] = []
         for stored_body, leaf in zip(record.bodies, record.outcomes[:count], strict=True):
@@ -401,13 +408,13 @@ class Chain:
         ended: list[tuple[Transaction, Outcome]] = []
         for leaf in record.outcomes[count:]:
             outcome = OUTCOME.decode(leaf)
-            payment = self.model.apply_final_outcome(outcome, record.header.time_ms)
+            payment = self.model.apply_final_outcome(outcome, record.header.time_ms, is_guarded)
             ended.append((payment, outcome))
             touched.update(list_affected_balances(payment))
             if self.on_outcome is not None:
                 self.on_outcome(height, payment, outcome)
         self._check_block_limits(height, [transaction for transaction, _ in executed])
-        self.epochs.apply_block(height, record, executed)
+        removal_races = self.epochs.apply_block(height, record, executed, is_guarded)
         if self.scores is not None:
             self.scores.check_block(record, executed)
         if self.controls is not None:
@@ -416,11 +423,15 @@ class Chain:
                 "I15",
                 f"block {height} ends {len(ended)} payments",
             )
+            self.controls.case_counts.update(removal_races)
             self.controls.check_block(executed + ended)
             self.controls.statuses.check_departed(self.model.iter_funded_accounts())
         if self.queues is not None:
             self.queues.check_block(record.header.time_ms, executed + ended, self.model.balances)
         self._touched[height] = touched
+        self._check_conservation(height)
+
+    def _check_conservation(self, height: int) -> None:
         totals: dict[str, int] = {}
         for (_, asset_code), amount in self.model.balances.items():
             totals[asset_code] = totals.get(asset_code, 0) + amount
@@ -445,6 +456,7 @@ class Chain:
             self.scores.check_stored_attestations(node_name, ledger)
         if self.controls is not None and previous_height < ledger.height:
             self._check_customer_totals(node_name, ledger, self.controls)
+            _check_blocked_funds(node_name, ledger, self.controls.guards)
         for height in range(previous_height + 1, ledger.height + 1):
             for account, asset_code in self._touched[height]:
                 content = ledger.account(account)
@@ -477,6 +489,15 @@ class Chain:
                 "I7",
                 f"{node_name} has a wrong total for a customer",
             )
+
+
+def _check_blocked_funds(node_name: str, ledger: Ledger, guards: GuardChecker) -> None:
+    """Compare the node's restrictions with the funds that paused payments have returned."""
+    for account_id in [name for name, blocks in guards.blocks.items() if blocks]:
+        account = require_present(ledger.account(account_id), "a payer has no account")
+        stored = ledger.state.record(controls_key(account_id, account.seed))
+        restrictions = () if stored is None else CONTROLS_RECORD.decode(stored).restrictions
+        guards.check_blocks(node_name, account_id, restrictions)
 
 
 def _read_link_from_child(ledger: Ledger, height: int) -> bytes:

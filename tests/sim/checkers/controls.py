@@ -30,6 +30,7 @@ from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.controls import LimitSet
 from tests.sim.checkers import require
 from tests.sim.checkers.banks import BankChecker
+from tests.sim.checkers.guards import GuardChecker
 from tests.sim.checkers.legs import list_movements
 
 STOPS_DEBITS, STOPS_CREDITS = 2 | 8, 4 | 8
@@ -61,9 +62,11 @@ class ControlsChecker:
     case_counts: Counter[str] = field(default_factory=Counter)
     """How often each kind of transaction had each outcome."""
     statuses: BankChecker = field(init=False)
+    guards: GuardChecker = field(init=False)
 
     def __post_init__(self) -> None:
         self.statuses = BankChecker(self.banks)
+        self.guards = GuardChecker(self.banks, self.case_counts)
 
     def check_block(self, outcomes: Sequence[tuple[Transaction, Outcome]]) -> None:
         """Check a block's outcomes, including those without a transaction."""
@@ -84,6 +87,7 @@ class ControlsChecker:
             self.case_counts[
                 f"{type(transaction).__name__} {'ends ' * is_later_outcome}{code}"
             ] += 1
+            self.guards.check_outcome(transaction, outcome)
             if self.level < 4 and not outcome.final:
                 self.held_earlier.add(outcome.digest)
             if not is_later_outcome and (is_settled or not outcome.final):
@@ -188,6 +192,8 @@ class ControlsChecker:
             self.case_counts.update(
                 {f"Upgrade to {transaction.level} with {code}" for code in self.pending.values()}
             )
+            if any(entry.is_paused for entry in self.guards.pending.values()):
+                self.case_counts[f"Upgrade to {transaction.level} with paused payments"] += 1
         elif isinstance(transaction, LinkCustomer):
             self.customers |= dict.fromkeys(transaction.holders, bank + transaction.customer)
         elif isinstance(transaction, Restrict):

@@ -13,6 +13,8 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
+from msgspec.structs import replace
+
 from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD
 from tallystick.consensus.pbft.messages import MESSAGE as PBFT_MESSAGE
 from tallystick.consensus.pbft.messages import get_message_epoch as pbft_epoch_of
@@ -36,8 +38,9 @@ from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire.blocks import NO_CHANGE
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
-from tallystick.network.wire.ids import Epoch
+from tallystick.network.wire.ids import Epoch, NodeId
 from tallystick.network.wire.membership import EpochMembers, MemberEntry, members_digest
+from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers, Transaction
 from tallystick.network.wire.vote_signing import Phase, vote_message
 from tallystick.node.core.ledger.block_record import BlockRecord
@@ -59,6 +62,9 @@ class EpochChecker:
         self.validator_sets: list[Entries] = [{entry.id: entry for entry in genesis.members}]
         self.spares = {spare.id: spare.participant for spare in genesis.spares}
         self.rotations = 0
+        self._max_validity_ms = genesis.parameters.max_validity_ms
+        self._moves: dict[int, tuple[NodeId, int]] = {}
+        """The id that each validator took at its last change at level 8, and the block time."""
         self.closing_heights: list[int] = []
         """The height of the last block of each closed epoch."""
         self.answered: dict[bytes, Status] = {}
@@ -152,16 +158,39 @@ class EpochChecker:
             )
 
     def apply_block(
-        self, height: int, record: BlockRecord, outcomes: list[tuple[Transaction, Outcome]]
-    ) -> None:
-        """Apply a block's validator set changes."""
-        settled = []
-        for transaction, outcome in outcomes:
-            if isinstance(transaction, ActivateSpare | ChangeMembers):
-                status = Status(outcome.status)
-                self.answered[transaction.id] = status
+        self,
+        height: int,
+        record: BlockRecord,
+        outcomes: list[tuple[Transaction, Outcome]],
+        follows_moves: bool,
+    ) -> list[str]:
+        """Apply a block's validator set changes, and return the cases of level 8 that occurred.
+
+        With `follows_moves`, no change by a bank defeats a removal that may have been signed first.
+        """
+        settled: list[ActivateSpare | ChangeMembers] = []
+        members, cases = dict(self.members), []
+        for change, outcome in outcomes:
+            if not isinstance(change, ActivateSpare | ChangeMembers):
+                continue
+            status = self.answered[change.id] = Status(outcome.status)
+            is_open = not settled
+            if follows_moves and isinstance(change, ChangeMembers) and change.leaving:
+                is_open = all(isinstance(earlier, ActivateSpare) for earlier in settled)
+                leaving = tuple(
+                    self._follow_moves(change, node, members) for node in change.leaving
+                )
+                self._check_removal(outcome, is_open, members.keys() >= set(leaving))
                 if status == Status.SETTLED:
-                    settled.append(transaction)
+                    cases += ["Level 8: removal followed a move"] * (leaving != change.leaving)
+                    cases += ["Level 8: removal after a bank's change in its block"] * len(settled)
+                change = replace(change, leaving=leaving)  # as the ledger reads it
+            if status == Status.SETTLED:
+                require(is_open, "I2", f"several changes settle in block {height}")
+                settled.append(change)
+                self._apply_change(change, members)
+                if follows_moves and isinstance(change, ActivateSpare):
+                    self._moves[change.member] = change.spare, record.header.time_ms
         closes_epoch = record.result.next_epoch != NO_CHANGE
         require(
             closes_epoch == bool(settled),
@@ -169,9 +198,8 @@ class EpochChecker:
             f"block {height} closes its epoch: {closes_epoch}, for {len(settled)} changes",
         )
         if not settled:
-            return
-        require(len(settled) == 1, "I2", f"{len(settled)} changes settle in block {height}")
-        self._apply_change(settled[0])
+            return cases
+        self.validator_sets.append(members)
         self.closing_heights.append(height)
         entries = tuple(self.members[node] for node in sorted(self.members))
         expected_digest = members_digest(EpochMembers(Epoch(self.epoch), entries))
@@ -180,9 +208,25 @@ class EpochChecker:
             "I2",
             f"block {height} names another set than {sorted(self.members)}",
         )
+        return cases
 
-    def _apply_change(self, change: ActivateSpare | ChangeMembers) -> None:
-        entries = dict(self.members)
+    def _follow_moves(self, removal: ChangeMembers, node: NodeId, members: Entries) -> NodeId:
+        """Return the id that a validator has now, if it moved after `removal` could be signed."""
+        while node not in members and node in self._moves:
+            spare, moved_ms = self._moves[node]
+            if spare == node or moved_ms < removal.valid_until_ms - self._max_validity_ms:
+                break
+            node = spare
+        return node
+
+    @staticmethod
+    def _check_removal(outcome: Outcome, is_open: bool, has_targets: bool) -> None:
+        reason = BY_NUMBER[outcome.reason].code if outcome.reason else "SETTLED"
+        is_defeated = {"EPOCH_CLOSING": is_open, "UNKNOWN_MEMBER": has_targets}.get(reason)
+        require(not is_defeated, "I2", "a bank's change defeated the removal of a validator")
+        require(has_targets or reason != "SETTLED", "I2", "an unknown validator was removed")
+
+    def _apply_change(self, change: ActivateSpare | ChangeMembers, entries: Entries) -> None:
         if isinstance(change, ActivateSpare):
             replaced = entries.pop(change.member)
             entries[change.spare] = MemberEntry(
@@ -201,7 +245,6 @@ class EpochChecker:
                 del entries[node]
             entries |= {entry.id: entry for entry in change.joining}
             self.spares |= {spare.id: spare.participant for spare in change.spares}
-        self.validator_sets.append(entries)
 
 
 T = TypeVar("T", PbftVoteChecker, RaftMessageChecker)

@@ -6,7 +6,8 @@
 - A business day has one last netting, and its close rejects only payments that were due. From level
   7, the netting can take several blocks, and the close leaves payments that preceded its day.
 - A payment that is funded and first in its queue does not wait indefinitely, and neither does one
-  whose day has closed.
+  whose day has closed. A paused payment is never due.
+- From level 8, a former settlement account still obeys the business day, and cannot queue.
 """
 
 from collections import Counter
@@ -20,6 +21,7 @@ from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import (
+    Attest,
     ChangeBank,
     ChangePolicy,
     ExtendDay,
@@ -30,15 +32,19 @@ from tallystick.network.wire.transactions import (
     RaiseLevel,
     Resolve,
     SetCalendar,
+    Subject,
     Transaction,
     Transfer,
 )
+from tallystick.network.wire.transactions.controls import PauseAction
 from tallystick.network.wire.transactions.queues import BusinessDay, QueueAction
 from tests.sim.checkers import require
 from tests.sim.checkers.controls import ControlsChecker
 
 MAY_QUEUE, FOR_CUSTOMER, ANY_RESTRICTION = 2, 4, -1
 CUTOFF_REASONS = frozenset({"AFTER_CUSTOMER_CUTOFF", "AFTER_INTERBANK_CUTOFF"})
+
+NEVER_MS = 2**63
 
 WAIT_MS_MAX = 3_000
 """How long a payment that the ledger can end may stay queued. A pass pauses for at most 2 s."""
@@ -57,6 +63,9 @@ class QueuedPayment:
     from_ms: int
     settle_by_ms: int
     height: int = 0
+    name: bytes = b""
+    """The payer and the payment's id, by which a pause names it."""
+    earliest_ms: int = 0
     waited_ms: int = 0
     """For how long the ledger has been able to end the payment."""
 
@@ -75,6 +84,8 @@ class QueueChecker:
     days: dict[str, list[BusinessDay]] = field(default_factory=dict)
     settlement_accounts: dict[bytes, bytes] = field(default_factory=dict)
     """Maps a bank's root account to its settlement account."""
+    former_accounts: set[bytes] = field(default_factory=set)
+    """The settlement accounts that were replaced at level 8. No run outlasts their notice."""
     last_nettings: dict[tuple[str, int], int] = field(default_factory=dict)
     """Maps (asset, close) to the height of that day's last netting."""
     in_force_from: dict[str, int] = field(default_factory=dict)
@@ -126,12 +137,17 @@ class QueueChecker:
     def _is_banks_own(self, account: bytes) -> bool:
         return account not in self.controls.banks or account in self.settlement_accounts.values()
 
+    def _may_queue(self, instruction: Instruction) -> bool:
+        payer = instruction.account
+        is_former = payer in self.former_accounts and not self._is_banks_own(payer)
+        return bool(instruction.options & MAY_QUEUE) and not is_former
+
     def _interbank_legs(self, transaction: Transaction) -> list[Leg]:
         banks = self.controls.banks
         return [
             leg
             for leg in own_legs(transaction)
-            if self._is_banks_own(leg.debtor)
+            if (self._is_banks_own(leg.debtor) or leg.debtor in self.former_accounts)
             and banks.get(leg.debtor, leg.debtor) != banks.get(leg.creditor, leg.creditor)
         ]
 
@@ -141,7 +157,7 @@ class QueueChecker:
         """Check the first outcome of a payment that cannot be queued."""
         if outcome.cause != Cause.TRANSACTION:
             return
-        if isinstance(transaction, Instruction) and transaction.options & MAY_QUEUE:
+        if isinstance(transaction, Instruction) and self._may_queue(transaction):
             return
         legs, now_ms = self._interbank_legs(transaction), self._time_ms
         priority = max(1, 0 if isinstance(transaction, Transfer) else transaction.priority)
@@ -161,6 +177,8 @@ class QueueChecker:
             may_be_late = is_late or not self._carrying.isdisjoint(assets)
             require(may_be_late, "I10", "a payment was rejected before its cut-off")
             self.count_case("plain payment rejected after the cut-off")
+            if not self._is_banks_own(transaction.account):
+                self.controls.case_counts["Level 8: former settlement account stopped"] += 1
         elif is_behind:
             self.count_case("payment rejected behind the queue")
 
@@ -191,7 +209,7 @@ class QueueChecker:
             transaction.options & (MAY_QUEUE | FOR_CUSTOMER)
         )
         is_late = applies and self._is_late(transaction)
-        if self._is_binding and not transaction.options & MAY_QUEUE:
+        if self._is_binding and not self._may_queue(transaction):
             assets = {leg.asset for leg in self._interbank_legs(transaction)}
             is_late |= any(map(self._is_after_interbank_cutoff, assets))
         require(
@@ -211,6 +229,8 @@ class QueueChecker:
             from_ms,
             transaction.settle_by_ms,
             outcome.height,
+            transaction.account + transaction.id,
+            transaction.earliest_ms,
         )
         if outcome.status == Status.QUEUED:
             require(applies, "I10", "a customer's payment was queued")
@@ -294,7 +314,8 @@ class QueueChecker:
             key=lambda payment: payment.rank,
             default=None,
         )
-        if self.controls.statuses.is_suspended(leg.debtor):
+        has_blocks = self.controls.guards.blocks.get(leg.debtor)
+        if has_blocks or self.controls.statuses.is_suspended(leg.debtor):
             return False
         return front is entry and not self.controls.is_restricted(leg.debtor, ANY_RESTRICTION)
 
@@ -304,6 +325,8 @@ class QueueChecker:
         elif isinstance(transaction, Resolve) and transaction.payment in self.queued:
             del self.queued[transaction.payment]
             self.count_case("left by a Resolve")
+        elif isinstance(transaction, Attest) and transaction.subject == Subject.PAUSE:
+            self._apply_pause(transaction)
         elif isinstance(transaction, ChangeBank):
             debtors = {entry.leg.debtor for entry in self.queued.values()}
             if any(map(self.controls.statuses.is_suspended, debtors)):
@@ -325,9 +348,24 @@ class QueueChecker:
         elif isinstance(transaction, ChangePolicy):
             for role in transaction.roles:
                 if role.role == "settlement-account":
+                    former = self.settlement_accounts.get(transaction.account)
+                    if former and self.controls.guards.is_guarded:
+                        self.former_accounts.add(former)
                     self.settlement_accounts[transaction.account] = role.holder
         elif isinstance(transaction, RaiseLevel) and self.queued:
             self.count_case("upgrade with queued payments")
+
+    def _apply_pause(self, action: Attest) -> None:
+        name = action.payload_root[-20:] + action.basis
+        for digest, entry in list(self.queued.items()):
+            if entry.name != name:
+                continue
+            if action.value == PauseAction.END:
+                del self.queued[digest]
+            elif action.value == PauseAction.PAUSE:
+                entry.from_ms = NEVER_MS
+            elif entry.from_ms == NEVER_MS:
+                entry.from_ms = max(self._time_ms, entry.earliest_ms)
 
     def _reorder(self, transaction: ManageQueue) -> None:
         require(
