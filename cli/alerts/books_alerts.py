@@ -4,6 +4,16 @@ from typing import Final
 
 from tallystick.cli.alerts.alert_rule import AlertRule, Severity, build_counter_increase_query
 
+
+def _build_warning_rule(
+    name: str, severity: Severity, kind: str, summary: str, description: str
+) -> AlertRule:
+    """Return the alert for one kind of transaction that may have weakened or avoided a control."""
+    expression = f'tallystick_books_control_warning{{kind="{kind}"}} > 0'
+    position = "The transaction is at position {{ $labels.position }}."
+    return AlertRule(name, severity, expression, 0, summary, f"{description} {position}")
+
+
 BOOKS_ALARMS: Final = (
     AlertRule(
         "BooksDown",
@@ -57,6 +67,41 @@ BOOKS_ALARMS: Final = (
         "The governor has proposed new root keys for {{ $labels.bank }}",
         "The governor can install them 7 days after the proposal. If the bank did not ask for "
         "this, it must run `tallystick bank recovery object`.",
+    ),
+    _build_warning_rule(
+        "CutOffAvoided",
+        Severity.TICKET,
+        "cut-off",
+        "An account of {{ $labels.bank }} paid another bank after the cut-off",
+        "The bank had funded that account after the interbank cut-off.",
+    ),
+    _build_warning_rule(
+        "NewApproverActed",
+        Severity.PAGE,
+        "new-approver",
+        "A new approver took part in a seizure or day extension by {{ $labels.bank }}",
+        "The approver was appointed or got new keys in the 7 days before.",
+    ),
+    _build_warning_rule(
+        "JointAccountRekeyed",
+        Severity.PAGE,
+        "joint-account",
+        "{{ $labels.bank }} replaced the keys of a multi-signature account",
+        "The holders of the new keys control the account.",
+    ),
+    _build_warning_rule(
+        "DualApprovalWeakened",
+        Severity.TICKET,
+        "dual-approval",
+        "{{ $labels.bank }} raised or removed a dual approval threshold",
+        "One reviewer will be able to release payments that needed two.",
+    ),
+    _build_warning_rule(
+        "ValidatorKeyUsed",
+        Severity.TICKET,
+        "validator-key",
+        "A validator change by {{ $labels.bank }} has a key that is already used",
+        "The ledger rejected the change. Another bank may have copied the key.",
     ),
     AlertRule(
         "WebhooksGivenUp",

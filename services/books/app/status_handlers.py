@@ -34,6 +34,7 @@ from tallystick.services.books.database import view_models
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.bank_history import load_bank_history
+from tallystick.services.books.queries.control_warnings import list_control_warnings
 from tallystick.services.books.queries.governance_changes import get_current_roles
 from tallystick.services.books.sync.alerts import BooksAlertKind
 from tallystick.services.books.webhooks.subscriptions import count_abandoned_deliveries
@@ -100,6 +101,13 @@ class BooksGauges:
             "1 for each bank whose root keys the governor has proposed to replace, unless the "
             "bank's objection blocks that.",
             ["bank"],
+            registry=registry,
+        )
+        self.control_warnings = Gauge(
+            "tallystick_books_control_warning",
+            "1 for a bank's latest transaction of each kind, in the last 24 hours, that may have "
+            "weakened or avoided a control.",
+            ["kind", "bank", "position"],
             registry=registry,
         )
 
@@ -243,6 +251,10 @@ async def get_metrics(request: web.Request) -> web.Response:
         gauges.key_recoveries.clear()
         for bank in banks_in_recovery:
             gauges.key_recoveries.labels(bank).set(1)
+        warnings = await deps.books.run_query(list_control_warnings)
+        gauges.control_warnings.clear()
+        for warning in warnings:
+            gauges.control_warnings.labels(*map(str, warning)).set(1)
     except (OperationalError, Refused):
         gauges.up.set(0)
     gauges.streams.set(len(request.app[STREAMS].waiters))

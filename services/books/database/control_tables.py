@@ -70,6 +70,14 @@ class ControlTables(NamedTuple):
 
     `digest_end` is that of the payment, as in `payments`. The three results are NULL if absent.
     """
+    grants: Table
+    """The events that decide who can approve for an account; see `projection.control_warnings`.
+
+    `time_ms` is set if the account got new keys or became an approver. `threshold` is set with its
+    keys, and `appointment` is a root account's signed `Appoint`.
+    """
+    warnings: Table
+    """Each transaction that may have weakened a control, with its sender's bank."""
 
 
 class IncomingTables(NamedTuple):
@@ -211,7 +219,30 @@ def define_control_tables(metadata: MetaData, generation: int) -> ControlTables:
         Column("position", Number, primary_key=True, autoincrement=False),
         Column("level", Integer, nullable=False),
     )
-    return ControlTables(customers, restrictions, limit_sets, upgrades, bank_roles, attestations)
+    grants, warnings = _define_warning_tables(metadata, generation)
+    return ControlTables(
+        customers, restrictions, limit_sets, upgrades, bank_roles, attestations, grants, warnings
+    )
+
+
+def _define_warning_tables(metadata: MetaData, generation: int) -> tuple[Table, Table]:
+    grants = Table(
+        f"grants_{generation}",
+        metadata,
+        Column("account", LargeBinary, primary_key=True),
+        Column("position", Number, primary_key=True, autoincrement=False),
+        Column("time_ms", Number),
+        Column("threshold", SmallInteger),
+        Column("appointment", LargeBinary),
+    )
+    warnings = Table(
+        f"control_warnings_{generation}",
+        metadata,
+        Column("position", Number, primary_key=True, autoincrement=False),
+        Column("kind", String(32), nullable=False),
+        Column("bank", Number),
+    )
+    return grants, warnings
 
 
 def _define_restrictions_table(metadata: MetaData, generation: int) -> Table:

@@ -35,6 +35,7 @@ from tallystick.services.books.index.projection.bank_flows import add_flows
 from tallystick.services.books.index.projection.bank_holdings import add_holdings
 from tallystick.services.books.index.projection.bulk_insert import insert_rows
 from tallystick.services.books.index.projection.calendars import write_calendars
+from tallystick.services.books.index.projection.control_warnings import write_control_warnings
 from tallystick.services.books.index.projection.controls import write_controls
 from tallystick.services.books.index.projection.pending import write_pending_rows
 from tallystick.services.books.index.projection.queues import write_queues
@@ -162,6 +163,7 @@ def _write_blocks(connection: Connection, cache: WriterCache, blocks: Sequence[B
     insert_rows(connection, tables.entries, batch.entries)
     write_pending_rows(connection, tables, batch.pending)
     write_controls(connection, tables, batch.controls)
+    write_control_warnings(connection, tables, batch.authority_events)
     insert_rows(connection, tables.controls.attestations, batch.attestations)
     write_calendars(connection, tables.queues, batch.calendars)
     heights = range(blocks[0].header.height, blocks[-1].header.height + 1)

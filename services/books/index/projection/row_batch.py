@@ -8,6 +8,7 @@ from tallystick.services.books.database.tables import CHUNK_ENTRIES
 from tallystick.services.books.index.projection.bank_changes import BankChange
 from tallystick.services.books.index.projection.bank_flows import Move, NetChanges, NettingPass
 from tallystick.services.books.index.projection.calendars import CalendarChange
+from tallystick.services.books.index.projection.control_warnings import AuthorityEvent
 from tallystick.services.books.index.projection.controls import ControlEvent
 from tallystick.services.books.index.projection.pending import PendingRows
 from tallystick.services.books.index.projection.queues import QueueRows
@@ -43,6 +44,7 @@ class RowBatch:
     """(account, asset, position, number) of each entry that completes a chunk."""
     pending: PendingRows = field(default_factory=PendingRows)
     controls: list[ControlEvent] = field(default_factory=list)
+    authority_events: list[AuthorityEvent] = field(default_factory=list)
     attestations: list[Row] = field(default_factory=list)
     queues: QueueRows = field(default_factory=QueueRows)
     calendars: list[CalendarChange] = field(default_factory=list)

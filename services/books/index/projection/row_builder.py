@@ -33,6 +33,7 @@ from tallystick.services.books.index.projection.address_index import (
 )
 from tallystick.services.books.index.projection.bank_changes import BankChange, get_root_account
 from tallystick.services.books.index.projection.bank_flows import QUARTER_MS, has_intraday_deadline
+from tallystick.services.books.index.projection.control_warnings import select_authority_events
 from tallystick.services.books.index.projection.decoded_transactions import (
     ISSUE,
     PAYMENT,
@@ -195,10 +196,12 @@ def _have_internal_numbers(cache: WriterCache, sides: Iterable[tuple[bytes, str]
 def _assign_internal_numbers(
     batch: RowBatch, cache: WriterCache, block: Block, pairs: Sequence[TransactionWithOutcome]
 ) -> None:
-    """Assign internal numbers to the new accounts and asset codes in a block, and add their
-    rows.
+    """Assign internal numbers to the new accounts and asset codes in a block, and add their rows
+    and those of its administrative transactions.
     """
     accounts, codes = cache.accounts, cache.codes
+    time_ms = block.header.time_ms
+    batch.authority_events += select_authority_events(_iter_positions(block), time_ms, pairs)
     for position, pair in zip(_iter_positions(block), pairs, strict=True):
         transaction, outcome = pair
         if outcome.kind in _PAYMENT_KINDS:

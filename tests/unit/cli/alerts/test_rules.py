@@ -85,6 +85,7 @@ away.
 
 NETWORK = MonitoredNetwork("n", (), "token", token_expiry_s=300_000_000)
 DAY_S = 86_400
+CONTROL_WARNING = 'tallystick_books_control_warning{bank="bank-a",kind="%s",position="7-0"}'
 TRIGGERS = {
     "NodeDown": ('up{tallystick="member"}', "0"),
     "ObserverDown": ('up{tallystick="observer"}', "0"),
@@ -117,6 +118,11 @@ TRIGGERS = {
     "IssuerWithoutKeys": ('tallystick_issuer_keys{issuer="bank-a"}', "0"),
     "PaymentsLapse": ("tallystick_books_waiting_lapsing{}", "2"),
     "RootKeyRecovery": ('tallystick_books_root_key_recovery{bank="bank-a"}', "1"),
+    "CutOffAvoided": (CONTROL_WARNING % "cut-off", "1"),
+    "NewApproverActed": (CONTROL_WARNING % "new-approver", "1"),
+    "JointAccountRekeyed": (CONTROL_WARNING % "joint-account", "1"),
+    "DualApprovalWeakened": (CONTROL_WARNING % "dual-approval", "1"),
+    "ValidatorKeyUsed": (CONTROL_WARNING % "validator-key", "1"),
     "WebhooksGivenUp": ("tallystick_books_webhook_events_given_up{}", "3"),
     "LimitsAlone": ("tallystick_limits_shared{}", "0"),
     "CacheSilent": ("tallystick_books_cache_errors_total{}", "8+1x30"),
