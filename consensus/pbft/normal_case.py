@@ -13,6 +13,7 @@ The replica validates blocks, and `consensus.pbft.view_change` replaces the lead
 lists the differences from the paper.
 """
 
+from tallystick.consensus.accountability.double_sign_guard import first_view_in_generation
 from tallystick.consensus.accountability.rollback_detection import halt_if_superseded
 from tallystick.consensus.engine_api import (
     Anomaly,
@@ -325,8 +326,11 @@ def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
         state.prepared_view = view
     if vote.epoch != state.setup.epoch or view > state.view + VIEWS_AHEAD_MAX:
         return False
-    if view < state.view and (phase is Phase.PREPARE or view < state.final_view):
-        return False
+    if view < state.view:
+        # A recovery skips 2**40 views, each of which could otherwise hold a vote.
+        oldest_view = max(state.final_view, first_view_in_generation(state.guard.generation))
+        if phase is Phase.PREPARE or view < oldest_view:
+            return False
     if not state.final_height <= height <= state.final_height + HEIGHTS_AHEAD_MAX:
         return False
     ballots = state.ballots.setdefault((view, height, phase), {})

@@ -75,6 +75,8 @@ class ProposalValidator:
     clock: WallClockTracker = field(default_factory=WallClockTracker)
     uncommitted: dict[Link, BlockData] = field(default_factory=dict)
     """The non-final blocks that we have, by hash."""
+    _needed_blocks: set[Link] = field(default_factory=set)
+    """Those that we voted for, validated or requested. Anyone could have made up the others."""
     missing_bodies: dict[BodyId, int] = field(default_factory=dict)
     """The time at which to request each missing transaction next."""
     missing_blocks: dict[Link, int] = field(default_factory=dict)
@@ -122,6 +124,8 @@ class ProposalValidator:
         `needed` is True if we vote for the block, validate it or requested it. Other blocks are
         dropped if the cache is full.
         """
+        if needed:
+            self._needed_blocks.add(block_hash)
         cached = self.uncommitted.get(block_hash)
         if cached is None:
             if needed or len(self.uncommitted) < UNSOLICITED_BLOCKS_MAX:
@@ -143,10 +147,10 @@ class ProposalValidator:
         return True
 
     def is_proposed_alone(self, body_id: BodyId) -> bool:
-        """Return whether this transaction is the only one in some proposed, non-final block.
+        """Return whether this transaction is the only one in a non-final block that we need.
         Protocol upgrades are always proposed alone in this way.
         """
-        return any(data.ids == body_id for data in self.uncommitted.values())
+        return any(self.uncommitted[link].ids == body_id for link in self._needed_blocks)
 
     def is_valid_in_waiting_block(self, body: CheckedBody) -> bool:
         """Return whether a block is waiting for this transaction, and is allowed to contain it."""
@@ -179,6 +183,7 @@ class ProposalValidator:
             for block_hash, data in self.uncommitted.items()
             if data.header.height > height
         }
+        self._needed_blocks.intersection_update(self.uncommitted)
         stale_hashes = [
             block_hash
             for block_hash, deferred in self._deferred.items()

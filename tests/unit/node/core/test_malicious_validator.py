@@ -5,12 +5,14 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
+from tallystick.consensus.accountability.double_sign_guard import VIEWS_PER_GENERATION
 from tallystick.consensus.pbft.messages import MESSAGE, Disagree, Proposal, Vote
 from tallystick.consensus.pbft.state import HEIGHTS_AHEAD_MAX, RECORD
 from tallystick.network.proofs.merkle import EMPTY_ROOT, merkle_root
 from tallystick.network.wire import bounds
 from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.ids import NodeId
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import RaiseLevel, Ready
 from tallystick.network.wire.transactions.codec import body_ids
 from tallystick.network.wire.vote_signing import (
@@ -18,7 +20,7 @@ from tallystick.network.wire.vote_signing import (
     build_disagree_message,
     build_proposal_message,
 )
-from tallystick.node.core.events import PeerFrame
+from tallystick.node.core.events import HandOver, PeerFrame
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import BLOCK_DATA, decode_block, encode_block
 from tallystick.node.core.ledger.ledger import Ledger
@@ -237,6 +239,27 @@ def test_leader_cannot_use_up_another_validators_quota(monkeypatch, block_size):
     assert token in network.replies
     assert network.replies[token][0].state == "final"
     assert [len(network.get_replica(node).pool) for node in (1, 2, 3)] == [0, 0, 0]
+
+
+def test_proposal_for_past_view_does_not_exempt_transaction_from_checks():
+    network = ReplicaNetwork()
+    network.submit_one(2, network.issue())
+    network.deliver_event(LEADER, HandOver(None))
+    raw = network.pay(valid_until_ms=network.now_ms + 10**11)
+    propose_transactions(network, (raw,))
+    assert len(network.get_replica(2).proposal_validator.uncommitted) == 1
+    assert network.submit_one(2, raw).reason is RejectReason.TOO_FAR_DEADLINE
+
+
+def test_votes_of_an_earlier_generation_are_not_stored():
+    network = ReplicaNetwork()
+    state = network.get_replica(1)._engine._state
+    state.guard.enter_generation(1)
+    state.begin_view(VIEWS_PER_GENERATION + 1, active=False)
+    for view in (7, VIEWS_PER_GENERATION - 1, VIEWS_PER_GENERATION):
+        vote = Vote(Phase.COMMIT, 0, view, 5, bytes(32), bytes(32), bytes(64))
+        network.deliver_consensus(LEADER, 1, vote)
+    assert [view for view, height, _ in state.ballots if height == 5] == [VIEWS_PER_GENERATION]
 
 
 def test_flood_of_disagreements_does_not_hide_those_of_other_validators():
