@@ -4,6 +4,7 @@ from typing import Annotated, Any
 
 import typer
 
+from tallystick.cli.wallet_support.endorser_output import describe_endorser_change
 from tallystick.cli.wallet_support.output import format_timestamp, show_pairs
 from tallystick.wallet.core.bank_changes import BankStanding, describe_root_keys
 
@@ -46,16 +47,6 @@ def summarize_recovery(bank: BankStanding) -> str:
     if bank.proposal.is_endorsed:
         return "endorsed"
     return "objected" if bank.has_objected else "PENDING"
-
-
-def describe_endorser_change(bank: BankStanding) -> str:
-    """Return the pending change of a bank's endorser in words, or "" if none is pending."""
-    if bank.endorser_changes_ms is None:
-        return ""
-    start = format_timestamp(bank.endorser_changes_ms)
-    if bank.next_endorser is None:
-        return f"the endorser will be removed at {start}"
-    return f"account {bank.next_endorser.hex()} will become the endorser at {start}"
 
 
 def show_bank(bank: BankStanding) -> None:

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from tallystick.cli.bank.output import describe_endorser_change
 from tallystick.cli.doctor.findings import Finding, error_finding, ok_finding, warning_finding
+from tallystick.cli.wallet_support.endorser_output import describe_endorser_change
 from tallystick.cli.wallet_support.output import format_timestamp
 from tallystick.wallet.core.bank_changes import BankStanding
 
