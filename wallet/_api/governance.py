@@ -63,6 +63,8 @@ from tallystick.wallet.transport.network_file import read_size_limited_file
 
 CONTROLS_LEVEL: Final = 4
 """The protocol level that adds limit rows."""
+ROLE_KEYS_LEVEL: Final = 8
+"""The protocol level from which a role assignment can name its holder's keys."""
 
 ChangeSource = Path | str | Mapping[str, Any]
 """The path of a change file, or its content as a mapping, such as {"limit": [{"asset": "USD",
@@ -124,6 +126,10 @@ class GovernanceMixin(WalletBase):
         with convert_refusals():
             accounts = ChangePlanner(self.banks, self.terms, entries).list_accounts()
         await self._require_governance_level()
+        names_keys = any("keys" in entry.values for entry in entries)
+        if names_keys and (await self.level()).level < ROLE_KEYS_LEVEL:
+            detail = f"Naming a role holder's keys requires protocol level {ROLE_KEYS_LEVEL}."
+            raise NotSent(RejectReason.NOT_AT_THIS_LEVEL, detail)
         await self.learn_assets()
         if await self._needs_policy_change(entries):
             return await self._plan_policy_change(
