@@ -28,7 +28,8 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.queues import BusinessDay, ExtendDay, date_to_number
-from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL
+from tallystick.services.books.queries.control_warnings import list_control_warnings
+from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, load_books
 from tests.books.member_banks import key_fields, start_bank_scenario
 from tests.books.page_client import PagesHarness
 from tests.books.settlement import DAY_MS, ORDER
@@ -201,3 +202,12 @@ def test_extension_with_a_new_reviewer_is_reported(scenario, tmp_path):
     assert read_warnings(scenario, tmp_path) == expect(
         scenario, (CENTRAL, "new-approver", "extended")
     )
+
+
+@pytest.mark.parametrize(("bank", "kind"), [(ALDER, "cut-off"), (BIRCH, "joint-account")])
+async def test_shard_reports_only_its_own_bank(scenario, database, bank, kind):
+    add_payments_around_cut_off(scenario, set_calendar(scenario))
+    rekey(scenario, "joint", BIRCH, open_joint_account(scenario, BIRCH))
+    books = await load_books(database, scenario.fake_ledger, banks=(bank,))
+    warnings = await books.run_query(list_control_warnings)
+    assert [(warning.bank, warning.kind) for warning in warnings] == [(NAMES[bank], kind)]
