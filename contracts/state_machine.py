@@ -23,6 +23,7 @@ from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.bank_status import find_status_error
 from tallystick.contracts.banks import change_bank, scan_leaving_bank_accounts
 from tallystick.contracts.block_end import expire_overdue_payments, settle_resolved_payments
+from tallystick.contracts.blocked_amounts import allow_attester_block
 from tallystick.contracts.deadlines import (
     find_deadline_error,
     get_valid_deadline_range,
@@ -56,6 +57,7 @@ from tallystick.contracts.pause_control import attest_or_pause
 from tallystick.contracts.pending import read_pending_record
 from tallystick.contracts.policy import change_policy, link_customer
 from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, Level, decode_level
+from tallystick.contracts.queue_book import PassReport
 from tallystick.contracts.queues.calendars import extend_day, set_calendar
 from tallystick.contracts.queues.checks import check_queues
 from tallystick.contracts.queues.management import manage_queue
@@ -80,7 +82,6 @@ from tallystick.contracts.state import (
     BlockInput,
     BlockResult,
     CheckedTransaction,
-    PassReport,
     ResolvedPayment,
     StateReader,
     WorkingSet,
@@ -247,6 +248,13 @@ def _find_ordering_error(
     return None
 
 
+def _create_working_set(state: StateReader, block: BlockInput) -> WorkingSet:
+    working_set = WorkingSet(state, block, get_assessment)
+    if working_set.level.guards_pending:
+        working_set.controls.on_screened_credit = partial(allow_attester_block, working_set)
+    return working_set
+
+
 def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     """Execute a block that passed `check_block`, and return its state changes and outcomes.
 
@@ -256,7 +264,7 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     The result is deterministic: the same state and block give the same result on every node. Raises
     only `InvariantError`, which indicates a bug.
     """
-    working_set = WorkingSet(state, block, get_assessment)
+    working_set = _create_working_set(state, block)
     entries_max = block.parameters.block_transactions_max
     level = working_set.level
     contracts = _CONTRACTS_BY_LEVEL[level.number]
@@ -426,6 +434,6 @@ def _execute_under_signing_limit(
     working_set.used_ids[checked_tx.key] = checked_tx.digest
     decision = contracts[type(transaction)](working_set, transaction, payer)
     is_settled_or_pending = not decision.reason or decision.status >= _INTERIM
-    if is_settled_or_pending:
+    if is_settled_or_pending and transaction.totals_by_asset():
         record_single_signer_debit(working_set, transaction)
     return decision

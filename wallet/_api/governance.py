@@ -63,6 +63,8 @@ from tallystick.wallet.transport.network_file import read_size_limited_file
 
 CONTROLS_LEVEL: Final = 4
 """The protocol level that adds limit rows."""
+ROLE_KEYS_LEVEL: Final = 8
+"""The protocol level from which a role assignment can name its holder's keys."""
 
 ChangeSource = Path | str | Mapping[str, Any]
 """The path of a change file, or its content as a mapping, such as {"limit": [{"asset": "USD",
@@ -124,6 +126,10 @@ class GovernanceMixin(WalletBase):
         with convert_refusals():
             accounts = ChangePlanner(self.banks, self.terms, entries).list_accounts()
         await self._require_governance_level()
+        names_keys = any("keys" in entry.values for entry in entries)
+        if names_keys and (await self.level()).level < ROLE_KEYS_LEVEL:
+            detail = f"Naming a role holder's keys requires protocol level {ROLE_KEYS_LEVEL}."
+            raise NotSent(RejectReason.NOT_AT_THIS_LEVEL, detail)
         await self.learn_assets()
         if await self._needs_policy_change(entries):
             return await self._plan_policy_change(
@@ -253,12 +259,14 @@ class GovernanceMixin(WalletBase):
         signature_count = len(transaction.witnesses) or sender.threshold
         if signature_count < 2:
             return True
-        if (await self.level()).level < two_approvals.LEVEL:
+        level = (await self.level()).level
+        if level < two_approvals.LEVEL:
             return False
         signing_keys = [witness.key for witness in transaction.witnesses] or sender.keys
         return not await two_approvals.can_keys_approve_alone(
             transaction,
             signing_keys,
+            level=level,
             is_root=sender.serial == 0,
             founding_governor=self.terms.root_account(self.network.genesis.governor),
             read_record=self._fetch_record,

@@ -33,6 +33,7 @@ from tallystick.services.books.index.projection.address_index import (
 )
 from tallystick.services.books.index.projection.bank_changes import BankChange, get_root_account
 from tallystick.services.books.index.projection.bank_flows import QUARTER_MS, has_intraday_deadline
+from tallystick.services.books.index.projection.control_warnings import select_authority_events
 from tallystick.services.books.index.projection.decoded_transactions import (
     ISSUE,
     PAYMENT,
@@ -45,6 +46,7 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     select_row_legs,
 )
 from tallystick.services.books.index.projection.leg_rows import BlockRows
+from tallystick.services.books.index.projection.pauses import get_payment_target, load_pauses
 from tallystick.services.books.index.projection.pending import (
     load_pending_payments,
     load_start_times,
@@ -116,6 +118,8 @@ def build_row_batch(
                 body = block.feed.find_transaction(outcome.index)
                 batch.pending.transactions[outcome.digest] = decode_canonical(body)
     batch.pending.began_ms = load_start_times(connection, cache.tables, ended_digests)
+    targets = [get_payment_target(tx, digest) for digest, tx in batch.pending.transactions.items()]
+    batch.pending.pauses = load_pauses(connection, cache.tables, targets)
     account_assets.update(
         account_asset
         for transaction in batch.pending.transactions.values()
@@ -192,10 +196,12 @@ def _have_internal_numbers(cache: WriterCache, sides: Iterable[tuple[bytes, str]
 def _assign_internal_numbers(
     batch: RowBatch, cache: WriterCache, block: Block, pairs: Sequence[TransactionWithOutcome]
 ) -> None:
-    """Assign internal numbers to the new accounts and asset codes in a block, and add their
-    rows.
+    """Assign internal numbers to the new accounts and asset codes in a block, and add their rows
+    and those of its administrative transactions.
     """
     accounts, codes = cache.accounts, cache.codes
+    time_ms = block.header.time_ms
+    batch.authority_events += select_authority_events(_iter_positions(block), time_ms, pairs)
     for position, pair in zip(_iter_positions(block), pairs, strict=True):
         transaction, outcome = pair
         if outcome.kind in _PAYMENT_KINDS:
