@@ -2,7 +2,6 @@
 tests.
 """
 
-import http.client
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -11,6 +10,7 @@ from localnet.network import (
     ChildProcess,
     LocalNetwork,
     find_free_ports,
+    http_get,
     tallystick_command,
     wait_until,
 )
@@ -61,12 +61,4 @@ class ScoredNetwork(LocalNetwork):
     def get(self, name: str, path: str, timeout_s: float = 30.0) -> tuple[int, bytes]:
         if name != FRAUD:
             return LocalNetwork.get(self, name, path, timeout_s)
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=timeout_s)
-        try:
-            connection.request("GET", path)
-            response = connection.getresponse()
-            return response.status, response.read()
-        except http.client.HTTPException as error:
-            raise ConnectionError(str(error)) from error
-        finally:
-            connection.close()
+        return http_get(self.port, path, timeout_s)

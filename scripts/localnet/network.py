@@ -5,6 +5,7 @@ that an earlier run listed in the directory's `pids` file and that still run fro
 The node itself is in `tallystick.node`, and its client is in `tallystick.wallet`.
 """
 
+import http.client
 import json
 import os
 import shlex
@@ -490,6 +491,19 @@ def is_port_free(port: int) -> bool:
         except OSError:
             return False
     return True
+
+
+def http_get(port: int, path: str, timeout_s: float = 5.0) -> tuple[int, bytes]:
+    """Send a GET request without TLS to a loopback port, and return the status and the body."""
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)
+    try:
+        connection.request("GET", path)
+        response = connection.getresponse()
+        return response.status, response.read()
+    except http.client.HTTPException as error:
+        raise ConnectionError(str(error)) from error
+    finally:
+        connection.close()
 
 
 def stop_leftover_processes(folder: Path, timeout_s: float = 10.0) -> None:

@@ -9,20 +9,19 @@ import json
 import os
 import secrets
 import shutil
-import socket
-import subprocess
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from localnet.network import ScriptError, wait_until
+from localnet.network import wait_until
 from servers.maven import download_artifact
 from servers.server_folder import (
     ServerDirectory,
     create_system_user,
+    is_listening,
+    run_program,
     servers_root,
-    subprocess_user_args,
 )
 from tallystick.network.transport.tls import create_tls_identity
 
@@ -239,34 +238,20 @@ def _initialize_storage(directory: ServerDirectory, class_path: str, settings: P
         if os.getuid() == 0:
             shutil.chown(file, USER)
     cluster_id = base64.urlsafe_b64encode(secrets.token_bytes(16)).decode().rstrip("=")
-    process = subprocess.run(
-        [
-            *_java_command(class_path),
-            "kafka.tools.StorageTool",
-            "format",
-            "--config",
-            str(settings),
-            f"--cluster-id={cluster_id}",
-            "--add-scram",
-            f"SCRAM-SHA-512=[name={USER},password={password}]",
-        ],
-        capture_output=True,
-        text=True,
-        check=False,
-        cwd=folder,
-        **subprocess_user_args(USER),
-    )
-    if process.returncode:
-        raise ScriptError(
-            f"Kafka could not format its data directory: {process.stderr.strip()[-500:]}"
-        )
+    command = [
+        *_java_command(class_path),
+        "kafka.tools.StorageTool",
+        "format",
+        "--config",
+        str(settings),
+        f"--cluster-id={cluster_id}",
+        "--add-scram",
+        f"SCRAM-SHA-512=[name={USER},password={password}]",
+    ]
+    run_program("Kafka could not format its data directory", command, USER, cwd=folder)
 
 
 def _accepts_connections(broker: Broker) -> bool:
     """Return whether Kafka accepts connections. Raise `ScriptError` if it has exited."""
-    if not broker.kept.is_running():
-        log = (broker.kept.folder / "kafka.log").read_text(errors="replace")
-        raise ScriptError(f"Kafka exited unexpectedly: {log.strip()[-500:]}")
-    with socket.socket() as probe:
-        probe.settimeout(1.0)
-        return probe.connect_ex(("127.0.0.1", broker.port)) == 0
+    broker.kept.require_running("Kafka")
+    return is_listening(broker.port)

@@ -10,14 +10,12 @@ import json
 import os
 import secrets
 import shutil
-import socket
 import ssl
-import subprocess
 import zipfile
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 from localnet.network import ScriptError, wait_until
 from servers.certificates import CertificateAuthority
@@ -25,8 +23,9 @@ from servers.maven import download_artifact
 from servers.server_folder import (
     ServerDirectory,
     create_system_user,
+    is_listening,
+    run_program,
     servers_root,
-    subprocess_user_args,
 )
 from tallystick.network.transport.https_client import HttpsClient
 
@@ -210,18 +209,8 @@ def _ensure_installation() -> Path:
     home = staging / f"keycloak-{VERSION}"
     for path in (home, *home.rglob("*")):
         _chown_to_server_user(path)
-    result = subprocess.run(
-        [*_build_java_command(home), "build", "--db=dev-file", "--https-client-auth=request"],
-        capture_output=True,
-        text=True,
-        check=False,
-        cwd=home,
-        **subprocess_user_args(USER),
-    )
-    if result.returncode:
-        raise ScriptError(
-            f"Keycloak could not be built: {(result.stdout + result.stderr).strip()[-500:]}"
-        )
+    command = [*_build_java_command(home), "build", "--db=dev-file", "--https-client-auth=request"]
+    run_program("Keycloak could not be built", command, USER, cwd=home)
     home.rename(installation)
     shutil.rmtree(staging)
     return installation
@@ -234,11 +223,5 @@ def _chown_to_server_user(path: Path) -> None:
 
 def _is_responding(server: KeycloakServer) -> bool:
     """Return whether Keycloak accepts requests. Raise `ScriptError` if it has exited."""
-    if not server.kept.is_running():
-        log = (server.kept.folder / "keycloak.log").read_text(errors="replace")
-        raise ScriptError(f"Keycloak exited unexpectedly: {log.strip()[-500:]}")
-    with socket.socket() as probe:
-        probe.settimeout(1.0)
-        if probe.connect_ex(("127.0.0.1", server.port)) != 0:
-            return False
-    return server.call("GET", f"/realms/{quote('master')}") is not None
+    server.kept.require_running("Keycloak")
+    return is_listening(server.port) and server.call("GET", "/realms/master") is not None

@@ -7,12 +7,11 @@ downloads are reused.
 
 import hashlib
 import shutil
-import subprocess
 from pathlib import Path
 from typing import Final
 
 from localnet.network import ScriptError
-from servers.server_folder import install_packages
+from servers.server_folder import install_packages, run_program
 
 LOCK: Final = Path(__file__).with_name("maven.lock")
 """The lock file, with one `HASH  FILE` entry per line in `sha256sum` format."""
@@ -58,24 +57,10 @@ def download_artifact(
     project.write_text(
         _PROJECT.format(group=group, artifact=artifact, version=version, more=extra_xml)
     )
-    result = subprocess.run(
-        [
-            "mvn",
-            "-q",
-            "-B",
-            "-f",
-            project,
-            "dependency:copy-dependencies",
-            f"-DoutputDirectory={staging}",
-        ],
-        capture_output=True,
-        text=True,
-        check=False,
+    command = ["mvn", "-q", "-B", "-f", str(project), "dependency:copy-dependencies"]
+    run_program(
+        f"Maven could not fetch {artifact} {version}", [*command, f"-DoutputDirectory={staging}"]
     )
-    if result.returncode:
-        raise ScriptError(
-            f"Maven could not fetch {artifact} {version}: {result.stdout.strip()[-500:]}"
-        )
     project.unlink()
     _verify_hashes(staging)
     staging.chmod(0o755)

@@ -11,7 +11,6 @@ import os
 import secrets
 import shutil
 import signal
-import subprocess
 import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
@@ -24,7 +23,7 @@ from localnet.network import ScriptError, wait_until
 from servers import postgres
 from servers.patroni_settings import NAMESPACE, MachineLayout, Secrets, build_patroni_config
 from servers.postgres import USER, Cluster
-from servers.server_folder import ServerDirectory, install_packages
+from servers.server_folder import ServerDirectory, install_packages, run_program
 
 MACHINES: Final = ("machine1", "machine2", "machine3")
 PORT: Final = 7720
@@ -214,17 +213,12 @@ def _start_etcd(cluster: PatroniCluster, credentials: Secrets) -> None:
 
 def _run_etcdctl(address: str, *args: str, said: str = "") -> str:
     """Run `etcdctl` against `address` and return its output. Raise `ScriptError` if it fails."""
-    result = subprocess.run(
+    return run_program(
+        f"etcdctl {' '.join(args[:2])} failed",
         [PACKAGES["etcd-client"], "--endpoints", address, *args],
         input=said,
-        capture_output=True,
-        text=True,
-        check=False,
         env={**os.environ, "ETCDCTL_API": "3"},
     )
-    if result.returncode:
-        raise ScriptError(f"etcdctl {' '.join(args[:2])} failed: {result.stderr.strip()[-500:]}")
-    return result.stdout
 
 
 def _load_or_create_secrets(file: Path) -> Secrets:

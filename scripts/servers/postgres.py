@@ -7,12 +7,15 @@ connection URL.
 
 import secrets
 import shutil
-import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
 from localnet.network import ScriptError, wait_until
-from servers.server_folder import ServerDirectory, install_packages, subprocess_user_args
+from servers.server_folder import (
+    ServerDirectory,
+    install_packages,
+    run_program,
+)
 
 PORT = 7695
 """The default port of the primary. The replica uses the next port."""
@@ -49,18 +52,10 @@ class Cluster:
         """Run a PostgreSQL program as the server's user and return its output. Raise `ScriptError`
         if it fails.
         """
-        result = subprocess.run(
-            [str(require_bin_folder() / program), *args],
-            input=said,
-            capture_output=True,
-            text=True,
-            check=False,
-            cwd=self.kept.folder,
-            **subprocess_user_args(USER),
-        )
-        if result.returncode:
-            raise ScriptError(f"{program} failed: {result.stderr.strip()[-500:]}")
-        return str(result.stdout).strip()
+        command = [str(require_bin_folder() / program), *args]
+        return run_program(
+            f"{program} failed", command, USER, input=said, cwd=self.kept.folder
+        ).strip()
 
     def execute_sql(self, statements: str, database: str = "postgres") -> str:
         return self.run(

@@ -5,7 +5,6 @@ Both use the files from `tallystick network alarms`, with all durations divided 
 alerts fire within seconds. Both listen only on loopback, with clustering disabled.
 """
 
-import http.client
 import json
 import os
 import shutil
@@ -15,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from localnet.network import ScriptError, wait_until
+from localnet.network import ScriptError, http_get, wait_until
 from servers.server_folder import ServerDirectory, install_packages
 from tallystick.cli.alerts.config_folder import (
     MonitoringOptions,
@@ -171,7 +170,7 @@ def _make_readiness_probe(port: int) -> Callable[[], bool]:
 
     def is_ready() -> bool:
         try:
-            return _http_get(port, "/-/ready")[0] == 200
+            return http_get(port, "/-/ready")[0] == 200
         except OSError:
             return False
 
@@ -179,19 +178,7 @@ def _make_readiness_probe(port: int) -> Callable[[], bool]:
 
 
 def _get_json(port: int, path: str) -> Any:
-    status, body = _http_get(port, path)
+    status, body = http_get(port, path)
     if status != 200:
         raise ScriptError(f"port {port} returned HTTP {status} for {path}: {body[:300]!r}")
     return json.loads(body)
-
-
-def _http_get(port: int, path: str) -> tuple[int, bytes]:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=5.0)
-    try:
-        connection.request("GET", path)
-        response = connection.getresponse()
-        return response.status, response.read()
-    except http.client.HTTPException as error:
-        raise ConnectionError(str(error)) from error
-    finally:
-        connection.close()

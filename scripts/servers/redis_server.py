@@ -7,12 +7,16 @@ eviction. Nothing is persisted, because all data can be recomputed.
 
 import secrets
 import shutil
-import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
 from localnet.network import ScriptError, wait_until
-from servers.server_folder import ServerDirectory, install_packages, subprocess_user_args
+from servers.server_folder import (
+    ServerDirectory,
+    install_packages,
+    run_program,
+    subprocess_user_args,
+)
 from tallystick.network.transport.tls import create_tls_identity
 
 PORT = 7697
@@ -59,18 +63,11 @@ class RedisServer:
 
     def command(self, *args: str) -> str:
         """Run a Redis command and return the reply. Raise `ScriptError` if it fails."""
-        result = subprocess.run(
+        return run_program(
+            "Redis command failed",
             [_find_program("redis-cli"), "-p", str(self.port), "--no-auth-warning", "-e", *args],
-            capture_output=True,
-            text=True,
-            check=False,
             env={"REDISCLI_AUTH": (self.kept.folder / "password").read_text()},
-        )
-        if result.returncode:
-            raise ScriptError(
-                f"Redis command failed: {(result.stderr or result.stdout).strip()[-300:]}"
-            )
-        return result.stdout.strip()
+        ).strip()
 
     def start(self) -> None:
         """Start Redis if it is not running, and wait until it responds."""

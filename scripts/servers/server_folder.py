@@ -9,6 +9,7 @@ import os
 import pwd
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -120,6 +121,12 @@ class ServerDirectory:
     def is_running(self) -> bool:
         return any(True for _ in self.iter_processes())
 
+    def require_running(self, name: str) -> None:
+        """Raise `ScriptError` with the end of the server's log if it has exited."""
+        if not self.is_running():
+            log = (self.folder / f"{name.lower()}.log").read_text(errors="replace")
+            raise ScriptError(f"{name} exited unexpectedly: {log.strip()[-500:]}")
+
     def stop(self, stop_signal: signal.Signals = signal.SIGINT) -> bool:
         """Stop the processes in reverse order of their names. Return False if none was running.
 
@@ -136,6 +143,13 @@ class ServerDirectory:
         """Stop the server and delete all of its data."""
         self.stop()
         shutil.rmtree(self.folder, ignore_errors=True)
+
+
+def is_listening(port: int) -> bool:
+    """Return whether a loopback port accepts connections."""
+    with socket.socket() as probe:
+        probe.settimeout(1.0)
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 def _has_exited(pid: int) -> bool:
@@ -170,9 +184,20 @@ def create_system_user(name: str) -> None:
             "/usr/sbin/nologin",
             name,
         ]
-        result = subprocess.run(command, capture_output=True, text=True, check=False)
-        if result.returncode:
-            raise ScriptError(f"could not create user {name}: {result.stderr.strip()}") from None
+        run_program(f"could not create user {name}", command)
+
+
+def run_program(failure: str, command: Sequence[str | Path], user: str = "", **options: Any) -> str:
+    """Run a program to completion as `user`, and return its standard output.
+
+    `options` go to `subprocess.run`. If the program fails, raise `ScriptError` with `failure` and
+    the end of its output.
+    """
+    options |= subprocess_user_args(user)
+    result = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+    if result.returncode:
+        raise ScriptError(f"{failure}: {(result.stdout + result.stderr).strip()[-800:]}")
+    return str(result.stdout)
 
 
 def subprocess_user_args(user: str) -> dict[str, Any]:

@@ -7,13 +7,11 @@ variable `SOFTHSM2_CONF`, which it reads when it loads the library.
 import os
 import secrets
 import shutil
-import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import quote
 
-from localnet.network import ScriptError
-from servers.server_folder import ServerDirectory, install_packages
+from servers.server_folder import ServerDirectory, install_packages, run_program
 from tallystick.common.atomic_files import create_private_file
 
 MODULE = Path("/usr/lib/softhsm/libsofthsm2.so")
@@ -64,15 +62,11 @@ class SoftHsm:
         pin = secrets.token_hex(8)
         earlier_tokens = set((self.folder / "tokens").iterdir())
         command = ["softhsm2-util", "--init-token", "--free", "--label", token]
-        result = subprocess.run(
+        run_program(
+            f"cannot create the token {token}",
             [*command, "--pin", pin, "--so-pin", secrets.token_hex(8)],
             env={**os.environ, **self.environment},
-            capture_output=True,
-            text=True,
-            check=False,
         )
-        if result.returncode:
-            raise ScriptError(f"cannot create the token {token}: {result.stderr.strip()}")
         (token_folder,) = set((self.folder / "tokens").iterdir()) - earlier_tokens
         token_folder.rename(token_folder.with_name(token))
         create_private_file(self.pin_file(token), pin.encode())
