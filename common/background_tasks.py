@@ -8,7 +8,7 @@ error is logged.
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Final
+from typing import Any, Final
 
 FAILED_TASK_KEY: Final = "background_task"
 """The key of the failed task's name in the context passed to the loop's exception handler."""
@@ -24,6 +24,13 @@ def start_background_task(
     task = asyncio.create_task(coroutine, name=name)
     task.add_done_callback(_report_failure)
     return task
+
+
+async def cancel_and_wait(task: asyncio.Task[Any] | None) -> None:
+    """Cancel a task, if there is one, and wait until it ends. Its exception is not raised."""
+    if task is not None:
+        task.cancel()
+        await asyncio.wait([task])
 
 
 def _report_failure(task: asyncio.Task[None]) -> None:

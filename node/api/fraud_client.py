@@ -12,6 +12,7 @@ from typing import Final
 import aiohttp
 import msgspec
 
+from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.score_request import PATH, Question
 from tallystick.node.api.assessment_queue import AssessmentQueue
@@ -46,9 +47,7 @@ class FraudServiceClient:
 
     async def close(self) -> None:
         """Stop sending and close the connection."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        await cancel_and_wait(self._task)
         if self._session is not None:
             await self._session.close()
         await self.queue.close()

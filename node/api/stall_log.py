@@ -7,7 +7,7 @@ from typing import Final
 import structlog
 from aiohttp import web
 
-from tallystick.common.background_tasks import start_background_task
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.node.api.schemas import WhyStalledResponse
 
 CHECK_INTERVAL_S: Final = 5.0
@@ -54,7 +54,6 @@ def install_stall_logger(
     async def run_stall_logger(_: web.Application) -> AsyncIterator[None]:
         task = start_background_task(StallLog(get_stall_report).watch(), "stalls")
         yield
-        task.cancel()
-        await asyncio.wait([task])
+        await cancel_and_wait(task)
 
     app.cleanup_ctx.append(run_stall_logger)

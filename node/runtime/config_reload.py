@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import structlog
 
-from tallystick.common.background_tasks import start_background_task
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.network.wire.errors import OperationalError
 
 _log = structlog.get_logger("configuration")
@@ -40,9 +40,7 @@ class ConfigReloader:
         self._task = start_background_task(self._serve_reload_requests(), "configuration")
 
     async def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        await cancel_and_wait(self._task)
 
     async def _serve_reload_requests(self) -> None:
         while True:

@@ -22,6 +22,7 @@ from typing import Protocol
 
 import structlog
 
+from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.common.child_processes import spawn_context
 from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.ids import BodyId
@@ -216,9 +217,7 @@ class OffloadingVerifiers:
             report_no_workers(error)
 
     async def close(self) -> None:
-        if self._starting is not None:
-            self._starting.cancel()
-            await asyncio.wait([self._starting])
+        await cancel_and_wait(self._starting)
         await self._workers.close()
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 import structlog
 
-from tallystick.common.background_tasks import start_background_task
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.common.key_source import ExternalKey
 from tallystick.network.pkcs11_session import TokenUri
 from tallystick.network.pkcs11_signing import ED25519, LOGIN_TIMEOUT_S, TokenSigningKey
@@ -73,9 +73,7 @@ class TokenVoteSigner:
         self._probe_task = start_background_task(self._probe_periodically(), "vote key")
 
     async def stop(self) -> None:
-        if self._probe_task is not None:
-            self._probe_task.cancel()
-            await asyncio.wait([self._probe_task])
+        await cancel_and_wait(self._probe_task)
 
     async def probe(self) -> None:
         """Make a test signature off the event loop, and record the result."""

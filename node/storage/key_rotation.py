@@ -13,7 +13,7 @@ from typing import Final
 
 import structlog
 
-from tallystick.common.background_tasks import start_background_task
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage.encrypted_store import EncryptedStore
 from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
@@ -50,9 +50,7 @@ class KeyRotationService:
         if _is_main_thread():
             asyncio.get_running_loop().remove_signal_handler(REKEY_SIGNAL)
             ignore_rekey_signal()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        await cancel_and_wait(self._task)
 
     async def _rotation_loop(self) -> None:
         while True:

@@ -1,13 +1,12 @@
 """Monitors the expiry of credentials, including client certificates, while a server runs."""
 
-import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from pathlib import Path
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from tallystick.common.background_tasks import start_background_task
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.server.http.access_control import load_principals
 from tallystick.server.process.credential_expiry import (
     CredentialKind,
@@ -48,7 +47,6 @@ def install_expiry_monitor(
     async def run_expiry_monitor(_: web.Application) -> AsyncIterator[None]:
         task = start_background_task(monitor.watch(), "expiry")
         yield
-        task.cancel()
-        await asyncio.wait([task])
+        await cancel_and_wait(task)
 
     app.cleanup_ctx.append(run_expiry_monitor)

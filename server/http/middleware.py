@@ -14,7 +14,7 @@ from typing import Final
 import structlog
 from aiohttp import hdrs, web
 
-from tallystick.common.background_tasks import start_background_task
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.network.wire.errors import (
     InvariantError,
     OperationalError,
@@ -107,9 +107,7 @@ async def _watch_credentials(app: web.Application) -> AsyncIterator[None]:
         None if credentials is None else start_background_task(credentials.watch(), "credentials")
     )
     yield
-    if watcher is not None:
-        watcher.cancel()
-        await asyncio.wait([watcher])
+    await cancel_and_wait(watcher)
 
 
 async def _refuse_undeclared_routes(app: web.Application) -> None:

@@ -27,7 +27,7 @@ from typing import Any, Final, Protocol
 import structlog
 import uvloop
 
-from tallystick.common.background_tasks import FAILED_TASK_KEY
+from tallystick.common.background_tasks import FAILED_TASK_KEY, cancel_and_wait
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.process.huge_pages import request_huge_pages
 from tallystick.server.process.log_setup import LOG, configure_logging
@@ -161,8 +161,7 @@ class Supervisor:
                     await asyncio.wait([task], timeout=grace_s)
                 finally:
                     stop_waiter.cancel()
-                    task.cancel()
-                    await asyncio.wait([task])
+                    await cancel_and_wait(task)
                 if not task.cancelled():
                     task.result()
 

@@ -14,7 +14,7 @@ from typing import Concatenate, Final, ParamSpec, TypeVar
 
 import structlog
 
-from tallystick.common.background_tasks import start_background_task
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition
@@ -116,9 +116,7 @@ class BlockWatcher:
 
     async def close(self) -> None:
         """Stop polling. Requests that are still waiting will not be woken."""
-        if self._poll_task is not None:
-            self._poll_task.cancel()
-            await asyncio.wait([self._poll_task])
+        await cancel_and_wait(self._poll_task)
 
     async def _poll_height(self) -> None:
         """Poll the database for newly indexed blocks for as long as any request is waiting."""

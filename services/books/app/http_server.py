@@ -12,7 +12,7 @@ from typing import Final
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from tallystick.common.background_tasks import start_background_task
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.network.wire.errors import OperationalError
@@ -196,8 +196,7 @@ async def _run_alert_filing(app: web.Application) -> AsyncIterator[None]:
     """File new alerts in cases for the lifetime of the application."""
     task = start_background_task(run_alert_filing_loop(app[BOOKS].books), "case filing")
     yield
-    task.cancel()
-    await asyncio.wait([task])
+    await cancel_and_wait(task)
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from typing import Final
 import structlog
 
 from tallystick.common.address import HostPort
-from tallystick.common.background_tasks import start_background_task
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.common.child_processes import tallystick_command
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.process.log_setup import LOG, configure_logging
@@ -115,8 +115,7 @@ def run_follower(config: BooksConfig, config_path: Path, exit_on_stdin_close: bo
         try:
             await follow(config, database, stop)
         finally:
-            proof_task.cancel()
-            await asyncio.wait([proof_task])
+            await cancel_and_wait(proof_task)
             await database.close()
 
     return run_service(
@@ -216,9 +215,7 @@ class FollowerProcess:
 
     async def stop(self) -> None:
         """Terminate the follower, and kill it if it does not exit in time."""
-        if self._supervisor_task is not None:
-            self._supervisor_task.cancel()
-            await asyncio.wait([self._supervisor_task])
+        await cancel_and_wait(self._supervisor_task)
         process = self._process
         if process is None or process.returncode is not None:
             return

@@ -12,6 +12,7 @@ from pathlib import Path
 from prometheus_client import CollectorRegistry
 
 from tallystick.common.address import HostPort
+from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.server.http.https_server import ApiServer
@@ -94,9 +95,7 @@ class Web3Server:
     async def stop(self) -> None:
         await self._server.stop()
         await self._block_watcher.close()
-        if self._credentials_task is not None:
-            self._credentials_task.cancel()
-            await asyncio.wait([self._credentials_task])
+        await cancel_and_wait(self._credentials_task)
 
 
 def run_web3_server(

@@ -15,7 +15,7 @@ import msgspec
 import structlog
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from tallystick.common.background_tasks import start_background_task
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.network.ethereum.errors import (
     LIMIT_EXCEEDED,
     NO_METHOD,
@@ -94,8 +94,7 @@ async def serve_websocket(
         await connection.handle_messages()
     finally:
         websockets.open.discard(socket)
-        notifier.cancel()
-        await asyncio.wait([notifier])
+        await cancel_and_wait(notifier)
     return socket
 
 
