@@ -1,15 +1,21 @@
 """Assembles the books service's HTTP application from its routes."""
 
+import time
 from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 from aiohttp import web
+from prometheus_client import CollectorRegistry
 
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.error_responses import ErrorStyle
+from tallystick.server.http.metrics import RequestMetrics
 from tallystick.server.http.middleware import MiddlewareDependencies, make_application
 from tallystick.server.http.openapi import OPENAPI, build_openapi_document, encode_document
 from tallystick.server.http.route import Route
+from tallystick.server.ratelimit.quotas import Quotas
+from tallystick.server.ratelimit.settings import Limits
 from tallystick.services.books.api import event_streams, table_export
 from tallystick.services.books.api.access_recorder import RECORDER, AccessRecorder
 from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies
@@ -38,6 +44,29 @@ ERROR_STYLE: Final = ErrorStyle(
 """Wording of error responses. The books service accepts no payments, so every request can be
 retried.
 """
+
+
+def build_middleware_dependencies(
+    credentials: CredentialStore,
+    metrics_open: bool,
+    requests_per_s: int,
+    limits: Limits,
+    registry: CollectorRegistry,
+) -> MiddlewareDependencies:
+    """Return the access control, rate limits and metrics of a books server or a web3 server."""
+    quotas = Quotas(
+        requests_per_s,
+        transactions_per_s=1,
+        participant_transactions_per_s=1,
+        now_s=time.monotonic,
+        no_effect_note=RETRY_ADVICE,
+        rules=limits.rules,
+        leases=limits.leases,
+    )
+    access_control = credentials.create_access_control(metrics_open)
+    return MiddlewareDependencies(
+        access_control, quotas, RequestMetrics(registry), credentials, ERROR_STYLE
+    )
 
 
 def make_books_app(

@@ -3,7 +3,6 @@ pages.
 """
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -30,19 +29,19 @@ from tallystick.server.http.expiry_monitor import (
     iter_client_certificate_expiries,
 )
 from tallystick.server.http.https_server import ApiServer
-from tallystick.server.http.metrics import RequestMetrics
-from tallystick.server.http.middleware import MiddlewareDependencies
 from tallystick.server.http.request_ids import current_id
 from tallystick.server.http.version import installed_version
 from tallystick.server.process.credential_expiry import CredentialKind, Expiry, read_expiry
 from tallystick.server.process.metrics import ProcessMetrics
-from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import build_rate_limits
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies
 from tallystick.services.books.api.viewer_scopes import build_viewer
-from tallystick.services.books.app.api import ERROR_STYLE, RETRY_ADVICE, make_books_app
+from tallystick.services.books.app.api import (
+    build_middleware_dependencies,
+    make_books_app,
+)
 from tallystick.services.books.app.credentials import load_credentials
 from tallystick.services.books.app.pages import register_pages
 from tallystick.services.books.app.routes import ROUTES
@@ -140,20 +139,8 @@ async def build_books_server(
     books = Books(database, genesis, query_cache, vault, network, messages)
     limited_routes = {route.name for route in (*ROUTES, ETHEREUM)} | {"page"}
     limits = build_rate_limits(config, config_path.parent, chain, limited_routes, registry)
-    middleware_parts = MiddlewareDependencies(
-        credentials.create_access_control(config.metrics_open),
-        Quotas(
-            config.requests_per_s,
-            transactions_per_s=1,
-            participant_transactions_per_s=1,
-            now_s=time.monotonic,
-            no_effect_note=RETRY_ADVICE,
-            rules=limits.rules,
-            leases=limits.leases,
-        ),
-        RequestMetrics(registry),
-        credentials,
-        ERROR_STYLE,
+    middleware_parts = build_middleware_dependencies(
+        credentials, config.metrics_open, config.requests_per_s, limits, registry
     )
     deps = BooksDependencies(
         books=books,

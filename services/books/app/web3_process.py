@@ -4,7 +4,6 @@ Any number of these processes can run at the same time.
 """
 
 import asyncio
-import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -16,8 +15,6 @@ from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.server.http.https_server import ApiServer
-from tallystick.server.http.metrics import RequestMetrics
-from tallystick.server.http.middleware import MiddlewareDependencies
 from tallystick.server.http.version import installed_version
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.metrics import ProcessMetrics
@@ -27,11 +24,12 @@ from tallystick.server.process.supervisor import (
     no_op,
     run_process,
 )
-from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import build_rate_limits
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.bounds import CONNECTIONS_MAX
-from tallystick.services.books.app.api import ERROR_STYLE, RETRY_ADVICE
+from tallystick.services.books.app.api import (
+    build_middleware_dependencies,
+)
 from tallystick.services.books.app.credentials import load_credentials
 from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.app.web3_server import make_app
@@ -66,20 +64,8 @@ class Web3Server:
         self._credentials = load_credentials(config, source, chain, registry)
         tls_context = self._credentials.create_tls_context(config.tls_certificate, config.tls_key)
         limits = build_rate_limits(config, source.parent, chain, registry=registry)
-        middleware = MiddlewareDependencies(
-            self._credentials.create_access_control(config.metrics_open),
-            Quotas(
-                bounds.REQUESTS_PER_S_MAX,
-                transactions_per_s=1,
-                participant_transactions_per_s=1,
-                now_s=time.monotonic,
-                no_effect_note=RETRY_ADVICE,
-                rules=limits.rules,
-                leases=limits.leases,
-            ),
-            RequestMetrics(registry),
-            self._credentials,
-            ERROR_STYLE,
+        middleware = build_middleware_dependencies(
+            self._credentials, config.metrics_open, bounds.REQUESTS_PER_S_MAX, limits, registry
         )
         self._block_watcher = BlockWatcher(books)
         rpc_handler = RpcHandler(books, self._block_watcher, installed_version())
