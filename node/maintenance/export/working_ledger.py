@@ -7,7 +7,6 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from tallystick.contracts.protocol_levels import NEWEST, unsupported_level_message
 from tallystick.network.proofs.bank_records import BANKS_KEY, decode_banks
 from tallystick.network.proofs.quorum_certificates import Certificate, Verify
 from tallystick.network.wire.bank_directory import Banks
@@ -18,9 +17,6 @@ from tallystick.network.wire.errors import (
     require_present,
 )
 from tallystick.network.wire.genesis import Genesis
-from tallystick.network.wire.transactions import RaiseLevel
-from tallystick.network.wire.transactions.codec import body_ids
-from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.ledger import Ledger
@@ -31,8 +27,9 @@ from tallystick.node.maintenance.export.state_rows import iter_state_rows
 from tallystick.node.maintenance.export.tables import Row, Table
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.replay.segment import (
-    WRITE_ONLY_TABLES,
     build_head_rows,
+    check_bodies,
+    flush_ledger,
     iter_live_rows,
 )
 from tallystick.node.maintenance.replay.state_snapshots import (
@@ -113,13 +110,7 @@ class WorkingLedger:
         `OperationalError` if it upgrades to a protocol level that this release lacks.
         """
         ledger = self.ledger
-        raw_bodies = list(record.bodies)
-        bodies = self.checker.check_all(raw_bodies, body_ids(raw_bodies))
-        first_transaction = (
-            bodies[0].transaction if bodies and isinstance(bodies[0], CheckedBody) else None
-        )
-        if isinstance(first_transaction, RaiseLevel) and first_transaction.level > NEWEST:
-            raise OperationalError(unsupported_level_message(first_transaction.level))
+        bodies = check_bodies(self.checker, record)
         if record.header.time_ms < ledger.time_ms:
             raise ReexecutionError("its time is before its parent's", diverged=True)
         layer = reexecute(ledger, record, bodies)
@@ -134,24 +125,17 @@ class WorkingLedger:
             self.epochs.add_validator_set(next_members, layer.result.next_epoch)
         self._last_record = layer.record
         if len(ledger.rows.unsaved) >= UNSAVED_ROWS_MAX:
-            self._flush()
+            flush_ledger(self.ledger, self._store)
         return rows
-
-    def _flush(self) -> None:
-        pairs = self.ledger.rows.drain()
-        self._store.write(
-            [{key: row for key, row in pairs.items() if key[:1] not in WRITE_ONLY_TABLES}]
-        )
-        self.ledger.blocks.history.prune(self.ledger.height + 1)
 
     def iter_state_rows(self) -> Iterator[tuple[Table, list[Row]]]:
         """Yield the rows of the current state."""
-        self._flush()
+        flush_ledger(self.ledger, self._store)
         return iter_state_rows(self.ledger, self._banks)
 
     def build_snapshot_head(self) -> Head:
         """Return the head for a snapshot of the current state."""
-        self._flush()
+        flush_ledger(self.ledger, self._store)
         peaks = self.ledger.blocks.history.peaks(self.ledger.height + 1)
         return create_snapshot_head(
             self._store, require_present(self._last_record, "no block was executed"), peaks
@@ -159,7 +143,7 @@ class WorkingLedger:
 
     def sweep_live_rows(self) -> Iterator[list[backup_segments.Row]]:
         """Yield the database rows that later blocks can depend on, and delete the others."""
-        self._flush()
+        flush_ledger(self.ledger, self._store)
         ledger = self.ledger
         mark = self._store.get(MARK_KEY)
         return iter_live_rows(

@@ -205,11 +205,7 @@ class SegmentExecutor:
         except ReplayError as error:
             self._problem = error.problem
         ledger = self._ledger
-        pairs = ledger.rows.drain()
-        self._store.write(
-            [{key: row for key, row in pairs.items() if key[:1] not in WRITE_ONLY_TABLES}]
-        )
-        ledger.blocks.history.prune(ledger.height + 1)
+        flush_ledger(ledger, self._store)
         cpu_s = time.process_time() - self._start_cpu_s
         return ReplayPosition(
             ledger.height,
@@ -224,13 +220,7 @@ class SegmentExecutor:
     def _execute_block(self, source: str, record: BlockRecord) -> None:
         ledger = self._ledger
         height = record.header.height
-        raw_bodies = list(record.bodies)
-        bodies = self._checker.check_all(raw_bodies, body_ids(raw_bodies))
-        first_transaction = (
-            bodies[0].transaction if bodies and isinstance(bodies[0], CheckedBody) else None
-        )
-        if isinstance(first_transaction, RaiseLevel) and first_transaction.level > NEWEST:
-            raise OperationalError(unsupported_level_message(first_transaction.level))
+        bodies = check_bodies(self._checker, record)
         try:
             if record.header.time_ms < ledger.time_ms:
                 raise ReexecutionError("its time is before its parent's", diverged=True)
@@ -243,12 +233,12 @@ class SegmentExecutor:
             self._epochs.add_validator_set(next_members, layer.result.next_epoch)
         replayed = require_present(layer.record, "a final block has no record")
         self._last_record = replayed
-        self._transaction_count += len(raw_bodies)
+        self._transaction_count += len(record.bodies)
         # These parts are optional in a stored block, and no root covers them directly.
         has_altered_payments = get_ended_payments(record) not in ((), get_ended_payments(replayed))
         if has_altered_payments or any(
             get_findings(record, index) not in (b"", get_findings(replayed, index))
-            for index in range(len(raw_bodies))
+            for index in range(len(record.bodies))
         ):
             message = f"block {height} has altered findings or ended payments"
             raise ReplayError(Problem(ProblemKind.BAD_BLOCK, height, message, source))
@@ -326,6 +316,27 @@ def iter_live_rows(store: WritableStore, live_filter: LiveRowFilter) -> Iterator
                 store.write([expired])
             if len(expired) < len(rows):
                 yield [row for row in rows if row[0] not in expired]
+
+
+def check_bodies(checker: BodyChecker, record: BlockRecord) -> Sequence[object]:
+    """Return the admission results of a block's transactions.
+
+    Raises `OperationalError` if the block upgrades to a protocol level that this release lacks.
+    """
+    raw_bodies = list(record.bodies)
+    bodies = checker.check_all(raw_bodies, body_ids(raw_bodies))
+    if bodies and isinstance(bodies[0], CheckedBody):
+        transaction = bodies[0].transaction
+        if isinstance(transaction, RaiseLevel) and transaction.level > NEWEST:
+            raise OperationalError(unsupported_level_message(transaction.level))
+    return bodies
+
+
+def flush_ledger(ledger: Ledger, store: WritableStore) -> None:
+    """Move the changed rows that execution reads from a temporary ledger's memory to `store`."""
+    pairs = ledger.rows.drain()
+    store.write([{key: row for key, row in pairs.items() if key[:1] not in WRITE_ONLY_TABLES}])
+    ledger.blocks.history.prune(ledger.height + 1)
 
 
 def build_head_rows(head: Head) -> Pairs:
