@@ -4,13 +4,13 @@ Unknown fields are errors, and `validate` returns all errors together. Paths are
 file. Network-wide settings are in the genesis document.
 """
 
-import ipaddress
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Final, Literal
 
+from tallystick.common.address import is_ip_address
 from tallystick.common.key_source import ExternalKey, KeySource
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.node.verifier_defaults import apply_verifier_defaults
@@ -400,13 +400,7 @@ _REKEY_SETTINGS: Final = ("key", "new_key")
 
 
 def _is_listen_address(text: str) -> bool:
-    if text == "localhost":
-        return True
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True
+    return text == "localhost" or is_ip_address(text)
 
 
 def _is_hex_hash(text: str) -> bool:

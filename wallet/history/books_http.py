@@ -5,7 +5,7 @@ the service responds once it has indexed that block.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import urlencode
@@ -152,16 +152,7 @@ class BooksQueries:
             page = await self._get_json(
                 f"/v1/accounts/{account.hex()}/history", query, HistoryPageResponse
             )
-            lines = [decode_line(raw_line) for raw_line in page.lines]
-            if receipts:
-                lines = await self._attach_receipts(lines)
-            for line in lines:
-                if receipts:
-                    entry = await self._checker.run(
-                        verify_history_line, self._checker, account, line
-                    )
-                else:
-                    entry = line_to_entry(line)
+            async for entry in self._iter_entries(account, page.lines, receipts):
                 sort_key = entry_sort_key(entry)
                 if (after is None or sort_key > after) and (before is None or sort_key < before):
                     entries.append(entry)
@@ -171,6 +162,18 @@ class BooksQueries:
             query[cursor_param] = page.next
         self._check_order(entries, newest_first)
         return entries
+
+    async def _iter_entries(
+        self, account: "AccountId", raw_lines: Sequence[Mapping[str, Any]], receipts: bool
+    ) -> AsyncIterator[Entry]:
+        """Yield the entry of each history line, verified against its receipt if `receipts`."""
+        lines = [decode_line(raw_line) for raw_line in raw_lines]
+        if receipts:
+            for line in await self._attach_receipts(lines):
+                yield await self._checker.run(verify_history_line, self._checker, account, line)
+        else:
+            for line in lines:
+                yield line_to_entry(line)
 
     @staticmethod
     def _check_order(entries: Sequence[Entry], newest_first: bool) -> None:
@@ -199,16 +202,7 @@ class BooksQueries:
             page = await self._get_json(
                 path, {"after": after}, RequestPaymentsResponse, ledger_height
             )
-            lines = [decode_line(raw_line) for raw_line in page.lines]
-            if receipts:
-                lines = await self._attach_receipts(lines)
-            for line in lines:
-                if receipts:
-                    entry = await self._checker.run(
-                        verify_history_line, self._checker, account, line
-                    )
-                else:
-                    entry = line_to_entry(line)
+            async for entry in self._iter_entries(account, page.lines, receipts):
                 position = (*parse_position(entry.place), entry.leg)
                 if position <= last_position:
                     raise Untrusted("the books service returned duplicate or out-of-order payments")
