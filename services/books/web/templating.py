@@ -230,7 +230,9 @@ class PageRenderer:
                 return _html_response(self._render_live_update(request, live_html, context), status)
         response = _html_response(template.render(context), status)
         if CSRF_COOKIE not in request.cookies:
-            set_cookie(response, CSRF_COOKIE, browser_id)
+            # A link from another site must send the cookie too. Otherwise its response would
+            # replace it, and invalidate the forms in the user's other tabs.
+            set_cookie(response, CSRF_COOKIE, browser_id, follows_links=True)
         return response
 
     def _render_live_update(
