@@ -35,7 +35,7 @@ class HitBank(FakeBank):
     def restart_service(self) -> None:
         self.enforcement = HitEnforcement(
             self.screening.screener,
-            self.made.attester.account,
+            self.scenario.attester.account,
             self._submit,
             lambda: self.fake_ledger.now_ms,
         )
@@ -43,7 +43,9 @@ class HitBank(FakeBank):
     async def _submit(self, drafts: Sequence[Control]) -> list[RejectReason | None]:
         if self.is_cut_off:
             raise OperationalError("no validator responded")
-        signed = [self.fake_ledger.purse.sign(draft, self.made.attester.key) for draft in drafts]
+        signed = [
+            self.fake_ledger.purse.sign(draft, self.scenario.attester.key) for draft in drafts
+        ]
         outcomes = self.fake_ledger.seal(*signed)[: len(signed)] if signed else []
         return [
             None if outcome.status == Status.SETTLED else BY_NUMBER[outcome.reason]
@@ -79,20 +81,20 @@ class HitBank(FakeBank):
 
     def authorize(self, payer: AccountHolder, payee: AccountHolder, amount_minor: int) -> bytes:
         terms = {"capturer": payee.account, "settle_by_ms": self.fake_ledger.now_ms + DAY_MS}
-        raw = self.made.make_instruction(payer, (payer, payee, "USD", amount_minor), **terms)
-        self.made.seal("authorized", raw)
+        raw = self.scenario.make_instruction(payer, (payer, payee, "USD", amount_minor), **terms)
+        self.scenario.seal("authorized", raw)
         return raw
 
     def queue(self, payee: AccountHolder, amount_minor: int) -> bytes:
         """Queue a payment of the root account that is due in an hour."""
-        raw = self.made.make_instruction(
+        raw = self.scenario.make_instruction(
             self.root,
             (self.root, payee, "USD", amount_minor),
             options=int(InstructionOption.MAY_QUEUE),
             earliest_ms=self.fake_ledger.now_ms + 3_600_000,
             settle_by_ms=self.fake_ledger.now_ms + DAY_MS,
         )
-        self.made.seal("queued", raw)
+        self.scenario.seal("queued", raw)
         return raw
 
     def sign_in(self, user: str = "anna.keller", scopes: str = "compliance") -> PageClient:

@@ -29,7 +29,9 @@ def members_except(network: LocalNetwork, excluded: str) -> list[str]:
 
 
 @pytest.fixture
-def cabled(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[tuple[LocalNetwork, Relays]]:
+def relayed_network(
+    tmp_path: Path, request: pytest.FixtureRequest
+) -> Iterator[tuple[LocalNetwork, Relays]]:
     """A network of four validators whose links go through relays that the test controls."""
     network = LocalNetwork.init(tmp_path / "network", engine=request.param)
     with Relays(network) as relays:
@@ -68,11 +70,11 @@ async def test_paused_leader_resumes_without_losing_payments(engine: str, tmp_pa
 
 @pytest.mark.rotating(one_in=2)
 @pytest.mark.timeout(180)
-@pytest.mark.parametrize("cabled", ENGINES, indirect=True)
+@pytest.mark.parametrize("relayed_network", ENGINES, indirect=True)
 async def test_isolated_leader_is_replaced_and_rejoins(
-    cabled: tuple[LocalNetwork, Relays],
+    relayed_network: tuple[LocalNetwork, Relays],
 ) -> None:
-    network, relays = cabled
+    network, relays = relayed_network
     workload = PaymentClients(network)
     await workload.open()
     async with BackgroundPayers(workload):
@@ -87,11 +89,11 @@ async def test_isolated_leader_is_replaced_and_rejoins(
 
 @pytest.mark.rotating(one_in=2)
 @pytest.mark.timeout(180)
-@pytest.mark.parametrize("cabled", ENGINES, indirect=True)
+@pytest.mark.parametrize("relayed_network", ENGINES, indirect=True)
 async def test_even_partition_stalls_until_healed(
-    cabled: tuple[LocalNetwork, Relays],
+    relayed_network: tuple[LocalNetwork, Relays],
 ) -> None:
-    network, relays = cabled
+    network, relays = relayed_network
     workload = PaymentClients(network)
     await workload.open()
     async with BackgroundPayers(workload):
@@ -109,11 +111,11 @@ async def test_even_partition_stalls_until_healed(
 
 @pytest.mark.rotating(one_in=2)
 @pytest.mark.timeout(180)
-@pytest.mark.parametrize("cabled", ENGINES, indirect=True)
+@pytest.mark.parametrize("relayed_network", ENGINES, indirect=True)
 async def test_network_settles_under_added_latency(
-    cabled: tuple[LocalNetwork, Relays],
+    relayed_network: tuple[LocalNetwork, Relays],
 ) -> None:
-    network, relays = cabled
+    network, relays = relayed_network
     workload = PaymentClients(network)
     await workload.open()
     async with BackgroundPayers(workload):

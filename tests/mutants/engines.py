@@ -34,7 +34,7 @@ from tallystick.node.core.ledger import ledger, schema
 from tallystick.node.core.mempool import pool
 from tallystick.node.core.proposals import censorship_detection
 from tallystick.node.core.replica import Replica
-from tests.explorer import test_explorer
+from tests.explorer import planted_bugs
 from tests.mutants.killers import make_scenario_killer, make_seed_killer, make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.sim import test_oversized_blocks
@@ -102,7 +102,7 @@ def eager_truncation(patch: pytest.MonkeyPatch) -> None:
 @mutant(make_scenario_killer("raft/ack_past_the_append"))
 def acknowledges_past_the_append(patch: pytest.MonkeyPatch) -> None:
     """Acknowledge the whole log instead of only the appended entries (R6; CCF 6001)."""
-    test_explorer.plant_ack_of_whole_log(patch)
+    planted_bugs.plant_ack_of_whole_log(patch)
 
 
 @mutant(make_scenario_killer("raft/ack_past_the_append"))
@@ -110,19 +110,19 @@ def commit_index_past_the_append(patch: pytest.MonkeyPatch) -> None:
     """Apply the leader's commit index up to the end of the follower's log, beyond the appended
     entries (R6).
     """
-    test_explorer.plant_commit_past_append(patch)
+    planted_bugs.plant_commit_past_append(patch)
 
 
 @mutant(make_scenario_killer("raft/vote_survives_a_crash"))
 def raft_vote_not_durable(patch: pytest.MonkeyPatch) -> None:
     """Forget a vote in a crash, and vote again in the same term (R10; PySyncObj)."""
-    test_explorer.plant_unpersisted_vote(patch)
+    planted_bugs.plant_unpersisted_vote(patch)
 
 
 @mutant(make_scenario_killer("raft/incomplete_log_gets_no_vote"))
 def any_log_may_lead(patch: pytest.MonkeyPatch) -> None:
     """Grant votes without checking the candidate's log."""
-    test_explorer.plant_stale_log_may_lead(patch)
+    planted_bugs.plant_stale_log_may_lead(patch)
 
 
 @mutant(make_scenario_killer("raft/countersign_after_commit"))

@@ -16,7 +16,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.recovery import build_engine_setup
 from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
-from tests.sim import test_validator_changes
+from tests.sim.single_change import plan_with_change, run_plan
 from tests.unit.contracts import test_membership
 from tests.unit.node.core import test_raft_epochs
 
@@ -25,10 +25,8 @@ def run_leader_removal() -> None:
     """Run the leader replacement from `test_validator_changes` with another seed, in which the
     removed leader has time to send a message.
     """
-    plan = test_validator_changes.plan_with_change(
-        "pbft", "swap", leaver="leader", newcomer="wiped"
-    )
-    test_validator_changes.run_plan(replace(plan, seed=plan.seed + 1))
+    plan = plan_with_change("pbft", "swap", leaver="leader", newcomer="wiped")
+    run_plan(replace(plan, seed=plan.seed + 1))
 
 
 @mutant(

@@ -12,7 +12,7 @@ from tests.unit.contracts import test_holds
 @mutant(
     make_test_killer(
         test_holds.test_release_fails_after_payer_keys_are_replaced,
-        fixture=test_holds.world,
+        fixture=test_holds.funded_ledger,
     )
 )
 def payment_outlives_the_stolen_key(patch: pytest.MonkeyPatch) -> None:
@@ -22,7 +22,7 @@ def payment_outlives_the_stolen_key(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_test_killer(
-        test_holds.test_decision_applies_once_and_before_deadline, fixture=test_holds.world
+        test_holds.test_decision_applies_once_and_before_deadline, fixture=test_holds.funded_ledger
     )
 )
 def deleted_record_comes_back(patch: pytest.MonkeyPatch) -> None:
@@ -40,7 +40,7 @@ def deleted_record_comes_back(patch: pytest.MonkeyPatch) -> None:
     make_test_killer(
         test_holds.test_held_payment_expires_across_upgrade,
         True,
-        fixture=test_holds.world,
+        fixture=test_holds.funded_ledger,
     )
 )
 def raise_closes_the_window_of_what_waits(patch: pytest.MonkeyPatch) -> None:

@@ -30,8 +30,8 @@ def make_test_killer(
         parameter_names = list(inspect.signature(test).parameters)
         if "harness" in parameter_names:
             fixtures.append(ProposalHarness())
-        elif "left" in parameter_names:
-            fixtures.append(inspect.unwrap(test_view_change.left)())
+        elif "changing_view" in parameter_names:
+            fixtures.append(inspect.unwrap(test_view_change.changing_view)())
         elif fixture is not None:
             fixtures.append(inspect.unwrap(fixture)())
         with ExitStack() as stack:

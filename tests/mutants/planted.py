@@ -39,7 +39,7 @@ from tallystick.node.core.mempool.pool import Mempool
 from tallystick.node.core.proposals import block_builder
 from tallystick.node.core.sync import catch_up
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.explorer import test_explorer
+from tests.explorer import planted_bugs
 from tests.mutants.killers import make_scenario_killer, make_seed_killer, make_test_killer
 from tests.sim import test_machine_rollback
 from tests.unit.consensus.accountability import test_double_sign_guard
@@ -219,7 +219,7 @@ def guard_not_consulted(patch: pytest.MonkeyPatch) -> None:
     """Disable the double-sign guard, so that it allows everything and records nothing (CometBFT
     ADR-056).
     """
-    test_explorer.plant_ignored_guard(patch)
+    planted_bugs.plant_ignored_guard(patch)
 
 
 @mutant(
@@ -271,7 +271,7 @@ def prepare_for_a_child_of_another_parent(patch: pytest.MonkeyPatch) -> None:
     """Prepare a block on a different parent. If a leader certifies 1 and then 2' on 1', PREPARE(2')
     implies a block that was never prepared.
     """
-    test_explorer.plant_prepare_for_wrong_parent(patch)
+    planted_bugs.plant_prepare_for_wrong_parent(patch)
 
 
 @mutant(make_test_killer(test_normal_case.test_prepares_do_not_count_as_commits))
@@ -294,7 +294,7 @@ def tip_by_view_alone(patch: pytest.MonkeyPatch) -> None:
     """Select the tip by view alone. If view 0 commits blocks 1 and 2, a validator that knows only 1
     can set the tip, and 2 is replaced.
     """
-    tip_of = test_explorer.make_tip_selector(lambda certificate: certificate.view)
+    tip_of = planted_bugs.make_tip_selector(lambda certificate: certificate.view)
     patch.setattr(view_change, "select_tip", tip_of)
 
 
@@ -303,13 +303,13 @@ def tip_by_height_first(patch: pytest.MonkeyPatch) -> None:
     """Select the tip by height first. If view 0 prepares blocks 1 and 2, and view 1 commits another
     1, view 2 picks the stale 2.
     """
-    test_explorer.plant_tip_by_height_first(patch)
+    planted_bugs.plant_tip_by_height_first(patch)
 
 
 @mutant(make_test_killer(test_view_change.test_block_finalized_only_by_crashed_leader_is_preserved))
 def prepared_request_lost_in_a_view_change(patch: pytest.MonkeyPatch) -> None:
     """Omit the prepared certificate from view changes (indy-plenum PR 1268)."""
-    test_explorer.plant_view_change_without_proof(patch)
+    planted_bugs.plant_view_change_without_proof(patch)
 
 
 @mutant(make_test_killer(test_view_change.test_view_change_after_restart_has_commit_certificate))

@@ -77,7 +77,7 @@ def alert_receiver() -> Iterator[tuple[NotificationRecorder, str]]:
 
 
 @pytest.fixture(scope="module")
-def watched(
+def monitored_network(
     make_server_dir: Callable[[str], ServerDirectory],
     alert_receiver: tuple[NotificationRecorder, str],
     tmp_path_factory: pytest.TempPathFactory,
@@ -107,49 +107,53 @@ def _shorten_token(folder: Path, days: int) -> None:
     (folder / "tokens" / "books.jwt").write_text(token)
 
 
-def test_every_server_is_scraped_over_tls(watched: MonitoredNetwork) -> None:
-    all_servers = {*watched.network.members, OBSERVER, BOOKS}
+def test_every_server_is_scraped_over_tls(monitored_network: MonitoredNetwork) -> None:
+    all_servers = {*monitored_network.network.members, OBSERVER, BOOKS}
 
     def list_servers_up() -> set[str]:
-        return {sample["metric"]["node"] for sample in watched.monitoring.query("up == 1")}
+        return {
+            sample["metric"]["node"] for sample in monitored_network.monitoring.query("up == 1")
+        }
 
     wait_until(lambda: list_servers_up() == all_servers, "somebody is not scraped", 40.0)
 
 
-def test_token_expiring_within_30_days_raises_alert(watched: MonitoredNetwork) -> None:
-    notification = watched.person.wait("ExpiresIn30Days")
+def test_token_expiring_within_30_days_raises_alert(monitored_network: MonitoredNetwork) -> None:
+    notification = monitored_network.person.wait("ExpiresIn30Days")
     assert notification["receiver"] == "ticket"
     assert [alert["annotations"]["summary"] for alert in notification["alerts"]] == [
         "The token of books expires within 30 days"
     ]
 
 
-def test_unusable_configuration_raises_alert(watched: MonitoredNetwork) -> None:
-    network = watched.network
+def test_unusable_configuration_raises_alert(monitored_network: MonitoredNetwork) -> None:
+    network = monitored_network.network
     config = network.node_folder("bank-b") / "node.toml"
     valid_config = config.read_text()
     config.write_text("no_such_setting = 1\n" + valid_config)
     network.running["bank-b"].process.send_signal(signal.SIGHUP)
-    notification = watched.person.wait("ConfigurationUnusable")
+    notification = monitored_network.person.wait("ConfigurationUnusable")
     assert {alert["labels"]["node"] for alert in notification["alerts"]} == {"bank-b"}
     config.write_text(valid_config)
     network.running["bank-b"].process.send_signal(signal.SIGHUP)
     wait_until(
-        lambda: not watched.monitoring.query("tallystick_configuration_usable == 0"), "no end", 20.0
+        lambda: not monitored_network.monitoring.query("tallystick_configuration_usable == 0"),
+        "no end",
+        20.0,
     )
 
 
-def test_killed_node_triggers_single_pager_alert(watched: MonitoredNetwork) -> None:
-    watched.network.kill("bank-d")
+def test_killed_node_triggers_single_pager_alert(monitored_network: MonitoredNetwork) -> None:
+    monitored_network.network.kill("bank-d")
     # Two seconds of downtime fire an alert here, so a busy machine may already have caused one for
     # another node.
-    notification = watched.person.wait("NodeDown", node="bank-d")
+    notification = monitored_network.person.wait("NodeDown", node="bank-d")
     assert notification["receiver"] == "page"
     (alert,) = notification["alerts"]
     assert alert["annotations"]["summary"] == "bank-d is not responding"
     assert alert["annotations"]["runbook"].endswith("alarms.md#nodedown")
     # The other nodes report the validator as unreachable. That follows from the first alert, so it
     # is suppressed.
-    suppressed_alert = watched.monitoring.wait_for_alert("MemberUnreachable")
+    suppressed_alert = monitored_network.monitoring.wait_for_alert("MemberUnreachable")
     assert suppressed_alert["status"]["state"] == "suppressed"
-    assert not watched.person.find_notifications("MemberUnreachable")
+    assert not monitored_network.person.find_notifications("MemberUnreachable")

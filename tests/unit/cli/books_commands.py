@@ -5,11 +5,11 @@ from typer.testing import CliRunner
 from tallystick.cli.books.commands import books_app
 
 
-def run_books_init(made, folder, **files):
+def run_books_init(network_folder, folder, **files):
     options = {
-        "--network": made / "network.json",
-        "--token-file": made / "tokens" / "regulator.jwt",
-        "--jwks": made / "tokens" / "jwks.json",
+        "--network": network_folder / "network.json",
+        "--token-file": network_folder / "tokens" / "regulator.jwt",
+        "--jwks": network_folder / "tokens" / "jwks.json",
     } | {f"--{name.replace('_', '-')}": path for name, path in files.items()}
     args = [str(arg) for pair in options.items() for arg in pair]
     return CliRunner().invoke(books_app, ["init", str(folder), *args, "--port", "7999"])

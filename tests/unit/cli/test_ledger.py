@@ -130,16 +130,16 @@ def _set_port(toml: Path, setting: str, port: int) -> None:
 
 
 @pytest.fixture(scope="module")
-def grounds(tmp_path_factory: pytest.TempPathFactory) -> StoppedNetwork:
+def stopped_network(tmp_path_factory: pytest.TempPathFactory) -> StoppedNetwork:
     stopped = StoppedNetwork(tmp_path_factory.mktemp("ledger"))
     stopped.populate()
     return stopped
 
 
 @pytest.fixture
-def data(grounds: StoppedNetwork) -> Iterator[Path]:
+def data(stopped_network: StoppedNetwork) -> Iterator[Path]:
     """Yield the validator's data directory, and restore it after the test."""
-    folder = grounds.member.parent / "data"
+    folder = stopped_network.member.parent / "data"
     copy = folder.with_name("data-before")
     shutil.copytree(folder, copy)
     yield folder
@@ -177,104 +177,119 @@ def read_state_root(toml: Path, height: int) -> str:
         return read_block(store, height).result.state_root.hex()
 
 
-def test_running_node_allows_only_online_backup(grounds: StoppedNetwork) -> None:
-    verify, offline, repair, reader = grounds.refused
+def test_running_node_allows_only_online_backup(stopped_network: StoppedNetwork) -> None:
+    verify, offline, repair, reader = stopped_network.refused
     for result in (verify, offline, repair):
         assert result.exit_code == 1
         assert "the node is running" in result.stderr
     assert reader.exit_code == 1
     assert "FORBIDDEN" in reader.stderr
-    assert grounds.online_backup["height"] >= PAYMENTS
-    assert grounds.comparison["kind"] == "same"
+    assert stopped_network.online_backup["height"] >= PAYMENTS
+    assert stopped_network.comparison["kind"] == "same"
 
 
-def test_backup_and_stopped_nodes_pass_full_verification(grounds: StoppedNetwork) -> None:
-    without_key = run_ledger("verify", grounds.backup)
+def test_backup_and_stopped_nodes_pass_full_verification(stopped_network: StoppedNetwork) -> None:
+    without_key = run_ledger("verify", stopped_network.backup)
     assert without_key.exit_code == 1
     assert (
-        f"with the key with the id {grounds.online_backup['key']}: specify that key with --key"
+        f"with the key with the id {stopped_network.online_backup['key']}: specify that key with --key"
         in without_key.stderr
     )
-    online = grounds.online_backup
+    online = stopped_network.online_backup
     for args in (
-        (grounds.backup, *grounds.key),
-        ("--config", grounds.member),
-        ("--config", grounds.observer),
+        (stopped_network.backup, *stopped_network.key),
+        ("--config", stopped_network.member),
+        ("--config", stopped_network.observer),
     ):
         report = run_ledger_json("verify", *args, "--level", "execute")
         assert report["sound"]
         assert report["transactions"] == PAYMENTS
-        if grounds.backup in args:
+        if stopped_network.backup in args:
             assert (report["height"], report["state_root"]) == (
                 online["height"],
                 online["state_root"],
             )
     # The nodes kept running after the backup, and the first block of each minute changes the state
     # by closing a window.
-    for toml in (grounds.member, grounds.observer):
+    for toml in (stopped_network.member, stopped_network.observer):
         assert read_state_root(toml, online["height"]) == online["state_root"]
-    result = run_ledger("verify", "--config", grounds.member)
+    result = run_ledger("verify", "--config", stopped_network.member)
     assert "sound" in result.stdout
     assert "blocks/s" in result.stdout
 
 
-def test_prune_keeps_blocks_of_recent_payments(grounds: StoppedNetwork) -> None:
-    archive = grounds.folder / "archive"
-    report = run_ledger_json("prune", "--config", grounds.member, "--archive", archive)
+def test_prune_keeps_blocks_of_recent_payments(stopped_network: StoppedNetwork) -> None:
+    archive = stopped_network.folder / "archive"
+    report = run_ledger_json("prune", "--config", stopped_network.member, "--archive", archive)
     assert report == {"blocks": 0, "files": 0, "first": 1}
-    put_back = run_ledger("prune", "--config", grounds.member, "--archive", archive, "--restore")
+    put_back = run_ledger(
+        "prune", "--config", stopped_network.member, "--archive", archive, "--restore"
+    )
     assert put_back.exit_code == 1
     assert "cannot read the archive" in put_back.stderr
-    report = run_ledger_json("verify", "--config", grounds.member)
+    report = run_ledger_json("verify", "--config", stopped_network.member)
     assert (report["sound"], report["whole_from"]) == (True, 1)
 
 
 @pytest.fixture
-def archive(grounds: StoppedNetwork, data: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def archive(
+    stopped_network: StoppedNetwork, data: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Path]:
     """Prune the validator as if its payments were days old, and yield the archive directory named
     in its configuration.
     """
     folder = data.with_name("archive")
-    original_config = grounds.member.read_text()
+    original_config = stopped_network.member.read_text()
     storage_section = f'[storage]\narchive = "{folder}"\nkeep_days = 0\n'
-    grounds.member.write_text(original_config.replace("[storage]\n", storage_section))
+    stopped_network.member.write_text(original_config.replace("[storage]\n", storage_section))
     monkeypatch.setattr(pruner, "id_reuse_cutoff_ms", lambda time_ms, _: time_ms)
     monkeypatch.setattr(pruner, "SEGMENT_BYTES", 1)  # one file per block, even for a short chain
     try:
         assert (
-            run_ledger_json("prune", "--config", grounds.member, "--archive", folder)["files"] > 2
+            run_ledger_json("prune", "--config", stopped_network.member, "--archive", folder)[
+                "files"
+            ]
+            > 2
         )
         yield folder
     finally:
         shutil.rmtree(folder, ignore_errors=True)
-        grounds.member.write_text(original_config)
+        stopped_network.member.write_text(original_config)
 
 
 @pytest.mark.control(
     "PCI 10.5.1", "archives retain every payment, and a missing archive file is reported"
 )
-def test_archive_verifies_alone_and_with_ledger(grounds: StoppedNetwork, archive: Path) -> None:
-    combined = run_ledger_json("verify", "--config", grounds.member)
+def test_archive_verifies_alone_and_with_ledger(
+    stopped_network: StoppedNetwork, archive: Path
+) -> None:
+    combined = run_ledger_json("verify", "--config", stopped_network.member)
     assert combined["sound"]
     assert (combined["archive"]["first"], combined["archive"]["last"]) == (
         1,
         combined["whole_from"] - 1,
     )
-    for args in (("--config", grounds.member), ("--genesis", grounds.genesis, *grounds.key)):
+    for args in (
+        ("--config", stopped_network.member),
+        ("--genesis", stopped_network.genesis, *stopped_network.key),
+    ):
         report = run_ledger_json("verify", archive, *args)
         assert (report["sound"], report["first"], report["faults"]) == (True, 1, [])
     assert "specify its node with --config" in run_ledger("verify", archive).stderr
     (archive / sorted(path.name for path in archive.iterdir())[1]).unlink()
-    for args in (("--config", grounds.member), (archive, "--config", grounds.member)):
+    for args in (
+        ("--config", stopped_network.member),
+        (archive, "--config", stopped_network.member),
+    ):
         result = run_ledger("verify", *args)
         assert result.exit_code == 3
         assert re.search(r"blocks? \d.* not in any (readable )?file", result.stdout)
 
 
 def test_unarchive_reports_missing_and_damaged_files(
-    grounds: StoppedNetwork, archive: Path
+    stopped_network: StoppedNetwork, archive: Path
 ) -> None:
-    args = ("prune", "--config", grounds.member, "--archive", archive, "--restore")
+    args = ("prune", "--config", stopped_network.member, "--archive", archive, "--restore")
     missing = archive / sorted(path.name for path in archive.iterdir())[1]
     content = missing.read_bytes()
     missing.unlink()
@@ -286,30 +301,36 @@ def test_unarchive_reports_missing_and_damaged_files(
     assert f"{missing} was changed, truncated or renamed" in damaged
     missing.write_bytes(content)
     assert run_ledger_json(*args)["lacking"] == []
-    assert run_ledger_json("verify", "--config", grounds.member, "--level", "execute")["sound"]
+    assert run_ledger_json("verify", "--config", stopped_network.member, "--level", "execute")[
+        "sound"
+    ]
 
 
 @pytest.mark.control("PCI 10.3.4", "`tallystick ledger verify` identifies a modified record")
 def test_damaged_block_is_reported_and_repaired_from_peer(
-    grounds: StoppedNetwork,
+    stopped_network: StoppedNetwork,
 ) -> None:
     """Repair the observer's ledger while the validator is running."""
-    corrupt_row(grounds.observer, schema.height_key(schema.BLOCK, 3), b"rot")
-    report = run_ledger_json("verify", "--config", grounds.observer, "--level", "records", code=3)
+    corrupt_row(stopped_network.observer, schema.height_key(schema.BLOCK, 3), b"rot")
+    report = run_ledger_json(
+        "verify", "--config", stopped_network.observer, "--level", "records", code=3
+    )
     assert [(finding["table"], finding["height"]) for finding in report["findings"]] == [
         ("blocks", 3)
     ]
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr("tallystick.node.maintenance.peer_client.PEER_TIMEOUT_SECONDS", 0.05)
-        without_peer = run_ledger("repair", "--config", grounds.observer)
+        without_peer = run_ledger("repair", "--config", stopped_network.observer)
     assert without_peer.exit_code == 1
     assert "is damaged or missing, and no peer supplied it" in without_peer.stderr
-    with RestartedValidator(grounds):
-        repair = run_ledger_json("repair", "--config", grounds.observer)
+    with RestartedValidator(stopped_network):
+        repair = run_ledger_json("repair", "--config", stopped_network.observer)
     assert repair["repaired"]
     assert 3 in repair["fetched"]
     assert repair["height"] >= PAYMENTS
-    assert run_ledger_json("verify", "--config", grounds.observer, "--level", "execute")["sound"]
+    assert run_ledger_json("verify", "--config", stopped_network.observer, "--level", "execute")[
+        "sound"
+    ]
 
 
 class RestartedValidator:
@@ -344,67 +365,80 @@ class RestartedValidator:
 
 
 def test_repair_refuses_damaged_double_sign_guard_and_suggests_spare_node(
-    grounds: StoppedNetwork, data: Path
+    stopped_network: StoppedNetwork, data: Path
 ) -> None:
-    corrupt_row(grounds.member, schema.GUARD, b"rot")
-    report = run_ledger_json("verify", "--config", grounds.member, "--level", "records", code=3)
+    corrupt_row(stopped_network.member, schema.GUARD, b"rot")
+    report = run_ledger_json(
+        "verify", "--config", stopped_network.member, "--level", "records", code=3
+    )
     assert report["findings"][0]["table"] == "meta"
-    result = run_ledger("repair", "--config", grounds.member)
+    result = run_ledger("repair", "--config", stopped_network.member)
     assert result.exit_code == 1
     assert "Activate the bank's spare id" in result.stderr
 
 
-def test_start_on_damaged_ledger_suggests_verify(grounds: StoppedNetwork, data: Path) -> None:
-    corrupt_row(grounds.member, schema.FINAL, (2).to_bytes(8, "big") + bytes(32))
+def test_start_on_damaged_ledger_suggests_verify(
+    stopped_network: StoppedNetwork, data: Path
+) -> None:
+    corrupt_row(stopped_network.member, schema.FINAL, (2).to_bytes(8, "big") + bytes(32))
     with pytest.raises(OperationalError, match="`tallystick ledger verify` to find"):
-        compose_node(load_config(grounds.member))
-    assert run_ledger_json("repair", "--config", grounds.member)["repaired"]
-    assert run_ledger_json("verify", "--config", grounds.member)["sound"]
+        compose_node(load_config(stopped_network.member))
+    assert run_ledger_json("repair", "--config", stopped_network.member)["repaired"]
+    assert run_ledger_json("verify", "--config", stopped_network.member)["sound"]
 
 
 @pytest.mark.control("GDPR 32(1)(c)", "a node's backup can be restored completely")
 def test_node_restored_from_offline_backup_cannot_vote(
-    grounds: StoppedNetwork, data: Path, tmp_path: Path
+    stopped_network: StoppedNetwork, data: Path, tmp_path: Path
 ) -> None:
-    backup = run_ledger_json("backup", "--config", grounds.member, "--to", tmp_path / "b")
-    over_existing = run_ledger("restore", tmp_path / "b", "--config", grounds.member)
+    backup = run_ledger_json("backup", "--config", stopped_network.member, "--to", tmp_path / "b")
+    over_existing = run_ledger("restore", tmp_path / "b", "--config", stopped_network.member)
     assert over_existing.exit_code == 1
     assert "has a ledger" in over_existing.stderr
     shutil.rmtree(data)
-    restored = run_ledger_json("restore", tmp_path / "b", "--config", grounds.member)
+    restored = run_ledger_json("restore", tmp_path / "b", "--config", stopped_network.member)
     assert restored["state_root"] == backup["state_root"]
     assert restored["may_vote"] is False
-    assert run_ledger_json("verify", "--config", grounds.member, "--level", "execute")["sound"]
+    assert run_ledger_json("verify", "--config", stopped_network.member, "--level", "execute")[
+        "sound"
+    ]
     with pytest.raises(OperationalError, match="guard is ahead of the database"):
-        compose_node(load_config(grounds.member))
+        compose_node(load_config(stopped_network.member))
 
 
 def test_restore_rejects_modified_backup_and_writes_nothing(
-    grounds: StoppedNetwork, data: Path, tmp_path: Path
+    stopped_network: StoppedNetwork, data: Path, tmp_path: Path
 ) -> None:
-    shutil.copytree(grounds.backup, tmp_path / "b")
+    shutil.copytree(stopped_network.backup, tmp_path / "b")
     path = tmp_path / "b" / "rows-000000.seg"
     content = bytearray(path.read_bytes())
     content[len(content) // 2] ^= 1
     path.write_bytes(content)
     shutil.rmtree(data)
-    result = run_ledger("restore", tmp_path / "b", "--config", grounds.member)
+    result = run_ledger("restore", tmp_path / "b", "--config", stopped_network.member)
     assert result.exit_code == 1
     assert "rows-000000.seg was changed" in result.stderr
     assert not (data / "ledger").exists()
 
 
 def test_compare_writes_evidence_for_differing_ledgers(
-    grounds: StoppedNetwork, data: Path, tmp_path: Path
+    stopped_network: StoppedNetwork, data: Path, tmp_path: Path
 ) -> None:
-    key, value = read_first_row(grounds.member, schema.TAKEN)
-    corrupt_row(grounds.member, key, bytes(len(value)))
+    key, value = read_first_row(stopped_network.member, schema.TAKEN)
+    corrupt_row(stopped_network.member, key, bytes(len(value)))
     backup = tmp_path / "b"
-    assert run_ledger("backup", "--config", grounds.member, "--to", backup).exit_code == 0
+    assert run_ledger("backup", "--config", stopped_network.member, "--to", backup).exit_code == 0
     evidence = tmp_path / "evidence.json"
-    args = (backup, grounds.member, "--genesis", grounds.genesis, "--evidence", evidence)
+    args = (
+        backup,
+        stopped_network.member,
+        "--genesis",
+        stopped_network.genesis,
+        "--evidence",
+        evidence,
+    )
     assert run_ledger("compare", *args).exit_code == 0  # both ledgers have the same wrong row
-    corrupt_row(grounds.member, key, value)
+    corrupt_row(stopped_network.member, key, value)
     result = run_ledger("compare", *args)
     assert result.exit_code == 3
     assert f"starting at taken {key[1:].hex()}" in result.stdout
@@ -432,12 +466,12 @@ def test_compare_writes_evidence_for_differing_ledgers(
     ],
 )
 def test_invalid_arguments_give_clear_error(
-    grounds: StoppedNetwork, words: tuple[str, ...], sentence: str
+    stopped_network: StoppedNetwork, words: tuple[str, ...], sentence: str
 ) -> None:
     placeholders = {
-        "DATA": str(grounds.member.parent / "data"),
-        "GENESIS": str(grounds.genesis),
-        "CONFIG": str(grounds.member),
+        "DATA": str(stopped_network.member.parent / "data"),
+        "GENESIS": str(stopped_network.genesis),
+        "CONFIG": str(stopped_network.member),
     }
     result = run_ledger(*(placeholders.get(arg, arg) for arg in words))
     assert result.exit_code == 1

@@ -30,7 +30,7 @@ RUNNER = CliRunner()
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def network_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("made") / "net"
     result = RUNNER.invoke(
         network_app, ["init", str(folder), "--members", "4", "--participants", "5"]
@@ -44,8 +44,8 @@ def read_genesis(folder: Path) -> Genesis:
     return genesis_from_json((folder / "genesis.json").read_bytes())
 
 
-def test_init_writes_valid_genesis_with_all_banks(made: Path) -> None:
-    genesis = read_genesis(made)
+def test_init_writes_valid_genesis_with_all_banks(network_folder: Path) -> None:
+    genesis = read_genesis(network_folder)
     assert validate_genesis(genesis) == []
     names = [entry.name for entry in genesis.participants]
     assert names == ["central-bank", *(f"bank-{letter}" for letter in "abcde")]
@@ -55,45 +55,47 @@ def test_init_writes_valid_genesis_with_all_banks(made: Path) -> None:
     }
 
 
-def test_init_writes_valid_configs_with_distinct_ports(made: Path) -> None:
-    configs = [load_config(path) for path in sorted(made.glob("nodes/*/node.toml"))]
-    configs.append(load_config(made / "observers" / "regulator" / "node.toml"))
+def test_init_writes_valid_configs_with_distinct_ports(network_folder: Path) -> None:
+    configs = [load_config(path) for path in sorted(network_folder.glob("nodes/*/node.toml"))]
+    configs.append(load_config(network_folder / "observers" / "regulator" / "node.toml"))
     ports = [port for config in configs for port in (config.peer_port, config.api_port) if port]
     assert sorted(ports) == [7600, 7601, 7602, 7603, 7604, 7605, 7606, 7607, 7609]
     observer = configs[-1]
     assert (observer.vote_key, observer.guard, observer.role) == (None, None, "observer")
-    assert not (made / "observers" / "regulator" / "keys" / "vote.key").exists()
+    assert not (network_folder / "observers" / "regulator" / "keys" / "vote.key").exists()
 
 
-def test_network_file_pins_each_node_key(made: Path) -> None:
-    document = json.loads((made / "network.json").read_text())
+def test_network_file_pins_each_node_key(network_folder: Path) -> None:
+    document = json.loads((network_folder / "network.json").read_text())
     for entry in (*document["endpoints"], *document["observers"]):
-        certificate = (made / entry["certificate"]).read_bytes()
+        certificate = (network_folder / entry["certificate"]).read_bytes()
         assert spki_hash(certificate).hex() == entry["tls_key_hash"]
     assert [entry["node"] for entry in document["endpoints"]] == [0, 1, 2, 3]
 
 
 @pytest.mark.control("PCI 3.6.1.3", "key files are readable only by their owner")
-def test_secrets_are_readable_only_by_owner(made: Path) -> None:
+def test_secrets_are_readable_only_by_owner(network_folder: Path) -> None:
     secret_files = [
-        *made.glob("nodes/*/keys/*.key"),
-        *made.glob("wallets/*"),
-        *made.glob("tokens/*.jwt"),
-        made / "tokens" / "issuer.key",
+        *network_folder.glob("nodes/*/keys/*.key"),
+        *network_folder.glob("wallets/*"),
+        *network_folder.glob("tokens/*.jwt"),
+        network_folder / "tokens" / "issuer.key",
     ]
     assert len(secret_files) == 4 * 4 + 6 * 2 + 10 + 1
     assert {stat.S_IMODE(path.stat().st_mode) for path in secret_files} == {0o600}
-    folders = [*made.glob("*/*/keys"), *made.glob("*/*/data")]
+    folders = [*network_folder.glob("*/*/keys"), *network_folder.glob("*/*/data")]
     assert len(folders) == 2 * (4 + 1)
     assert {stat.S_IMODE(path.stat().st_mode) for path in folders} == {0o700}
 
 
-def test_keystores_decrypt_to_root_keys(made: Path) -> None:
+def test_keystores_decrypt_to_root_keys(network_folder: Path) -> None:
     from coincurve import PrivateKey
 
-    for entry in read_genesis(made).participants:
-        document = json.loads((made / "wallets" / f"{entry.name}.keystore.json").read_text())
-        password = (made / "wallets" / f"{entry.name}.password").read_text()
+    for entry in read_genesis(network_folder).participants:
+        document = json.loads(
+            (network_folder / "wallets" / f"{entry.name}.keystore.json").read_text()
+        )
+        password = (network_folder / "wallets" / f"{entry.name}.password").read_text()
         key = PrivateKey(keystore.decrypt(document, password))
         assert entry.keys == (key.public_key.format(),)
 
@@ -104,18 +106,18 @@ def make_token_verifier(folder: Path) -> TokenVerifier:
     return TokenVerifier(keys, str(chain_of(genesis_hash(genesis))), lambda: genesis.created_ms)
 
 
-def test_generated_tokens_have_expected_scopes(made: Path) -> None:
-    tokens = make_token_verifier(made)
-    bank = tokens.authenticate((made / "tokens" / "bank-b.jwt").read_text())
+def test_generated_tokens_have_expected_scopes(network_folder: Path) -> None:
+    tokens = make_token_verifier(network_folder)
+    bank = tokens.authenticate((network_folder / "tokens" / "bank-b.jwt").read_text())
     assert (bank.scopes, bank.participant) == ({"submit", "read:own", "gateway", "compliance"}, 3)
-    regulator = tokens.authenticate((made / "tokens" / "regulator.jwt").read_text())
+    regulator = tokens.authenticate((network_folder / "tokens" / "regulator.jwt").read_text())
     assert (regulator.scopes, regulator.participant) == ({"read:all", "compliance"}, None)
 
 
-def test_token_command_issues_valid_token(made: Path) -> None:
+def test_token_command_issues_valid_token(network_folder: Path) -> None:
     command = [
         "token",
-        str(made),
+        str(network_folder),
         "--subject",
         "desk",
         "--scope",
@@ -124,18 +126,26 @@ def test_token_command_issues_valid_token(made: Path) -> None:
         "bank-c",
     ]
     result = RUNNER.invoke(network_app, command)
-    principal = make_token_verifier(made).authenticate(result.output.strip())
+    principal = make_token_verifier(network_folder).authenticate(result.output.strip())
     assert (principal.name, principal.participant) == ("token:desk", 4)
     as_json = json.loads(RUNNER.invoke(network_app, [*command, "--json"]).output)
     assert as_json["participant"] == 4
 
 
-def test_token_can_be_bound_to_accounts(made: Path) -> None:
+def test_token_can_be_bound_to_accounts(network_folder: Path) -> None:
     accounts = ["0x" + "AB" * 20, "01" * 20]
     account_args = [arg for account in accounts for arg in ("--account", account)]
-    command = ["token", str(made), "--subject", "app", "--scope", "read:accounts", *account_args]
+    command = [
+        "token",
+        str(network_folder),
+        "--subject",
+        "app",
+        "--scope",
+        "read:accounts",
+        *account_args,
+    ]
     result = RUNNER.invoke(network_app, command)
-    principal = make_token_verifier(made).authenticate(result.output.strip())
+    principal = make_token_verifier(network_folder).authenticate(result.output.strip())
     assert principal.scopes == {Scope.READ_ACCOUNTS}
     assert principal.accounts == {b"\xab" * 20, b"\x01" * 20}
 
@@ -168,9 +178,9 @@ def test_token_can_be_bound_to_accounts(made: Path) -> None:
     ],
 )
 def test_invalid_token_options_give_clear_error(
-    made: Path, options: list[str], sentence: str
+    network_folder: Path, options: list[str], sentence: str
 ) -> None:
-    result = RUNNER.invoke(network_app, ["token", str(made), *options])
+    result = RUNNER.invoke(network_app, ["token", str(network_folder), *options])
     assert result.exit_code == 1
     assert sentence in result.stderr
 
@@ -293,8 +303,11 @@ def test_invalid_config_reports_every_error(tmp_path: Path) -> None:
     assert f"error: {path}: id: is 'x', expected an integer" in result.stderr
 
 
-def test_wrong_command_for_role_suggests_correct_one(made: Path) -> None:
-    member, observer = made / "nodes/bank-a/node.toml", made / "observers/regulator/node.toml"
+def test_wrong_command_for_role_suggests_correct_one(network_folder: Path) -> None:
+    member, observer = (
+        network_folder / "nodes/bank-a/node.toml",
+        network_folder / "observers/regulator/node.toml",
+    )
     result = RUNNER.invoke(node_app, ["run", "--config", str(observer)])
     assert result.exit_code == 1
     assert "use `tallystick observer run`" in result.stderr
@@ -303,8 +316,8 @@ def test_wrong_command_for_role_suggests_correct_one(made: Path) -> None:
     assert "use `tallystick node run`" in result.stderr
 
 
-def test_status_reports_node_not_running(made: Path) -> None:
-    path = made / "nodes" / "bank-a" / "node.toml"
+def test_status_reports_node_not_running(network_folder: Path) -> None:
+    path = network_folder / "nodes" / "bank-a" / "node.toml"
     text = path.read_text().replace("api_port = 7601", "api_port = 1")
     (path.parent / "other.toml").write_text(text)
     result = RUNNER.invoke(node_app, ["status", "--config", str(path.parent / "other.toml")])
@@ -346,8 +359,10 @@ def test_network_name_may_have_64_characters(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("where", "code"), [("| true", 0), (">&-", 0), ("> /dev/full", 1)])
-def test_closed_or_full_stdout_gives_no_traceback(made: Path, where: str, code: int) -> None:
-    command = f"{sys.executable} -m tallystick network token {made} --subject x --scope read:all"
+def test_closed_or_full_stdout_gives_no_traceback(
+    network_folder: Path, where: str, code: int
+) -> None:
+    command = f"{sys.executable} -m tallystick network token {network_folder} --subject x --scope read:all"
     args = ["bash", "-c", f"{command} {where}; exit ${{PIPESTATUS[0]}}"]
     result = subprocess.run(args, capture_output=True, text=True, check=False)
     assert result.returncode == code, result.stderr

@@ -51,24 +51,28 @@ LET_GO, DENY, CANCEL = Ruling.LET_GO, Ruling.DENY, Ruling.CANCEL
 
 
 @pytest.fixture
-def world() -> FundedLedger:
+def funded_ledger() -> FundedLedger:
     """Return a ledger in which Alice has 100,000 cents. Payments above 500 are held, and those
     above 50,000 are rejected.
     """
     return enable_manual_review(make_funded_ledger())
 
 
-def enable_manual_review(world: FundedLedger) -> FundedLedger:
-    world.ledger.upgrade_to(3)
-    world.ledger.set_review_limit(50_000)
-    return world
+def enable_manual_review(funded_ledger: FundedLedger) -> FundedLedger:
+    funded_ledger.ledger.upgrade_to(3)
+    funded_ledger.ledger.set_review_limit(50_000)
+    return funded_ledger
 
 
-def submit_held_payment(world: FundedLedger, amount: int = LARGE, hours: int = 1) -> Payment:
+def submit_held_payment(
+    funded_ledger: FundedLedger, amount: int = LARGE, hours: int = 1
+) -> Payment:
     """Submit a payment from Alice to Bob that is large enough to be held for review."""
-    until_ms = world.ledger.time_ms + hours * HOUR_MS
-    payment = world.ledger.asks(world.alice, world.bob, amount, "alice", until_ms=until_ms)
-    (outcome,) = world.ledger.execute(payment)
+    until_ms = funded_ledger.ledger.time_ms + hours * HOUR_MS
+    payment = funded_ledger.ledger.asks(
+        funded_ledger.alice, funded_ledger.bob, amount, "alice", until_ms=until_ms
+    )
+    (outcome,) = funded_ledger.ledger.execute(payment)
     assert outcome.status == Status.HELD
     return payment
 
@@ -99,29 +103,29 @@ def appoint_reviewers(
     return outcome
 
 
-def test_funds_are_reserved_until_payer_bank_releases(world: FundedLedger) -> None:
-    ledger, payment = world.ledger, submit_held_payment(world)
-    assert (ledger.balance(world.alice), ledger.balance(world.bob)) == (99_100, 0)
+def test_funds_are_reserved_until_payer_bank_releases(funded_ledger: FundedLedger) -> None:
+    ledger, payment = funded_ledger.ledger, submit_held_payment(funded_ledger)
+    assert (ledger.balance(funded_ledger.alice), ledger.balance(funded_ledger.bob)) == (99_100, 0)
     decision, final_outcome = ledger.execute(
         ledger.build_decision(payment, LET_GO, ledger.root(BANK_A), "a")
     )
     assert (decision.status, final_outcome.digest) == (Status.SETTLED, make_checked(payment).digest)
     assert final_result([final_outcome]) == (Cause.RELEASED, "SETTLED")
-    assert (ledger.balance(world.alice), ledger.balance(world.bob)) == (99_100, 900)
+    assert (ledger.balance(funded_ledger.alice), ledger.balance(funded_ledger.bob)) == (99_100, 900)
 
 
-def test_denied_cancelled_and_expired_payments_are_refunded(world: FundedLedger) -> None:
-    ledger, root = world.ledger, world.ledger.root(BANK_A)
+def test_denied_cancelled_and_expired_payments_are_refunded(funded_ledger: FundedLedger) -> None:
+    ledger, root = funded_ledger.ledger, funded_ledger.ledger.root(BANK_A)
     denied, cancelled, expired = (
-        submit_held_payment(world),
-        submit_held_payment(world),
-        submit_held_payment(world),
+        submit_held_payment(funded_ledger),
+        submit_held_payment(funded_ledger),
+        submit_held_payment(funded_ledger),
     )
     assert final_result(ledger.execute(ledger.build_decision(denied, DENY, root, "a"))) == (
         Cause.DENIED,
         "DENIED",
     )
-    cancellation = ledger.build_decision(cancelled, CANCEL, world.alice, "alice")
+    cancellation = ledger.build_decision(cancelled, CANCEL, funded_ledger.alice, "alice")
     assert final_result(ledger.execute(cancellation)) == (Cause.CANCELLED, "CANCELLED")
     ledger.execute(at_ms=expired.valid_until_ms + 60_000)
     blocks = [ledger.execute() for _ in range(3)]
@@ -129,23 +133,26 @@ def test_denied_cancelled_and_expired_payments_are_refunded(world: FundedLedger)
         Cause.LAPSED,
         "NOBODY_DECIDED",
     )
-    assert ledger.balance(world.alice) == 100_000
+    assert ledger.balance(funded_ledger.alice) == 100_000
 
 
 def test_payment_is_rejected_without_review_limit() -> None:
-    world = make_funded_ledger()
-    world.ledger.upgrade_to(3)
-    (outcome,) = world.ledger.execute(world.ledger.asks(world.alice, world.bob, LARGE, "alice"))
+    funded_ledger = make_funded_ledger()
+    funded_ledger.ledger.upgrade_to(3)
+    (outcome,) = funded_ledger.ledger.execute(
+        funded_ledger.ledger.asks(funded_ledger.alice, funded_ledger.bob, LARGE, "alice")
+    )
     assert rejection_reason(outcome) is RejectReason.CAP_PER_PAYMENT
     assert outcome.status == Status.REJECTED
 
 
-def test_only_payments_within_review_limit_are_held(world: FundedLedger) -> None:
-    ledger = world.ledger
+def test_only_payments_within_review_limit_are_held(funded_ledger: FundedLedger) -> None:
+    ledger = funded_ledger.ledger
     at_limit, over_limit = (
-        ledger.asks(world.alice, world.bob, 50_000 + excess, "alice") for excess in (0, 1)
+        ledger.asks(funded_ledger.alice, funded_ledger.bob, 50_000 + excess, "alice")
+        for excess in (0, 1)
     )
-    transfer = ledger.pays(world.alice, world.bob, LARGE, "alice")
+    transfer = ledger.pays(funded_ledger.alice, funded_ledger.bob, LARGE, "alice")
     assert [outcome.status for outcome in ledger.execute(at_limit, over_limit, transfer)] == [
         5,
         2,
@@ -153,52 +160,59 @@ def test_only_payments_within_review_limit_are_held(world: FundedLedger) -> None
     ]
 
 
-def test_findings_report_hold_for_each_rule(world: FundedLedger) -> None:
-    ledger = world.ledger
-    block = ledger.block(ledger.asks(world.alice, world.bob, 1_001, "alice"))
+def test_findings_report_hold_for_each_rule(funded_ledger: FundedLedger) -> None:
+    ledger = funded_ledger.ledger
+    block = ledger.block(ledger.asks(funded_ledger.alice, funded_ledger.bob, 1_001, "alice"))
     (disclosed,) = map(SHOWN_FINDINGS.decode, execute_block(ledger, block).findings)
     results = [(finding.rule, finding.outcome, finding.threshold) for finding in disclosed.findings]
     assert results == [(1, 2, CAP), (2, 2, 50_000), (4, 2, 1_000)]
 
 
-def test_held_payment_does_not_count_toward_limits(world: FundedLedger) -> None:
+def test_held_payment_does_not_count_toward_limits(funded_ledger: FundedLedger) -> None:
     """Held and released payments do not count toward any limit. Otherwise every small payment would
     be held for the next day.
     """
-    ledger = world.ledger
-    payment = submit_held_payment(world, 40_000)
-    small = [ledger.asks(world.alice, world.bob, 100, "alice") for _ in range(10)]
+    ledger = funded_ledger.ledger
+    payment = submit_held_payment(funded_ledger, 40_000)
+    small = [ledger.asks(funded_ledger.alice, funded_ledger.bob, 100, "alice") for _ in range(10)]
     assert {outcome.status for outcome in ledger.execute(*small[:5])} == {Status.SETTLED}
     ledger.execute(ledger.build_decision(payment, LET_GO, ledger.root(BANK_A), "a"))
     assert {outcome.status for outcome in ledger.execute(*small[5:])} == {Status.SETTLED}
-    one_more = ledger.asks(world.alice, world.bob, 1, "alice")
+    one_more = ledger.asks(funded_ledger.alice, funded_ledger.bob, 1, "alice")
     assert ledger.execute(one_more)[0].status == Status.HELD, "the small ones are counted"
 
 
-def test_release_fails_after_payer_keys_are_replaced(world: FundedLedger) -> None:
+def test_release_fails_after_payer_keys_are_replaced(funded_ledger: FundedLedger) -> None:
     """A thief pays with a stolen key. The bank replaces Alice's key, and a reviewer then releases
     the payment.
     """
-    ledger, payment = world.ledger, submit_held_payment(world)
-    fields = {"holder": world.alice, "keys": (fake_public_key("alice's new key"),), "threshold": 1}
+    ledger, payment = funded_ledger.ledger, submit_held_payment(funded_ledger)
+    fields = {
+        "holder": funded_ledger.alice,
+        "keys": (fake_public_key("alice's new key"),),
+        "threshold": 1,
+    }
     ledger.execute(ledger.says(ReplaceKeys, ledger.root(BANK_A), "a", **fields))
     outcomes = ledger.execute(ledger.build_decision(payment, LET_GO, ledger.root(BANK_A), "a"))
     assert outcomes[0].status == Status.SETTLED, "the decision itself was in order"
     assert final_result(outcomes) == (Cause.RELEASED, "KEYS_REPLACED")
-    assert ledger.balance(world.alice) == 100_000
+    assert ledger.balance(funded_ledger.alice) == 100_000
 
 
-def test_decision_with_mismatched_details_is_rejected(world: FundedLedger) -> None:
+def test_decision_with_mismatched_details_is_rejected(funded_ledger: FundedLedger) -> None:
     """The reviewer sees "9.00 to Bob", but the digest belongs to a payment with a larger amount or
     a different payee.
     """
-    ledger, root = world.ledger, world.ledger.root(BANK_A)
-    displayed, payment = submit_held_payment(world), submit_held_payment(world, 40_000)
+    ledger, root = funded_ledger.ledger, funded_ledger.ledger.root(BANK_A)
+    displayed, payment = (
+        submit_held_payment(funded_ledger),
+        submit_held_payment(funded_ledger, 40_000),
+    )
     mismatches = {"amount_minor": displayed.amount_minor}, {"creditor": root}, {"asset": "EUR"}
     for verdict, account, key in (
         (LET_GO, root, "a"),
         (DENY, root, "a"),
-        (CANCEL, world.alice, "alice"),
+        (CANCEL, funded_ledger.alice, "alice"),
     ):
         decision = ledger.build_decision(payment, verdict, account, key)
         for mismatch in mismatches:
@@ -214,9 +228,9 @@ def test_decision_with_mismatched_details_is_rejected(world: FundedLedger) -> No
     )
 
 
-def test_decision_applies_once_and_before_deadline(world: FundedLedger) -> None:
-    ledger, root = world.ledger, world.ledger.root(BANK_A)
-    payment, late = submit_held_payment(world), submit_held_payment(world)
+def test_decision_applies_once_and_before_deadline(funded_ledger: FundedLedger) -> None:
+    ledger, root = funded_ledger.ledger, funded_ledger.ledger.root(BANK_A)
+    payment, late = submit_held_payment(funded_ledger), submit_held_payment(funded_ledger)
     decisions = [ledger.build_decision(payment, verdict, root, "a") for verdict in (LET_GO, DENY)]
     first, second, final_outcome = ledger.execute(*decisions)
     assert (first.status, rejection_reason(second)) == (Status.SETTLED, RejectReason.NOT_WAITING)
@@ -229,9 +243,9 @@ def test_decision_applies_once_and_before_deadline(world: FundedLedger) -> None:
     assert rejection_reason(rejected) is RejectReason.NOT_WAITING
 
 
-def test_decision_in_same_block_as_payment_is_rejected(world: FundedLedger) -> None:
-    ledger = world.ledger
-    payment = ledger.asks(world.alice, world.bob, LARGE, "alice")
+def test_decision_in_same_block_as_payment_is_rejected(funded_ledger: FundedLedger) -> None:
+    ledger = funded_ledger.ledger
+    payment = ledger.asks(funded_ledger.alice, funded_ledger.bob, LARGE, "alice")
     outcomes = ledger.execute(
         payment, ledger.build_decision(payment, LET_GO, ledger.root(BANK_A), "a")
     )
@@ -241,18 +255,18 @@ def test_decision_in_same_block_as_payment_is_rejected(world: FundedLedger) -> N
     ]
 
 
-def test_only_payer_bank_can_decide(world: FundedLedger) -> None:
+def test_only_payer_bank_can_decide(funded_ledger: FundedLedger) -> None:
     """The payee's bank, the supervisor and customers cannot decide. Other banks cannot even learn
     that a payment is held.
     """
-    ledger, payment = world.ledger, submit_held_payment(world)
-    (clerk,) = open_accounts(world, "clerk")
+    ledger, payment = funded_ledger.ledger, submit_held_payment(funded_ledger)
+    (clerk,) = open_accounts(funded_ledger, "clerk")
     attempts = {
         (ledger.root(BANK_B), "b"): RejectReason.NOT_WAITING,
         (ledger.root(CENTRAL_BANK), "cb"): RejectReason.NOT_WAITING,
-        (world.bob, "bob"): RejectReason.NOT_PERMITTED,
+        (funded_ledger.bob, "bob"): RejectReason.NOT_PERMITTED,
         (clerk, "clerk"): RejectReason.NOT_PERMITTED,
-        (world.alice, "alice"): RejectReason.NOT_PERMITTED,
+        (funded_ledger.alice, "alice"): RejectReason.NOT_PERMITTED,
     }
     for (account, key), reason in attempts.items():
         (outcome,) = ledger.execute(ledger.build_decision(payment, LET_GO, account, key))
@@ -265,11 +279,13 @@ def test_only_payer_bank_can_decide(world: FundedLedger) -> None:
 
 
 @pytest.mark.parametrize("verdict", list(Ruling))
-def test_unauthorized_decision_does_not_reveal_hold(world: FundedLedger, verdict: Ruling) -> None:
+def test_unauthorized_decision_does_not_reveal_hold(
+    funded_ledger: FundedLedger, verdict: Ruling
+) -> None:
     """The payee may be a customer of the same bank and may know the payment's digest."""
-    ledger = world.ledger
-    (payee,) = open_accounts(world, "payee")
-    payment = ledger.asks(world.alice, payee, LARGE, "alice")
+    ledger = funded_ledger.ledger
+    (payee,) = open_accounts(funded_ledger, "payee")
+    payment = ledger.asks(funded_ledger.alice, payee, LARGE, "alice")
     reasons = []
     for _ in ("before", "while it waits", "afterwards"):
         (outcome,) = ledger.execute(ledger.build_decision(payment, verdict, payee, "payee"))
@@ -282,15 +298,17 @@ def test_unauthorized_decision_does_not_reveal_hold(world: FundedLedger, verdict
 
 
 @pytest.mark.control("AML R02", "a reviewer cannot release their own payment")
-def test_reviewer_cannot_release_own_payment(world: FundedLedger) -> None:
-    ledger, root = world.ledger, world.ledger.root(BANK_A)
-    (twin,) = open_accounts(world, "a")
-    assert appoint_reviewers(ledger, world.alice, twin).status == Status.SETTLED
-    payment = submit_held_payment(world)
-    (outcome,) = ledger.execute(ledger.build_decision(payment, LET_GO, world.alice, "alice"))
+def test_reviewer_cannot_release_own_payment(funded_ledger: FundedLedger) -> None:
+    ledger, root = funded_ledger.ledger, funded_ledger.ledger.root(BANK_A)
+    (twin,) = open_accounts(funded_ledger, "a")
+    assert appoint_reviewers(ledger, funded_ledger.alice, twin).status == Status.SETTLED
+    payment = submit_held_payment(funded_ledger)
+    (outcome,) = ledger.execute(
+        ledger.build_decision(payment, LET_GO, funded_ledger.alice, "alice")
+    )
     assert rejection_reason(outcome) is RejectReason.OWN_PAYMENT
     ledger.execute(ledger.build_issue(twin, 10_000))
-    other = ledger.asks(twin, world.bob, LARGE, "a")
+    other = ledger.asks(twin, funded_ledger.bob, LARGE, "a")
     ledger.execute(other)
     (outcome,) = ledger.execute(ledger.build_decision(other, LET_GO, root, "a"))
     assert rejection_reason(outcome) is RejectReason.OWN_PAYMENT, (
@@ -303,14 +321,17 @@ def test_reviewer_cannot_release_own_payment(world: FundedLedger) -> None:
 
 
 @pytest.mark.control("AML R02", "payments above the bank's threshold require dual approval")
-def test_large_payment_requires_dual_approval(world: FundedLedger) -> None:
-    ledger, root = world.ledger, world.ledger.root(BANK_A)
-    reviewer_1, reviewer_2, twin = open_accounts(world, "one", "two", "one")
+def test_large_payment_requires_dual_approval(funded_ledger: FundedLedger) -> None:
+    ledger, root = funded_ledger.ledger, funded_ledger.ledger.root(BANK_A)
+    reviewer_1, reviewer_2, twin = open_accounts(funded_ledger, "one", "two", "one")
     assert (
         appoint_reviewers(ledger, reviewer_1, reviewer_2, twin, dual_approval_above=1_000).status
         == Status.SETTLED
     )
-    small, large = submit_held_payment(world, 1_000), submit_held_payment(world, 1_001)
+    small, large = (
+        submit_held_payment(funded_ledger, 1_000),
+        submit_held_payment(funded_ledger, 1_001),
+    )
     assert final_result(
         ledger.execute(ledger.build_decision(small, LET_GO, reviewer_1, "one"))
     ) == (Cause.RELEASED, "SETTLED")
@@ -327,22 +348,22 @@ def test_large_payment_requires_dual_approval(world: FundedLedger) -> None:
     )
 
 
-def test_single_reviewer_can_deny(world: FundedLedger) -> None:
-    ledger = world.ledger
-    (reviewer,) = open_accounts(world, "one")
+def test_single_reviewer_can_deny(funded_ledger: FundedLedger) -> None:
+    ledger = funded_ledger.ledger
+    (reviewer,) = open_accounts(funded_ledger, "one")
     appoint_reviewers(ledger, reviewer, dual_approval_above=0)
-    payment = submit_held_payment(world)
+    payment = submit_held_payment(funded_ledger)
     assert final_result(ledger.execute(ledger.build_decision(payment, DENY, reviewer, "one"))) == (
         Cause.DENIED,
         "DENIED",
     )
 
 
-def test_approval_by_removed_reviewer_does_not_count(world: FundedLedger) -> None:
-    ledger = world.ledger
-    reviewer_1, reviewer_2, reviewer_3 = open_accounts(world, "one", "two", "three")
+def test_approval_by_removed_reviewer_does_not_count(funded_ledger: FundedLedger) -> None:
+    ledger = funded_ledger.ledger
+    reviewer_1, reviewer_2, reviewer_3 = open_accounts(funded_ledger, "one", "two", "three")
     appoint_reviewers(ledger, reviewer_1, reviewer_2, dual_approval_above=0)
-    payment = submit_held_payment(world)
+    payment = submit_held_payment(funded_ledger)
     ledger.execute(ledger.build_decision(payment, LET_GO, reviewer_1, "one"))
     appoint_reviewers(ledger, reviewer_2, reviewer_3, dual_approval_above=0)
     assert len(ledger.execute(ledger.build_decision(payment, LET_GO, reviewer_2, "two"))) == 1, (
@@ -353,14 +374,14 @@ def test_approval_by_removed_reviewer_does_not_count(world: FundedLedger) -> Non
     ) == (Cause.RELEASED, "SETTLED")
 
 
-def test_first_approval_is_void_after_threshold_increase(world: FundedLedger) -> None:
+def test_first_approval_is_void_after_threshold_increase(funded_ledger: FundedLedger) -> None:
     """The bank suspects that a reviewer's key is compromised and changes that account to require
     two signatures.
     """
-    ledger, root = world.ledger, world.ledger.root(BANK_A)
-    reviewer_1, reviewer_2 = open_accounts(world, "one", "two")
+    ledger, root = funded_ledger.ledger, funded_ledger.ledger.root(BANK_A)
+    reviewer_1, reviewer_2 = open_accounts(funded_ledger, "one", "two")
     appoint_reviewers(ledger, reviewer_1, reviewer_2, dual_approval_above=0)
-    payment = submit_held_payment(world)
+    payment = submit_held_payment(funded_ledger)
     ledger.execute(ledger.build_decision(payment, LET_GO, reviewer_1, "one"))
     keys = tuple(sorted((fake_public_key("one"), fake_public_key("another"))))
     ledger.execute(ledger.says(ReplaceKeys, root, "a", holder=reviewer_1, keys=keys, threshold=2))
@@ -373,12 +394,12 @@ def test_first_approval_is_void_after_threshold_increase(world: FundedLedger) ->
     )
 
 
-def test_unlisted_asset_defaults_to_dual_approval(world: FundedLedger) -> None:
-    ledger = world.ledger
-    (reviewer,) = open_accounts(world, "one")
+def test_unlisted_asset_defaults_to_dual_approval(funded_ledger: FundedLedger) -> None:
+    ledger = funded_ledger.ledger
+    (reviewer,) = open_accounts(funded_ledger, "one")
     appoint_reviewers(ledger, reviewer, dual_approval_above=40_000)
     ledger.set_review_limit(50_000, asset="EUR")
-    payment = ledger.asks(world.alice, world.bob, 5_001, "alice", asset="EUR")
+    payment = ledger.asks(funded_ledger.alice, funded_ledger.bob, 5_001, "alice", asset="EUR")
     ledger.execute(payment)
     assert len(ledger.execute(ledger.build_decision(payment, LET_GO, reviewer, "one"))) == 1
     assert (
@@ -386,28 +407,32 @@ def test_unlisted_asset_defaults_to_dual_approval(world: FundedLedger) -> None:
     )
 
 
-def test_held_payments_are_limited_per_account(world: FundedLedger) -> None:
+def test_held_payments_are_limited_per_account(funded_ledger: FundedLedger) -> None:
     with patch.object(bounds, "WAITING_MAX", 3):
-        payments = [submit_held_payment(world) for _ in range(3)]
-        ledger = world.ledger
-        (outcome,) = ledger.execute(ledger.asks(world.alice, world.bob, LARGE, "alice"))
+        payments = [submit_held_payment(funded_ledger) for _ in range(3)]
+        ledger = funded_ledger.ledger
+        (outcome,) = ledger.execute(
+            ledger.asks(funded_ledger.alice, funded_ledger.bob, LARGE, "alice")
+        )
         assert rejection_reason(outcome) is RejectReason.TOO_MANY_WAITING
         ledger.execute(ledger.build_decision(payments[0], DENY, ledger.root(BANK_A), "a"))
-        assert submit_held_payment(world)
+        assert submit_held_payment(funded_ledger)
 
 
-def test_unfunded_payment_is_rejected_not_held(world: FundedLedger) -> None:
-    ledger = world.ledger
-    (outcome,) = ledger.execute(ledger.asks(world.bob, world.alice, LARGE, "bob"))
+def test_unfunded_payment_is_rejected_not_held(funded_ledger: FundedLedger) -> None:
+    ledger = funded_ledger.ledger
+    (outcome,) = ledger.execute(ledger.asks(funded_ledger.bob, funded_ledger.alice, LARGE, "bob"))
     assert rejection_reason(outcome) is RejectReason.INSUFFICIENT_FUNDS
 
 
 @pytest.mark.parametrize("in_the_raise", [False, True])
-def test_held_payment_expires_across_upgrade(world: FundedLedger, in_the_raise: bool) -> None:
+def test_held_payment_expires_across_upgrade(
+    funded_ledger: FundedLedger, in_the_raise: bool
+) -> None:
     """The upgrade block runs none of its level's logic. If it closed a held payment's window, that
     payment would never expire.
     """
-    ledger, payment = world.ledger, submit_held_payment(world)
+    ledger, payment = funded_ledger.ledger, submit_held_payment(funded_ledger)
     next_level = replace(LEVELS[3], number=4)
     with (
         patch.dict(LEVELS, {4: next_level}),
@@ -424,10 +449,11 @@ def test_held_payment_expires_across_upgrade(world: FundedLedger, in_the_raise: 
 
 def test_block_outcomes_are_limited_to_twice_transaction_limit() -> None:
     parameters = replace(PARAMETERS, block_transactions_max=4)
-    world = enable_manual_review(make_funded_ledger(make_genesis(parameters=parameters)))
-    ledger = world.ledger
+    funded_ledger = enable_manual_review(make_funded_ledger(make_genesis(parameters=parameters)))
+    ledger = funded_ledger.ledger
     payments = [
-        submit_held_payment(world, hours=hours) for hours in (1, 1, 1, 1, 1, 1, 20, 20, 20, 20)
+        submit_held_payment(funded_ledger, hours=hours)
+        for hours in (1, 1, 1, 1, 1, 1, 20, 20, 20, 20)
     ]
     ledger.execute(at_ms=payments[0].valid_until_ms + 60_000)
     decisions = [
@@ -436,7 +462,7 @@ def test_block_outcomes_are_limited_to_twice_transaction_limit() -> None:
     sizes = [len(ledger.execute(*decisions)), *(len(ledger.execute()) for _ in range(30))]
     assert max(sizes) <= 8
     assert sum(sizes) == 3 + 9
-    assert ledger.balance(world.alice) == 100_000 - LARGE
+    assert ledger.balance(funded_ledger.alice) == 100_000 - LARGE
 
 
 def test_expiry_is_spread_over_blocks_without_duplicates() -> None:
@@ -444,9 +470,9 @@ def test_expiry_is_spread_over_blocks_without_duplicates() -> None:
     payments to execute.
     """
     parameters = replace(PARAMETERS, block_transactions_max=20)
-    world = enable_manual_review(make_funded_ledger(make_genesis(parameters=parameters)))
-    ledger = world.ledger
-    payments = [submit_held_payment(world, hours=hours) for hours in (*[1] * 5, *[2] * 18)]
+    funded_ledger = enable_manual_review(make_funded_ledger(make_genesis(parameters=parameters)))
+    ledger = funded_ledger.ledger
+    payments = [submit_held_payment(funded_ledger, hours=hours) for hours in (*[1] * 5, *[2] * 18)]
     ledger.execute(at_ms=payments[-1].valid_until_ms + 60_000)
     expired = [outcome.digest for outcome in ledger.execute()]
     sizes = [len(expired)]
@@ -456,7 +482,7 @@ def test_expiry_is_spread_over_blocks_without_duplicates() -> None:
         expired += [outcome.digest for outcome in outcomes]
     assert max(sizes) == 5
     assert sorted(expired) == sorted(make_checked(payment).digest for payment in payments)
-    assert ledger.balance(world.alice) == 100_000
+    assert ledger.balance(funded_ledger.alice) == 100_000
 
 
 def test_decided_payments_do_not_use_expiry_budget() -> None:
@@ -464,11 +490,12 @@ def test_decided_payments_do_not_use_expiry_budget() -> None:
     proofs and expiry would lag on a busy day.
     """
     parameters = replace(PARAMETERS, block_transactions_max=20)
-    world = enable_manual_review(make_funded_ledger(make_genesis(parameters=parameters)))
-    ledger = world.ledger
+    funded_ledger = enable_manual_review(make_funded_ledger(make_genesis(parameters=parameters)))
+    ledger = funded_ledger.ledger
     until_ms = ledger.time_ms + HOUR_MS
     payments = [
-        ledger.asks(world.alice, world.bob, LARGE, "alice", until_ms=until_ms) for _ in range(20)
+        ledger.asks(funded_ledger.alice, funded_ledger.bob, LARGE, "alice", until_ms=until_ms)
+        for _ in range(20)
     ]
     ledger.execute(*payments)
     ledger.execute(
@@ -486,11 +513,11 @@ def test_decided_payments_do_not_use_expiry_budget() -> None:
     assert CLOSED_WINDOW.decode(window).count == 20
 
 
-def test_inconsistent_held_records_violate_invariant(world: FundedLedger) -> None:
+def test_inconsistent_held_records_violate_invariant(funded_ledger: FundedLedger) -> None:
     """The invariant check uses only the records. It detects a record that disappeared and one that
     appeared without an outcome.
     """
-    ledger, payment = world.ledger, submit_held_payment(world)
+    ledger, payment = funded_ledger.ledger, submit_held_payment(funded_ledger)
     decision = ledger.build_decision(payment, DENY, ledger.root(BANK_A), "a")
     result = execute_block(ledger, ledger.block(decision))
     key = next(key for key in result.records if key.startswith(b"waiting/"))

@@ -207,7 +207,7 @@ def test_validators_send_chain_tip_to_lagging_peers() -> None:
 
 
 @pytest.fixture
-def left() -> PbftCluster:
+def changing_view() -> PbftCluster:
     """Return a cluster in which validator 3 has left view 0 and is waiting for view 1, led by
     validator 1.
     """
@@ -230,33 +230,33 @@ def make_new_view(cluster: PbftCluster, view: int, changes: tuple[ViewChange, ..
     return NewView(Epoch(0), View(view), changes, Keys(NodeId(view % 4)).sign(message))
 
 
-def test_new_view_requires_quorum_of_view_changes(left: PbftCluster) -> None:
-    changes = tuple(make_view_change(left, signer, 1) for signer in (0, 1, 2))
-    left.handle_event(3, message_event(1, make_new_view(left, 1, changes[:2])))
-    assert not left.engine(3).status().active, "two are no quorum of four"
-    left.handle_event(
-        3, message_event(1, make_new_view(left, 1, (changes[0], changes[1], changes[1])))
+def test_new_view_requires_quorum_of_view_changes(changing_view: PbftCluster) -> None:
+    changes = tuple(make_view_change(changing_view, signer, 1) for signer in (0, 1, 2))
+    changing_view.handle_event(3, message_event(1, make_new_view(changing_view, 1, changes[:2])))
+    assert not changing_view.engine(3).status().active, "two are no quorum of four"
+    changing_view.handle_event(
+        3, message_event(1, make_new_view(changing_view, 1, (changes[0], changes[1], changes[1])))
     )
-    assert not left.engine(3).status().active, "one twice is one"
-    left.handle_event(3, message_event(1, make_new_view(left, 1, changes)))
-    assert left.engine(3).status().active
+    assert not changing_view.engine(3).status().active, "one twice is one"
+    changing_view.handle_event(3, message_event(1, make_new_view(changing_view, 1, changes)))
+    assert changing_view.engine(3).status().active
 
 
-def test_forged_new_view_is_refused(left: PbftCluster) -> None:
-    changes = tuple(make_view_change(left, signer, 1) for signer in (0, 1, 2))
-    valid = make_new_view(left, 1, changes)
-    left.handle_event(3, message_event(1, replace(valid, signature=bytes(64))))
+def test_forged_new_view_is_refused(changing_view: PbftCluster) -> None:
+    changes = tuple(make_view_change(changing_view, signer, 1) for signer in (0, 1, 2))
+    valid = make_new_view(changing_view, 1, changes)
+    changing_view.handle_event(3, message_event(1, replace(valid, signature=bytes(64))))
     forged = (changes[0], replace(changes[1], signature=bytes(64)), changes[2])
-    left.handle_event(3, message_event(1, make_new_view(left, 1, forged)))
-    wrong_view = (make_view_change(left, 0, 2), changes[1], changes[2])
-    left.handle_event(3, message_event(1, make_new_view(left, 1, wrong_view)))
-    assert not left.engine(3).status().active
-    assert left.validators[NodeId(3)].traces.count("forged-new-view") == 3
-    left.handle_event(3, message_event(2, valid))
-    assert left.engine(3).status().active, "whoever passes it on"
+    changing_view.handle_event(3, message_event(1, make_new_view(changing_view, 1, forged)))
+    wrong_view = (make_view_change(changing_view, 0, 2), changes[1], changes[2])
+    changing_view.handle_event(3, message_event(1, make_new_view(changing_view, 1, wrong_view)))
+    assert not changing_view.engine(3).status().active
+    assert changing_view.validators[NodeId(3)].traces.count("forged-new-view") == 3
+    changing_view.handle_event(3, message_event(2, valid))
+    assert changing_view.engine(3).status().active, "whoever passes it on"
 
 
-def test_view_change_with_invalid_certificate_is_ignored(left: PbftCluster) -> None:
+def test_view_change_with_invalid_certificate_is_ignored(changing_view: PbftCluster) -> None:
     link = Link(b"\x07" * 32)
     below_quorum = make_certificate(Phase.PREPARE, 0, 1, link, GENESIS, (0, 1))
     later = make_certificate(Phase.PREPARE, 1, 1, link, GENESIS, (0, 1, 2))
@@ -271,38 +271,40 @@ def test_view_change_with_invalid_certificate_is_ignored(left: PbftCluster) -> N
         ),
     )
     for invalid in (below_quorum, later, foreign, mixed):
-        left.handle_event(3, message_event(0, make_view_change(left, 0, 1, invalid)))
-    assert NodeId(0) not in left.engine(3)._state.view_changes
-    assert left.validators[NodeId(3)].traces.count("forged-view-change") == 4
+        changing_view.handle_event(
+            3, message_event(0, make_view_change(changing_view, 0, 1, invalid))
+        )
+    assert NodeId(0) not in changing_view.engine(3)._state.view_changes
+    assert changing_view.validators[NodeId(3)].traces.count("forged-view-change") == 4
     valid = make_certificate(Phase.PREPARE, 0, 1, link, GENESIS, (0, 1, 2))
-    left.handle_event(3, message_event(0, make_view_change(left, 0, 1, valid)))
-    assert NodeId(0) in left.engine(3)._state.view_changes
+    changing_view.handle_event(3, message_event(0, make_view_change(changing_view, 0, 1, valid)))
+    assert NodeId(0) in changing_view.engine(3)._state.view_changes
 
 
-def test_view_change_counts_only_from_its_signer(left: PbftCluster) -> None:
-    left.handle_event(3, message_event(2, make_view_change(left, 0, 1)))
-    assert not left.engine(3)._state.view_changes.keys() - {NodeId(3)}
+def test_view_change_counts_only_from_its_signer(changing_view: PbftCluster) -> None:
+    changing_view.handle_event(3, message_event(2, make_view_change(changing_view, 0, 1)))
+    assert not changing_view.engine(3)._state.view_changes.keys() - {NodeId(3)}
 
 
-def test_invalid_decided_certificate_is_ignored(left: PbftCluster) -> None:
-    left.auto_fetch = False
+def test_invalid_decided_certificate_is_ignored(changing_view: PbftCluster) -> None:
+    changing_view.auto_fetch = False
     link = Link(b"\x07" * 32)
     below_quorum = make_certificate(Phase.COMMIT, 0, 1, link, GENESIS, (0, 1))
     prepared = make_certificate(Phase.PREPARE, 0, 1, link, GENESIS, (0, 1, 2))
     for invalid in (below_quorum, prepared, replace(prepared, phase=2)):
-        left.handle_event(3, message_event(0, Decided(invalid)))
-    assert left.validators[NodeId(3)].behind == []
-    left.handle_event(
+        changing_view.handle_event(3, message_event(0, Decided(invalid)))
+    assert changing_view.validators[NodeId(3)].behind == []
+    changing_view.handle_event(
         3, message_event(0, Decided(make_certificate(Phase.COMMIT, 0, 1, link, GENESIS, (0, 1, 2))))
     )
-    assert [target.height for target in left.validators[NodeId(3)].behind] == [1]
+    assert [target.height for target in changing_view.validators[NodeId(3)].behind] == [1]
 
 
-def test_nothing_is_signed_in_abandoned_view(left: PbftCluster) -> None:
+def test_nothing_is_signed_in_abandoned_view(changing_view: PbftCluster) -> None:
     """A late proposal for view 0 gets no vote after VIEW-CHANGE(1) has been signed."""
-    left.handle_event(0, engine_api.WorkWaiting(1, 1, 2))
-    left.deliver(lambda _, to, message: isinstance(message, Proposal) and to == 3)
-    assert [vote for vote in left.queued_messages(Vote, 3) if vote.view == 0] == []
+    changing_view.handle_event(0, engine_api.WorkWaiting(1, 1, 2))
+    changing_view.deliver(lambda _, to, message: isinstance(message, Proposal) and to == 3)
+    assert [vote for vote in changing_view.queued_messages(Vote, 3) if vote.view == 0] == []
 
 
 def test_commit_votes_from_abandoned_view_still_finalize_block() -> None:

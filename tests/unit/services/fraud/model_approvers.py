@@ -27,7 +27,7 @@ class ModelApprovers:
             folder / "models", listen="127.0.0.1:0", state=folder / "state", people=people
         )
 
-    def made(self, model_card):
+    def register_model(self, model_card):
         name = save_model(self.config.models, training_result(), "practice", b"[]", model_card)
         self.record_decision("made", name, "anna")
         return name

@@ -43,7 +43,7 @@ PATTERNS = {name: pattern for group in GROUPS.values() for name, pattern in grou
 
 
 @pytest.fixture(scope="module")
-def evaluation_town() -> EvaluationPopulation:
+def population() -> EvaluationPopulation:
     return EvaluationPopulation("a test", 8, 40)
 
 
@@ -53,35 +53,35 @@ def test_training_data_has_only_training_patterns() -> None:
 
 
 def test_evaluation_population_has_no_fraud_or_training_accounts(
-    evaluation_town: EvaluationPopulation,
+    population: EvaluationPopulation,
 ) -> None:
-    assert not any(labelled.is_fraud for labelled in evaluation_town.legitimate_payments)
-    assert not {labelled.payment.payer for labelled in evaluation_town.legitimate_payments} & {
+    assert not any(labelled.is_fraud for labelled in population.legitimate_payments)
+    assert not {labelled.payment.payer for labelled in population.legitimate_payments} & {
         example.payer for example in training_examples()
     }
     assert (
-        evaluation_town.evaluation_start_ms
+        population.evaluation_start_ms
         == BEGIN_MS + 8 * DAY_MS
-        < evaluation_town.legitimate_payments[-1].payment.time_ms
+        < population.legitimate_payments[-1].payment.time_ms
     )
 
 
 @pytest.mark.parametrize("name", PATTERNS)
 def test_isolated_case_has_same_features_as_in_full_replay(
-    evaluation_town: EvaluationPopulation, name: str
+    population: EvaluationPopulation, name: str
 ) -> None:
-    case = evaluation_town.generate_case(name, PATTERNS[name], 0)
+    case = population.generate_case(name, PATTERNS[name], 0)
     assert (
         case
-        == evaluation_town.generate_case(name, PATTERNS[name], 0)
-        != evaluation_town.generate_case(name, PATTERNS[name], 1)
+        == population.generate_case(name, PATTERNS[name], 0)
+        != population.generate_case(name, PATTERNS[name], 1)
     )
     for view in VIEWS.values():
         isolated, in_context = (
             list(iter_visible_examples(ledger, view, lambda labelled: labelled.is_fraud))
             for ledger in (
-                evaluation_town.merge_with_history(case),
-                merge_payments(evaluation_town.legitimate_payments, case),
+                population.merge_with_history(case),
+                merge_payments(population.legitimate_payments, case),
             )
         )
         assert isolated == in_context

@@ -19,7 +19,7 @@ APPROVERS = {"anna": ANNA.key, "ben": BEN.key}
 OLD, NEW = "aa" * 32, "bb" * 32
 
 
-def said(models: Path, what: str, model: str, by: str) -> ApprovalState:
+def record_signed_decision(models: Path, what: str, model: str, by: str) -> ApprovalState:
     return record_decision(models, APPROVERS, what, model, by, {"anna": ANNA, "ben": BEN}[by])
 
 
@@ -29,24 +29,24 @@ def read_decision_lines(models: Path) -> list[str]:
 
 def test_new_model_runs_in_shadow_mode_until_second_person_approves(tmp_path: Path) -> None:
     assert read_approval_state(tmp_path, APPROVERS).active is None
-    said(tmp_path, "made", OLD, "anna")
+    record_signed_decision(tmp_path, "made", OLD, "anna")
     with pytest.raises(OperationalError, match="a different person must approve it"):
-        said(tmp_path, "approved", OLD, "anna")
-    state = said(tmp_path, "approved", OLD, "ben")
+        record_signed_decision(tmp_path, "approved", OLD, "anna")
+    state = record_signed_decision(tmp_path, "approved", OLD, "ben")
     assert (state.active, state.shadow) == (OLD, None)
-    state = said(tmp_path, "made", NEW, "ben")
+    state = record_signed_decision(tmp_path, "made", NEW, "ben")
     assert (state.active, state.shadow) == (OLD, NEW)
-    assert said(tmp_path, "approved", NEW, "anna").active == NEW
-    assert said(tmp_path, "back", "", "ben").active == OLD
-    assert said(tmp_path, "back", "", "ben").active is None
+    assert record_signed_decision(tmp_path, "approved", NEW, "anna").active == NEW
+    assert record_signed_decision(tmp_path, "back", "", "ben").active == OLD
+    assert record_signed_decision(tmp_path, "back", "", "ben").active is None
     with pytest.raises(OperationalError, match="nothing to roll back"):
-        said(tmp_path, "back", "", "ben")
+        record_signed_decision(tmp_path, "back", "", "ben")
     assert read_approval_state(tmp_path, APPROVERS).active is None
 
 
 def test_approval_requires_author_record_and_matching_key(tmp_path: Path) -> None:
     with pytest.raises(OperationalError, match="no signed record of its author"):
-        said(tmp_path, "approved", OLD, "ben")
+        record_signed_decision(tmp_path, "approved", OLD, "ben")
     with pytest.raises(OperationalError, match=r"not the key of 'ben'.*anna, ben"):
         record_decision(tmp_path, APPROVERS, "made", OLD, "ben", STRANGER)
     assert not (tmp_path / LOG_FILE).exists()
@@ -58,7 +58,7 @@ def test_tampered_decision_log_is_refused(tmp_path: Path) -> None:
         ("approved", OLD, "ben"),
         ("made", NEW, "anna"),
     ):
-        said(tmp_path, action, model, by)
+        record_signed_decision(tmp_path, action, model, by)
     created, approved, second_model = read_decision_lines(tmp_path)
     retargeted = json.dumps(json.loads(approved) | {"model": NEW})
     forged = (
@@ -76,7 +76,7 @@ def test_tampered_decision_log_is_refused(tmp_path: Path) -> None:
 
 
 def test_decision_by_unlisted_person_is_refused(tmp_path: Path) -> None:
-    said(tmp_path, "made", OLD, "anna")
+    record_signed_decision(tmp_path, "made", OLD, "anna")
     with pytest.raises(OperationalError, match=r"line 1.*does not list that name.*trusted_until"):
         read_approval_state(tmp_path, {"ben": BEN.key})
 
@@ -91,8 +91,8 @@ def test_malformed_decision_error_names_line(tmp_path: Path, line: str) -> None:
 def test_decisions_signed_with_retired_key_are_valid_only_up_to_trust_cutoff(
     tmp_path: Path,
 ) -> None:
-    said(tmp_path, "made", OLD, "anna")
-    last_decision = said(tmp_path, "approved", OLD, "ben").last
+    record_signed_decision(tmp_path, "made", OLD, "anna")
+    last_decision = record_signed_decision(tmp_path, "approved", OLD, "ben").last
     rotated_keys = {"anna": ANNA.key, "ben": STRANGER.key}
     assert read_approval_state(tmp_path, rotated_keys, trusted_until=last_decision).active == OLD
     original = (tmp_path / LOG_FILE).read_text()
@@ -103,6 +103,6 @@ def test_decisions_signed_with_retired_key_are_valid_only_up_to_trust_cutoff(
     with pytest.raises(OperationalError, match="mistyped, or decisions were removed"):
         read_approval_state(tmp_path, rotated_keys, trusted_until=last_decision)
     (tmp_path / LOG_FILE).write_text(original)
-    said(tmp_path, "back", "", "ben")
+    record_signed_decision(tmp_path, "back", "", "ben")
     with pytest.raises(OperationalError, match="line 3"):
         read_approval_state(tmp_path, rotated_keys, trusted_until=last_decision)

@@ -81,7 +81,7 @@ async def test_changed_customer_file_applies_to_scores_and_replay(bank, tmp_path
 async def test_service_rebuilds_v1_state_for_v2_model(bank, tmp_path, monkeypatch):
     monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)
     approvers, network = ModelApprovers(tmp_path), genesis_hash(bank.fake_ledger.genesis)
-    approvers.record_decision("approved", approvers.made("card"), "ben")
+    approvers.record_decision("approved", approvers.register_model("card"), "ben")
     await bank.catch_up()
     bank.stream.scorer.history.version = 1
     save_state(approvers.config.state, network, bank.stream.scorer)

@@ -167,11 +167,11 @@ async def test_only_approved_unmodified_model_is_active(bank, tmp_path):
         service.apply_approved_models(approvers.config, approvals, bank.stream)
         return scorer.digest.hex(), scorer.shadow and scorer.shadow.digest.hex()
 
-    first = approvers.made("the first")
+    first = approvers.register_model("the first")
     assert reload_models() == (DIGEST.hex(), first)
     approvers.record_decision("approved", first, "ben")
     assert reload_models() == (first, None)
-    second = approvers.made("the second")
+    second = approvers.register_model("the second")
     (approvers.config.models / second / TREES_FILE).write_text("changed")
     assert reload_models() == (first, None)
     assert "the model has been modified" in bank.stream.progress.models_fault
@@ -194,7 +194,7 @@ async def test_only_approved_unmodified_model_is_active(bank, tmp_path):
 async def test_rolled_back_model_is_deactivated_even_if_previous_model_is_missing(bank, tmp_path):
     approvers = ModelApprovers(tmp_path)
     approvals = DecisionLogReader(approvers.config.models, approvers.config.keys)
-    first, second = approvers.made("the first"), approvers.made("the second")
+    first, second = approvers.register_model("the first"), approvers.register_model("the second")
     for name in (first, second):
         approvers.record_decision("approved", name, "ben")
     service.apply_approved_models(approvers.config, approvals, bank.stream)

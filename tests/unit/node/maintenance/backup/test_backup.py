@@ -84,7 +84,7 @@ def backup(replicas: ReplicaNetwork, tmp_path_factory: pytest.TempPathFactory) -
 
 
 @pytest.fixture(scope="module")
-def tiny(tmp_path_factory: pytest.TempPathFactory) -> tuple[ReplicaNetwork, Path]:
+def tiny_backup(tmp_path_factory: pytest.TempPathFactory) -> tuple[ReplicaNetwork, Path]:
     """Return a one-validator network with one issuance, and a backup small enough to corrupt every
     byte in turn.
     """
@@ -128,9 +128,9 @@ def test_backup_contains_ledger_but_no_consensus_state(
 
 
 def test_any_changed_byte_gives_error_that_names_file(
-    tiny: tuple[ReplicaNetwork, Path], tmp_path: Path
+    tiny_backup: tuple[ReplicaNetwork, Path], tmp_path: Path
 ) -> None:
-    replicas, backup = tiny
+    replicas, backup = tiny_backup
     backup_copy = tmp_path / "copy"
     shutil.copytree(backup, backup_copy)
     attempts = 0
@@ -174,9 +174,9 @@ def test_truncated_extended_or_missing_file_is_refused(
 
 
 def test_swapped_bytes_and_files_are_refused(
-    tiny: tuple[ReplicaNetwork, Path], tmp_path: Path
+    tiny_backup: tuple[ReplicaNetwork, Path], tmp_path: Path
 ) -> None:
-    replicas, backup = tiny
+    replicas, backup = tiny_backup
     backup_copy = tmp_path / "copy"
     shutil.copytree(backup, backup_copy)
     for path in sorted(backup_copy.iterdir()):

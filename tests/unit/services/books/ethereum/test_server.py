@@ -43,8 +43,8 @@ def harness(
 
 
 @pytest.fixture(scope="module")
-def door(harness: BooksHarness) -> Iterator[RawHttpsClient]:
-    """A web3 server that shares the process and the database of the stage's API server."""
+def web3_client(harness: BooksHarness) -> Iterator[RawHttpsClient]:
+    """A web3 server that shares the process and the database of the harness's API server."""
 
     async def start() -> tuple[ApiServer, int]:
         app = make_app(
@@ -71,26 +71,28 @@ def rpc_error(response: Reply) -> Any:
     return response.document["error"]
 
 
-def test_metrics_require_supervisor_token(harness: BooksHarness, door: RawHttpsClient) -> None:
-    response = door.call("GET", "/metrics", token=harness.supervisor)
+def test_metrics_require_supervisor_token(
+    harness: BooksHarness, web3_client: RawHttpsClient
+) -> None:
+    response = web3_client.call("GET", "/metrics", token=harness.supervisor)
     assert (response.status, b"# HELP tallystick" in response.body) == (200, True)
-    assert door.call("GET", "/metrics").status == 401
+    assert web3_client.call("GET", "/metrics").status == 401
 
 
 def test_token_is_accepted_in_path_or_header(
-    harness: BooksHarness, day: EverydayScenario, door: RawHttpsClient
+    harness: BooksHarness, day: EverydayScenario, web3_client: RawHttpsClient
 ) -> None:
     latest_height = hex(day.fake_ledger.blocks[-1].header.height)
     body = b'{"jsonrpc": "2.0", "id": 1, "method": "eth_blockNumber"}'
     for response in (
-        call_rpc(door, "/" + harness.supervisor),
-        door.call("POST", "/", body, harness.supervisor),
+        call_rpc(web3_client, "/" + harness.supervisor),
+        web3_client.call("POST", "/", body, harness.supervisor),
     ):
         assert (response.status, response.document["result"]) == (200, latest_height)
 
 
 def test_request_without_valid_token_is_refused(
-    harness: BooksHarness, door: RawHttpsClient
+    harness: BooksHarness, web3_client: RawHttpsClient
 ) -> None:
     expired = harness.token("read:all", exp=harness.clock.ms // 1000 - 60)
     submit_token = harness.token("submit", 2)
@@ -101,24 +103,24 @@ def test_request_without_valid_token_is_refused(
         (f"/{tampered}", 401),
         (f"/{submit_token}", 403),
     ):
-        response = call_rpc(door, path)
+        response = call_rpc(web3_client, path)
         assert (response.status, response.code is not None) == (status, True)
         assert path == "/" or path[1:].encode() not in response.body
-    assert call_rpc(door, "/no-token").status == 404
+    assert call_rpc(web3_client, "/no-token").status == 404
 
 
 def test_token_is_never_logged(
-    harness: BooksHarness, door: RawHttpsClient, monkeypatch: pytest.MonkeyPatch
+    harness: BooksHarness, web3_client: RawHttpsClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def raise_error(*_: object) -> bytes:
         raise RuntimeError("a fault of ours")
 
     with capture_logs() as lines:
         monkeypatch.setattr(RpcHandler, "handle_message", raise_error)
-        assert call_rpc(door, "/" + harness.supervisor).status == 500
+        assert call_rpc(web3_client, "/" + harness.supervisor).status == 500
         monkeypatch.undo()
-        call_rpc(door, "/" + harness.supervisor + "x")
-        door.call("GET", "/" + harness.supervisor)
+        call_rpc(web3_client, "/" + harness.supervisor + "x")
+        web3_client.call("GET", "/" + harness.supervisor)
     assert lines
     assert harness.supervisor not in str(lines)
 
@@ -143,40 +145,40 @@ def test_token_is_never_logged(
     ],
 )
 def test_invalid_request_gets_standard_rpc_error(
-    harness: BooksHarness, door: RawHttpsClient, body: bytes, code: int
+    harness: BooksHarness, web3_client: RawHttpsClient, body: bytes, code: int
 ) -> None:
-    response = door.call("POST", "/" + harness.supervisor, body)
+    response = web3_client.call("POST", "/" + harness.supervisor, body)
     assert response.status == 200
     assert rpc_error(response)["code"] == code
     assert rpc_error(response)["message"]
 
 
 def test_batch_serves_valid_requests_despite_invalid_one(
-    harness: BooksHarness, door: RawHttpsClient
+    harness: BooksHarness, web3_client: RawHttpsClient
 ) -> None:
     body = b'[{"id": 1, "method": "eth_chainId"}, 7, {"id": 2, "method": "eth_blockNumber"}]'
-    first, invalid, last = door.call("POST", "/" + harness.supervisor, body).document
+    first, invalid, last = web3_client.call("POST", "/" + harness.supervisor, body).document
     assert (first["id"], invalid["error"]["code"], last["id"]) == (1, -32600, 2)
     assert "result" in first
     assert "result" in last
 
 
-def test_request_body_size_is_limited(harness: BooksHarness, door: RawHttpsClient) -> None:
+def test_request_body_size_is_limited(harness: BooksHarness, web3_client: RawHttpsClient) -> None:
     body = b'{"id": 1, "method": "eth_chainId"}'
     largest = body + b" " * (bounds.BODY_BYTES_MAX - len(body))
-    assert "result" in door.call("POST", "/" + harness.supervisor, largest).document
-    assert door.call("POST", "/" + harness.supervisor, largest + b" ").status == 413
+    assert "result" in web3_client.call("POST", "/" + harness.supervisor, largest).document
+    assert web3_client.call("POST", "/" + harness.supervisor, largest + b" ").status == 413
 
 
 def test_plain_get_explains_websocket_is_required(
-    harness: BooksHarness, door: RawHttpsClient
+    harness: BooksHarness, web3_client: RawHttpsClient
 ) -> None:
-    response = door.call("GET", "/" + harness.supervisor)
+    response = web3_client.call("GET", "/" + harness.supervisor)
     assert (response.status, "WebSocket" in response.document["detail"]) == (400, True)
 
 
 def test_customer_reads_only_own_balance(
-    harness: BooksHarness, day: EverydayScenario, door: RawHttpsClient
+    harness: BooksHarness, day: EverydayScenario, web3_client: RawHttpsClient
 ) -> None:
     from tallystick.network.ethereum.erc20 import AssetRegistry, Function, pad_address
 
@@ -184,7 +186,9 @@ def test_customer_reads_only_own_balance(
     path = "/" + harness.customer(day.alice)
     for holder, is_visible in ((day.alice, True), (day.bob, False)):
         data = "0x" + (Function.BALANCE_OF.selector + pad_address(holder.account)).hex()
-        response = call_rpc(door, path, "eth_call", {"to": usd_contract, "data": data}, "latest")
+        response = call_rpc(
+            web3_client, path, "eth_call", {"to": usd_contract, "data": data}, "latest"
+        )
         if is_visible:
             assert int(response.document["result"], 16) == day.fake_ledger.balance(holder)
         else:

@@ -37,10 +37,10 @@ from tests.sim.crypto import derive_spend_key
 class FakeBank:
     """Alder Bank. It stands in for the nodes by ordering each transaction in the test ledger."""
 
-    made: object = field(default_factory=shared_settlement_scenario.__wrapped__)
+    scenario: object = field(default_factory=shared_settlement_scenario.__wrapped__)
 
     def __post_init__(self):
-        scenario, self.fake_ledger = self.made, self.made.fake_ledger
+        scenario, self.fake_ledger = self.scenario, self.scenario.fake_ledger
         self.root, self.reviewer = (
             self.fake_ledger.get_root_holder(ALDER),
             self.fake_ledger.open(ALDER),
@@ -56,7 +56,7 @@ class FakeBank:
         return [self.reviewer.account]
 
     async def send(self, signed, token):
-        (outcome,) = self.fake_ledger.seal(signed.raw)
+        outcome = self.fake_ledger.seal(signed.raw)[0]
         receipt = SimpleNamespace(outcome=outcome)
         if outcome.status == Status.REJECTED:
             return Rejected(signed.reference, receipt, reason_from_number(outcome.reason))
@@ -95,7 +95,7 @@ class FakeBank:
 
     def hit(self, payer, name, minor):
         """Have a payment declined because of a hit on `name`. Return its case's path and alert."""
-        scenario, harness = self.made, self.harness
+        scenario, harness = self.scenario, self.harness
         raw = scenario.make_instruction(payer, (payer, scenario.carol, "USD", minor))
         digest, value = scenario.digest(raw), Assessment(None, True).value
         assessment_fields = {"subject": int(Subject.ASSESSMENT), "value": value, "basis": ZERO}
@@ -129,12 +129,12 @@ def controls_path(holder):
 class LossyNodes:
     """Fake nodes that order a transaction on the real ledger, but lose the response."""
 
-    made: QueueScenario
+    scenario: QueueScenario
     statuses: list[int] = field(default_factory=list)
 
     async def reviewers(self, bank: int, token: str) -> list[bytes]:
         return []
 
     async def send(self, signed: Signed, token: str) -> Any:
-        self.statuses.append(self.made.fake_ledger.seal(signed.raw)[0].status)
+        self.statuses.append(self.scenario.fake_ledger.seal(signed.raw)[0].status)
         raise OutcomeUnknown("No final answer: waited 30 s", signed.reference)

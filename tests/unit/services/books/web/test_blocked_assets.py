@@ -45,9 +45,11 @@ def new_bank() -> FakeBank:
     """Return Alder Bank at level 6, with a screening rule in both assets."""
     bank = FakeBank()
     bank.fake_ledger.raise_level(6)
-    bank.made.seal(
+    bank.scenario.seal(
         "rule",
-        bank.made.make_policy_change(ALDER, LimitSet("EUR", 2, NO_ACCOUNT, (SCREENING_ROW,), ZERO)),
+        bank.scenario.make_policy_change(
+            ALDER, LimitSet("EUR", 2, NO_ACCOUNT, (SCREENING_ROW,), ZERO)
+        ),
     )
     return bank
 
@@ -59,7 +61,7 @@ def open_customer(bank):
 
 
 def assess(bank, raw, *, is_hit):
-    scenario, value = bank.made, Assessment(None, is_hit).value
+    scenario, value = bank.scenario, Assessment(None, is_hit).value
     return scenario.make_transaction(
         Attest,
         scenario.attester,
@@ -72,11 +74,11 @@ def assess(bank, raw, *, is_hit):
 
 def decline_with_hit(bank, payer, amounts):
     """Have a payment of `amounts`, by asset, declined because of a hit. Return its digest."""
-    raw = bank.made.make_instruction(
-        payer, *((payer, bank.made.carol, *leg) for leg in amounts.items())
+    raw = bank.scenario.make_instruction(
+        payer, *((payer, bank.scenario.carol, *leg) for leg in amounts.items())
     )
-    bank.made.seal("assessed !hit", assess(bank, raw, is_hit=True), raw)
-    return bank.made.digest(raw)
+    bank.scenario.seal("assessed !hit", assess(bank, raw, is_hit=True), raw)
+    return bank.scenario.digest(raw)
 
 
 def ledger_restrictions(ledger, holder):
@@ -93,7 +95,7 @@ def ledger_restrictions(ledger, holder):
 @pytest.mark.parametrize("shard", [(), (ALDER,)], ids=["full", "shard"])
 async def test_restrictions_match_ledger_across_upgrade(database, shard):
     bank, rng = new_bank(), Random(7)
-    scenario, ledger, holders = bank.made, bank.fake_ledger, []
+    scenario, ledger, holders = bank.scenario, bank.fake_ledger, []
     for level in (6, 7):
         if level == 7:
             ledger.raise_level(7)
@@ -137,7 +139,7 @@ async def test_restrictions_match_ledger_across_upgrade(database, shard):
 
 async def test_clean_screening_result_from_bank_is_ignored_after_upgrade(database):
     bank = new_bank()
-    scenario, ledger = bank.made, bank.fake_ledger
+    scenario, ledger = bank.scenario, bank.fake_ledger
     payer = open_customer(bank)
     scenario.seal(
         "role",
@@ -173,7 +175,7 @@ async def test_clean_screening_result_from_bank_is_ignored_after_upgrade(databas
 
 async def test_recalled_hold_leaves_held_payments_list(database):
     bank = new_bank()
-    scenario, ledger = bank.made, bank.fake_ledger
+    scenario, ledger = bank.scenario, bank.fake_ledger
     payer = open_customer(bank)
     raw = ledger.make_holdable_payment(payer, scenario.shop, 5_00)
     scenario.seal(
@@ -245,7 +247,7 @@ def open_case(bank, payer, name):
 
 
 def test_confirmed_sanctions_hit_has_one_seizure_per_asset(bank):
-    officer, payer, blocked = bank.officer(), open_customer(bank), bank.made.blocked
+    officer, payer, blocked = bank.officer(), open_customer(bank), bank.scenario.blocked
     case, alert, digest = open_case(bank, payer, "Oskel Varnik")
     officer.send(case, action="confirm_hit", alert=alert, text="Same birth date.")
     path, accounts = (
@@ -253,12 +255,12 @@ def test_confirmed_sanctions_hit_has_one_seizure_per_asset(bank):
         {"signer": bank.root.account.hex(), "cosigner": bank.reviewer.account.hex()},
     )
     plan = {"reference": digest.hex(), "action": "plan", **accounts}
-    bank.made.seal(
+    bank.scenario.seal(
         "stopped",
-        bank.made.make_restriction(bank.root, bank.made.second, RestrictionFlag.NO_DEBITS),
+        bank.scenario.make_restriction(bank.root, bank.scenario.second, RestrictionFlag.NO_DEBITS),
     )
     bank.harness.index_new_blocks()
-    response = officer.send(path, **plan, asset="USD", creditor=bank.made.second.account.hex())
+    response = officer.send(path, **plan, asset="USD", creditor=bank.scenario.second.account.hex())
     assert (response.status, "linked to a customer" in response.text) == (400, True)
     for asset in ("USD", "EUR"):
         assert officer.send(path, **plan, asset=asset, creditor=blocked.account.hex()).status == 303
@@ -294,7 +296,7 @@ def test_lift_button_lists_and_unblocks_every_asset(bank):
     officer, holder = bank.officer(), open_customer(bank)
     bank.fake_ledger.seal(
         *(
-            bank.made.make_restriction(bank.root, holder, BLOCK, asset=asset, amount_minor=3_00)
+            bank.scenario.make_restriction(bank.root, holder, BLOCK, asset=asset, amount_minor=3_00)
             for asset in ("USD", "EUR")
         )
     )

@@ -36,7 +36,7 @@ def bank(tmp_path_factory):
 
 
 def test_remaining_limit_is_hidden_for_declined_payment(bank):
-    scenario, payer = bank.made, bank.customer()
+    scenario, payer = bank.scenario, bank.customer()
     scenario.seal("!over_cap", bank.fake_ledger.make_transfer(payer, scenario.shop, 10**12))
     bank.harness.index_new_blocks()
     page_client = PageClient(bank.harness).sign_in(bank.harness.bank(scenario.alice))
@@ -49,7 +49,7 @@ def test_remaining_limit_is_hidden_for_declined_payment(bank):
 
 @pytest.mark.control("AML tipping off", "customers and other banks see no page about controls")
 def test_only_bank_and_supervisor_see_controls(bank):
-    harness, scenario = bank.harness, bank.made
+    harness, scenario = bank.harness, bank.scenario
     expected = {
         controls_path(scenario.alice): "1,234.56 USD used Counted since",
         "/rules/limits": "777.77 USD",
@@ -80,9 +80,9 @@ def test_bank_role_changes_are_listed_for_their_bank(bank):
         reply = bank.harness.get("/v1/bank-roles/changes", bank.harness.bank(holder))
         return BankRoleChanges.model_validate_json(reply.body).changes
 
-    (change,) = list_role_changes(bank.made.alice)
-    assert (change.role, change.holder) == ("attester", bank.made.attester.account.hex())
-    assert (change.holder_before, change.is_current, list_role_changes(bank.made.shop)) == (
+    (change,) = list_role_changes(bank.scenario.alice)
+    assert (change.role, change.holder) == ("attester", bank.scenario.attester.account.hex())
+    assert (change.holder_before, change.is_current, list_role_changes(bank.scenario.shop)) == (
         None,
         True,
         [],
@@ -94,7 +94,9 @@ def test_button_restricts_account_until_lifted(bank, action):
     officer, holder, ledger = bank.officer(), bank.customer(), bank.fake_ledger
     bank.harness.index_new_blocks()
     path, signer = controls_path(holder), bank.reviewer.account.hex()
-    pair = (bank.made.carol, holder) if action == "stop-credits" else (holder, bank.made.carol)
+    pair = (
+        (bank.scenario.carol, holder) if action == "stop-credits" else (holder, bank.scenario.carol)
+    )
     page = officer.send(path, action=action, signer=signer)
     assert bank.sign(officer, page, bank.reviewer).status == 303
     assert ledger.seal(ledger.make_transfer(*pair, 1_00))[0].reason == RejectReason.DECLINED.number
@@ -105,7 +107,7 @@ def test_button_restricts_account_until_lifted(bank, action):
 
 
 def test_authority_order_is_shown_and_cannot_be_lifted(bank):
-    officer, path = bank.officer(), controls_path(bank.made.alice)
+    officer, path = bank.officer(), controls_path(bank.scenario.alice)
     page = officer.open(path)
     assert "Only the authority can lift it" in page.text
     assert f"account:{ORDER.hex()}" not in page.html
@@ -114,8 +116,8 @@ def test_authority_order_is_shown_and_cannot_be_lifted(bank):
 
 
 def test_alerts_on_linked_accounts_share_case(bank):
-    first_case, _, _ = bank.hit(bank.made.alice, "Ilvane Korrusk", 5_00)
-    assert bank.hit(bank.made.second, "Dorian Velkasz", 6_00)[0] == first_case
+    first_case, _, _ = bank.hit(bank.scenario.alice, "Ilvane Korrusk", 5_00)
+    assert bank.hit(bank.scenario.second, "Dorian Velkasz", 6_00)[0] == first_case
 
 
 def test_amount_is_released_only_after_all_screening_hits_are_cleared(bank):
@@ -135,7 +137,7 @@ def test_amount_is_released_only_after_all_screening_hits_are_cleared(bank):
     assert bank.sign(officer, officer.send(f"{path}/blocked", **release), bank.root).status == 303
     assert "is blocked on" not in officer.open(path).text
     assert (
-        bank.fake_ledger.seal(bank.fake_ledger.make_transfer(payer, bank.made.carol, 500_00))[
+        bank.fake_ledger.seal(bank.fake_ledger.make_transfer(payer, bank.scenario.carol, 500_00))[
             0
         ].status
         == Status.SETTLED
@@ -144,11 +146,13 @@ def test_amount_is_released_only_after_all_screening_hits_are_cleared(bank):
 
 @pytest.mark.control("AML sanctions", "a confirmed hit is seized with two signatures, and exported")
 def test_seizure_spans_sessions_and_export_verifies(bank, tmp_path):
-    payer, blocked = bank.customer(), bank.made.blocked
-    bank.made.seal(
+    payer, blocked = bank.customer(), bank.scenario.blocked
+    bank.scenario.seal(
         "split",
-        bank.made.make_instruction(
-            payer, (payer, bank.made.carol, "USD", 7_00), (payer, bank.made.shop, "USD", 3_00)
+        bank.scenario.make_instruction(
+            payer,
+            (payer, bank.scenario.carol, "USD", 7_00),
+            (payer, bank.scenario.shop, "USD", 3_00),
         ),
     )
     case, alert, digest = bank.hit(payer, "Oskel Varnik", 120_00)
@@ -162,7 +166,7 @@ def test_seizure_spans_sessions_and_export_verifies(bank, tmp_path):
         "signer": bank.root.account.hex(),
         "cosigner": bank.reviewer.account.hex(),
     }
-    response = bank.officer().send(path, **plan, creditor=bank.made.attester.account.hex())
+    response = bank.officer().send(path, **plan, creditor=bank.scenario.attester.account.hex())
     assert (response.status, "debits are not stopped" in response.text) == (400, True)
     assert bank.officer().send(path, **plan, creditor=blocked.account.hex()).status == 303
     balance_before = bank.fake_ledger.balance(blocked)

@@ -28,7 +28,7 @@ def nodes() -> LossyNodes:
 @pytest.fixture(scope="module")
 def pages(nodes: LossyNodes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PagesHarness]:
     with PagesHarness(
-        tmp_path_factory.mktemp("queues"), nodes.made.fake_ledger, "UTC", nodes
+        tmp_path_factory.mktemp("queues"), nodes.scenario.fake_ledger, "UTC", nodes
     ) as harness:
         yield harness
 
@@ -57,12 +57,12 @@ def test_queue_is_visible_to_supervisor_but_not_other_banks(pages, nodes):
     payee = PageClient(pages).sign_in(pages.token("read:own submit", BIRCH))
     assert payee.open(f"/queue?bank={ALDER}").status == 403
     for name in ("first", "wrong"):
-        path = f"/queue/{nodes.made.digest(nodes.made.payments[name]).hex()}"
+        path = f"/queue/{nodes.scenario.digest(nodes.scenario.payments[name]).hex()}"
         assert (payee.open(path).status, payee.send(path, action="cancel").status) == (404, 404)
 
 
 def test_queue_api_matches_schemas(pages, nodes):
-    def get(model, path, token=pages.bank(nodes.made.alder)):  # noqa: B008  # a constant
+    def get(model, path, token=pages.bank(nodes.scenario.alder)):  # noqa: B008  # a constant
         return model.model_validate_json(pages.get(path, token).body)
 
     queue = get(derive_model(queue_schemas.PaymentQueue), "/v1/queue?asset=usd")
@@ -84,7 +84,7 @@ def test_queue_api_matches_schemas(pages, nodes):
 
 
 def test_statements_follow_business_dates(pages, nodes, treasurer):
-    scenario = nodes.made
+    scenario = nodes.scenario
     path = f"/accounts/{scenario.alder.account.hex()}/statement?period=2026-01-05"
     statement = schemas.Statement.model_validate_json(
         pages.get(f"/v1{path}", pages.supervisor).body
@@ -104,7 +104,7 @@ def test_statements_follow_business_dates(pages, nodes, treasurer):
 
 
 def test_queue_actions_are_signed_in_browser_and_settle(pages, nodes, treasurer):
-    scenario = nodes.made
+    scenario = nodes.scenario
     path = f"/queue/{scenario.digest(scenario.payments['first']).hex()}"
     for action, queue_position in (
         ("front", 3),

@@ -58,12 +58,14 @@ def bank(request, tmp_path_factory):
 
 
 def can_capture(bank, payee, authorization):
-    capture = bank.made.make_resolve(payee, authorization, ResolveAction.CAPTURE, 1_00)
+    capture = bank.scenario.make_resolve(payee, authorization, ResolveAction.CAPTURE, 1_00)
     return bank.fake_ledger.seal(capture)[0].status == Status.SETTLED
 
 
 def can_pay(bank, payer):
-    (outcome,) = bank.fake_ledger.seal(bank.fake_ledger.make_transfer(payer, bank.made.carol, 1))
+    (outcome,) = bank.fake_ledger.seal(
+        bank.fake_ledger.make_transfer(payer, bank.scenario.carol, 1)
+    )
     return outcome.status == Status.SETTLED
 
 
@@ -89,13 +91,13 @@ def close_case(bank, path, outcome="sanctions_match"):
 def test_screening_hit_on_payee_pauses_authorization_until_cleared(bank):
     payer, payee = bank.customer(), bank.fake_ledger.open(BIRCH)
     own = bank.authorize(payer, payee, 5_00)
-    bank.fake_ledger.seal(bank.fake_ledger.make_issue(bank.made.carol, 5_00))
-    foreign = bank.authorize(bank.made.carol, payee, 5_00)
+    bank.fake_ledger.seal(bank.fake_ledger.make_issue(bank.scenario.carol, 5_00))
+    foreign = bank.authorize(bank.scenario.carol, payee, 5_00)
     bank.name(payee, "Quorin Valtesk")
     bank.publish("VALTESK, Quorin")
     assert (can_capture(bank, payee, own), can_capture(bank, payee, foreign)) == (False, True)
     bank.harness.index_new_blocks()
-    path = f"/pending/{bank.made.digest(own).hex()}"
+    path = f"/pending/{bank.scenario.digest(own).hex()}"
     assert "Undecided sanctions hit: Quorin Valtesk" in bank.sign_in().open(path).text
     assert (
         "sanctions"
@@ -108,7 +110,7 @@ def test_screening_hit_on_payee_pauses_authorization_until_cleared(bank):
 
 
 def test_pause_is_repeated_after_unknown_outcome(bank):
-    payer, payee = bank.customer(), bank.made.shop
+    payer, payee = bank.customer(), bank.scenario.shop
     authorization = bank.authorize(payer, payee, 5_00)
     bank.name(payer, "Brannoc Ystrevel")
     bank.is_cut_off = True
@@ -122,12 +124,14 @@ def test_pause_is_repeated_after_unknown_outcome(bank):
 def test_confirming_hit_cancels_payments_and_freezes_linked_accounts(bank):
     named, linked = bank.customer(), bank.customer()
     holders = tuple(sorted((named.account, linked.account)))
-    link = bank.made.make_transaction(LinkCustomer, bank.root, customer=b"h" * 32, holders=holders)
-    bank.made.seal("linked", link)
-    authorization = bank.authorize(linked, bank.made.shop, 5_00)
+    link = bank.scenario.make_transaction(
+        LinkCustomer, bank.root, customer=b"h" * 32, holders=holders
+    )
+    bank.scenario.seal("linked", link)
+    authorization = bank.authorize(linked, bank.scenario.shop, 5_00)
     bank.name(named, "Hedrik Bolzamir")
     bank.publish("BOLZAMIR, Hedrik")
-    assert not can_capture(bank, bank.made.shop, authorization)
+    assert not can_capture(bank, bank.scenario.shop, authorization)
     bank.decide("Hedrik Bolzamir", "confirm_hit")
     path, _ = bank.find_hit("Hedrik Bolzamir")
     assert "is not frozen yet" in close_case(bank, path).text
@@ -163,11 +167,11 @@ def test_declined_freeze_records_officer_and_reason(bank):
 def test_held_payment_shows_hit_and_is_blocked_when_confirmed(bank):
     payer, payee = bank.customer(), bank.fake_ledger.open(BIRCH)
     held = bank.fake_ledger.make_holdable_payment(payer, payee, 7_00)
-    review = bank.made.make_restriction(bank.root, payer, RestrictionFlag.REVIEW)
-    bank.made.seal("review held", review, held)
+    review = bank.scenario.make_restriction(bank.root, payer, RestrictionFlag.REVIEW)
+    bank.scenario.seal("review held", review, held)
     bank.name(payee, "Tavrik Olmusen")
     bank.publish("OLMUSEN, Tavrik")
-    path = f"/waiting/{bank.made.digest(held).hex()}"
+    path = f"/waiting/{bank.scenario.digest(held).hex()}"
     assert "Undecided sanctions hit: Tavrik Olmusen" in bank.sign_in().open(path).text
     staff = bank.sign_in(scopes="")
     assert "Undecided sanctions hit." in staff.open(path).text
@@ -195,7 +199,7 @@ def test_queued_gateway_payment_is_screened_again_and_cancelled(bank):
     (stored,) = harness.run(harness.database.read(load_requests, harness.vault, [key]))
     assert stored.until_ms == payment.settle_by_ms
     bank.publish("MEKVIST, Zoran")
-    page = bank.sign_in().open(f"/queue/{bank.made.digest(queued).hex()}")
+    page = bank.sign_in().open(f"/queue/{bank.scenario.digest(queued).hex()}")
     assert "Undecided sanctions hit: Zoran Mekvist" in page.text
     bank.decide("Zoran Mekvist", "confirm_hit")
     bank.enforce()
@@ -234,7 +238,7 @@ def test_clearing_hit_with_dual_approval_requires_two_officers(bank):
 
 def decline_gateway_payment(bank, name, amount_minor):
     """Have a payment of the root account declined because of a hit on a creditor's name."""
-    scenario, harness, now_ms = bank.made, bank.harness, bank.fake_ledger.now_ms
+    scenario, harness, now_ms = bank.scenario, bank.harness, bank.fake_ledger.now_ms
     raw = bank.fake_ledger.make_transfer(
         bank.root, bank.fake_ledger.get_root_holder(BIRCH), amount_minor
     )
@@ -251,7 +255,7 @@ def decline_gateway_payment(bank, name, amount_minor):
 def screen_root_account(bank):
     rows = LimitSet("USD", 0, bank.root.account, (SCREENING_ROW,), ZERO)
     funding = bank.fake_ledger.make_issue(bank.root, 900_00)
-    bank.made.seal("rule funded", bank.made.make_policy_change(ALDER, rows), funding)
+    bank.scenario.seal("rule funded", bank.scenario.make_policy_change(ALDER, rows), funding)
 
 
 def test_gateway_hits_have_separate_cases_and_amounts(bank):
@@ -277,7 +281,7 @@ def test_seizure_of_shared_blocked_funds_is_limited_to_confirmed_payment(bank):
     bank.decide("Aldous Verenko", "clear_hit")
     bank.decide("Casimir Ondrell", "confirm_hit")
     assert list_steps(bank, payer) == [("seize", 4_00)]
-    form = {"reference": digest.hex(), "creditor": bank.made.blocked.account.hex()}
+    form = {"reference": digest.hex(), "creditor": bank.scenario.blocked.account.hex()}
     form |= {"signer": bank.root.account.hex(), "cosigner": bank.reviewer.account.hex()}
     assert officer.send(f"{path}/blocked", action="plan", **form).status == 303
     for signer in (bank.reviewer, bank.root):
@@ -357,10 +361,10 @@ def test_clearing_hit_releases_payment_held_for_possible_match(bank):
     held = bank.fake_ledger.make_holdable_payment(payer, payee, 7_00)
     value = Assessment(screening_hit=True).value | POSSIBLE_MATCH
     fields = {"subject": int(Subject.ASSESSMENT), "value": value, "basis": ZERO}
-    digest = bank.made.digest(held)
-    bank.made.seal(
+    digest = bank.scenario.digest(held)
+    bank.scenario.seal(
         "assessed held",
-        bank.made.make_transaction(Attest, bank.made.attester, id=digest, **fields),
+        bank.scenario.make_transaction(Attest, bank.scenario.attester, id=digest, **fields),
         held,
     )
     bank.enforce()
@@ -372,7 +376,7 @@ def test_clearing_hit_releases_payment_held_for_possible_match(bank):
 
 def test_payment_is_not_resumed_before_it_is_screened_against_a_new_list(bank, monkeypatch):
     payer, payee = bank.customer(), bank.fake_ledger.open(BIRCH)
-    bank.authorize(bank.customer(), bank.made.shop, 1_00)
+    bank.authorize(bank.customer(), bank.scenario.shop, 1_00)
     authorization = bank.authorize(payer, payee, 5_00)
     bank.name(payer, "Ostrin Velmarck")
     bank.name(payee, "Jorunn Kesteval")

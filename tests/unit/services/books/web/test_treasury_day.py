@@ -40,7 +40,7 @@ class Treasurer:
     """Alder's treasurer, who pays Birch from the payment form."""
 
     def __init__(self, pages: PagesHarness, nodes: LossyNodes) -> None:
-        self.pages, self.nodes, self.ledger = pages, nodes, nodes.made
+        self.pages, self.nodes, self.ledger = pages, nodes, nodes.scenario
         self.indexed_height = len(self.ledger.fake_ledger.blocks)
 
     def sign_in(self) -> PageClient:
@@ -86,7 +86,7 @@ class Treasurer:
 @pytest.fixture
 def treasurer(tmp_path) -> Iterator[Treasurer]:
     nodes = LossyNodes(build_ledger())
-    with PagesHarness(tmp_path, nodes.made.fake_ledger, "UTC", nodes) as pages:
+    with PagesHarness(tmp_path, nodes.scenario.fake_ledger, "UTC", nodes) as pages:
         yield Treasurer(pages, nodes)
 
 
