@@ -1,14 +1,31 @@
 """Helpers for tests in a real browser: accessibility checks, and a wallet extension's stand-in."""
 
 import json
+from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
 from eth_account import Account
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+
+from tests.verifier.conftest import chromium
+
+__all__ = ["chromium"]  # fixtures
 
 AXE = Path(__file__).with_name("axe") / "node_modules" / "axe-core" / "axe.min.js"
 PHONE = {"width": 320, "height": 640}
 DESKTOP = {"width": 1280, "height": 900}
+
+
+@pytest.fixture(scope="module")
+def browser(chromium: str) -> Iterator[Browser]:
+    with sync_playwright() as playwright:
+        launched = playwright.chromium.launch(
+            executable_path=chromium,
+            args=["--no-sandbox", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
+        )
+        yield launched
+        launched.close()
 
 
 def find_axe_violations(tab: Page) -> list[str]:

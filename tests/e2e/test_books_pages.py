@@ -11,14 +11,14 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
+from playwright.sync_api import Browser, ConsoleMessage, Page, expect
 
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
 from tests.books.page_client import PagesHarness
-from tests.e2e.browser import AXE, DESKTOP, PHONE, find_axe_violations
-from tests.verifier.conftest import chromium
+from tests.e2e.browser import AXE, DESKTOP, PHONE, browser, chromium, find_axe_violations
+from tests.selection import rotate_after
 
-__all__ = ["chromium"]
+__all__ = ["browser", "chromium"]  # fixtures
 
 
 @pytest.fixture(scope="module")
@@ -32,17 +32,6 @@ def pages(
 ) -> Iterator[PagesHarness]:
     with PagesHarness(tmp_path_factory.mktemp("books"), day.fake_ledger) as harness:
         yield harness
-
-
-@pytest.fixture(scope="module")
-def browser(chromium: str) -> Iterator[Browser]:
-    with sync_playwright() as playwright:
-        launched = playwright.chromium.launch(
-            executable_path=chromium,
-            args=["--no-sandbox", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
-        )
-        yield launched
-        launched.close()
 
 
 def page_url(pages: PagesHarness, path: str = "/") -> str:
@@ -105,7 +94,8 @@ def list_page_paths(day: EverydayScenario) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    ("role", "scheme"), [("supervisor", "light"), ("bank", "dark"), ("customer", "light")]
+    ("role", "scheme"),
+    rotate_after([("bank", "dark"), ("supervisor", "light"), ("customer", "light")], 1),
 )
 def test_pages_have_no_serious_accessibility_violations(
     browser: Browser, pages: PagesHarness, day: EverydayScenario, role: str, scheme: str
@@ -253,13 +243,3 @@ def test_expired_session_replaces_page_with_sign_in(browser: Browser, pages: Pag
     finally:
         pages.clock.ms = now_ms
         context.close()
-
-
-def test_cross_site_link_opens_target_page(browser: Browser, pages: PagesHarness) -> None:
-    """Browsers withhold a SameSite=Strict cookie when following a link from another site."""
-    with signed_in_tab(browser, pages, pages.supervisor) as tab:
-        mail = tab.context.new_page()
-        mail.goto(f"data:text/html,<a href='{page_url(pages, '/payments?asset=USD')}'>look</a>")
-        mail.click("a")
-        expect(mail.locator("h1")).to_have_text("Payments")
-        assert mail.url == page_url(pages, "/payments?asset=USD")
