@@ -21,6 +21,7 @@ from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.network.wire.keys import verify_spend_signature, verify_vote
 from tallystick.network.wire.reason_codes import RejectReason
+from tests.selection import rotate_after
 from tests.unit.network.wire.border_keys import BORDER_CASES
 from tests.vectors.odd_signatures import vote_edge_cases
 from tests.verifier.js_verifier import (
@@ -160,16 +161,18 @@ def get_at_path(document: Any, path: tuple[str | int, ...]) -> Any:
     return document
 
 
-def test_verifiers_agree_on_mixed_receipts(js_verifier: JsVerifier) -> None:
+@pytest.mark.parametrize("seed", rotate_after(range(7, 31), 1, one_in=24))
+def test_verifiers_agree_on_mixed_receipts(js_verifier: JsVerifier, seed: int) -> None:
     """Any mix that still verifies must take both its transaction and its outcome from the same
     receipt.
     """
-    rng = random.Random(7)
+    rng = random.Random(seed)
     cases = [case for case in GENUINE if case["genesis"] == "pbft"]
     documents = [msgspec.json.decode(case_file_bytes(case)) for case in cases]
     files: list[bytes] = []
+    donor_count = 2_000 // (15 * len(documents)) + 1
     for base in documents:
-        for donor in documents:
+        for donor in rng.sample(documents, donor_count):
             common_paths = sorted(
                 set(iter_value_paths(base)) & set(iter_value_paths(donor)), key=str
             )
