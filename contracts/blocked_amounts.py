@@ -3,7 +3,7 @@
 The ledger blocks the funds of a paused payment as they return. A bank's attester can also block an
 amount on the bank's own accounts, but it must not be able to freeze them. Such an account therefore
 keeps a list of the payments whose amounts the attester may block, once each: its recent credits
-while a screening row applies to it, and the queued payments that the bank ended for a hit.
+while a screening row applies to it, and the queued payments that ended while they were paused.
 
 The list is spread over `BUCKETS` records that each drop their oldest entry, so it needs no expiry.
 The account's secret seed selects the record, or a payer could push its own payment out.

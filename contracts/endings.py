@@ -7,8 +7,8 @@ attached to a payment is applied and removed in this place, so a new way to end 
 from collections.abc import Mapping
 
 from tallystick.contracts.aml.control_state import HELD, SENT
-from tallystick.contracts.blocked_amounts import charge_for_restrictions
-from tallystick.contracts.hold_terms import UNCOUNTED, pop_hold_terms
+from tallystick.contracts.blocked_amounts import allow_attester_block, charge_for_restrictions
+from tallystick.contracts.hold_terms import UNCOUNTED, HoldTerms, pop_hold_terms
 from tallystick.contracts.limit_release import release_usage
 from tallystick.contracts.pauses import delete_pause, is_paused
 from tallystick.contracts.state import WorkingSet
@@ -39,11 +39,18 @@ def close_pending_payment(
             invariant(not settles, "a paused payment was about to settle", digest=digest)
             is_blocked = state != PendingState.QUEUED  # a queued payment reserves nothing
             charge_for_restrictions(working_set, payer_id, len(unpaid))
+            if not is_blocked:
+                ((asset, amount_minor),) = unpaid.items()
+                allow_attester_block(working_set, payer_id, asset, amount_minor, digest)
         if was_held:
             terms = pop_hold_terms(working_set, payer_id, digest)
     delete_pause(working_set, payer_id, digest)
     if usage is not None:
-        flow = HELD if was_held and terms.needs_reviewer else SENT
-        deferred_assets = terms.counted_assets if was_held else tuple(unpaid)
+        flow, deferred_assets = get_hold_counters(terms) if was_held else (SENT, tuple(unpaid))
         release_usage(working_set, payer_id, usage, unpaid.items(), flow, deferred_assets)
     return is_blocked
+
+
+def get_hold_counters(terms: HoldTerms) -> tuple[int, tuple[str, ...]]:
+    """Return the flow that counted a hold, and the assets in which rule R04 did."""
+    return HELD if terms.needs_reviewer else SENT, terms.counted_assets

@@ -20,9 +20,10 @@ from tallystick.contracts.aml.active_limits import Limits
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.evaluation import apply_review_rule
 from tallystick.contracts.clearance import deliver_credit, is_debit_stopped
-from tallystick.contracts.endings import close_pending_payment
+from tallystick.contracts.endings import close_pending_payment, get_hold_counters
 from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
-from tallystick.contracts.limit_release import build_limit_usage
+from tallystick.contracts.hold_terms import read_hold_terms
+from tallystick.contracts.limit_release import build_limit_usage, release_usage
 from tallystick.contracts.outcomes import (
     Decision,
     held_decision,
@@ -208,6 +209,9 @@ def resolve_held_payment(
         usage = unschedule_expiry(working_set, record.due, parse_bank_from_key(key))
     payment = decode_held_payment(record)
     settles = cause == Cause.RELEASED
+    counted = None
+    if settles and usage is not None and working_set.level.guards_pending:
+        counted = usage, *get_hold_counters(read_hold_terms(working_set, payment.account, digest))
     is_blocked = close_pending_payment(
         working_set,
         payment.account,
@@ -217,7 +221,8 @@ def resolve_held_payment(
         payment.totals_by_asset(),
         settles=settles,
     )
-    working_set.ended_payments.append(PendingResolution(digest, record, int(cause), is_blocked))
+    resolution = PendingResolution(digest, record, int(cause), is_blocked, counted)
+    working_set.ended_payments.append(resolution)
 
 
 def expire_held_payment(working_set: WorkingSet, key: bytes) -> None:
@@ -282,6 +287,10 @@ def move_funds(working_set: WorkingSet, resolution: PendingResolution) -> Resolv
         reason = _find_release_error(working_set, payment, payer, resolution.digest)
         if reason is not None:
             status = Status.REJECTED
+            if resolution.counted is not None:
+                usage, flow, assets = resolution.counted
+                unpaid = [(asset, held_minor)]
+                release_usage(working_set, payment.account, usage, unpaid, flow, assets)
     payer.ended += 1
     working_set.changed_accounts[payment.account] = payer
     if isinstance(resolution.record, WaitingRecord2):

@@ -114,7 +114,7 @@ def change_members(working_set: WorkingSet, change: ChangeMembers, _: Account) -
         return outcomes.TOO_MANY_SPARES
     working_set.meter.work += WORK_CHECKPOINT_KEY * len(change.checkpoint_keys[1:])
     if not _are_checkpoint_keys_valid(
-        working_set, membership, change.checkpoint_keys, change.joining
+        working_set, membership, change.checkpoint_keys, change.joining, leaving_ids
     ):
         return outcomes.BAD_CHECKPOINT_KEY
     record_governor_activity(working_set)
@@ -350,20 +350,25 @@ def _are_checkpoint_keys_valid(
     membership: Membership,
     new_checkpoint_keys: tuple[CheckpointKey, ...],
     joining: Sequence[MemberEntry],
+    leaving_ids: Collection[NodeId] = (),
 ) -> bool:
     """Return whether each joining validator has a new checkpoint key with a proof of possession.
 
     Always True in a network without checkpoint keys. Call this last, because verifying a proof
-    takes 3 ms. The proof names no bank, so it can be copied with its key.
+    takes 3 ms. The proof names no bank, so it can be copied with its key. From level 8, a key that
+    a leaving validator may have copied is therefore free. That of a staying validator never is,
+    because verifiers refuse the checkpoints of a set with a repeated key.
     """
     if not membership.checkpoint_keys:
         return True
     if len({item.key for item in new_checkpoint_keys}) != len(joining):
         return False
+    holders = dict(zip(membership.checkpoint_keys, membership.members, strict=True))
     for item, entry in zip(new_checkpoint_keys, joining, strict=False):
         claim_key = CLAIMED_CHECKPOINT_KEY + item.key
-        if item.key in membership.checkpoint_keys and not is_claimed_only_by_others(
-            working_set, claim_key, entry.participant
+        if item.key in holders and not (
+            holders[item.key].id in leaving_ids
+            and is_claimed_only_by_others(working_set, claim_key, entry.participant)
         ):
             return False
     return all(bls.verify_possession(entry.key, entry.possession) for entry in new_checkpoint_keys)

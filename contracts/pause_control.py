@@ -16,7 +16,7 @@ from tallystick.contracts.aml.measures import Source
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.bank_status import is_suspended
-from tallystick.contracts.blocked_amounts import allow_attester_block, build_attempts
+from tallystick.contracts.blocked_amounts import build_attempts
 from tallystick.contracts.hold_terms import (
     find_awaiting_payment,
     is_missing_result,
@@ -111,9 +111,6 @@ def _apply_to_instruction(working_set: WorkingSet, transaction: Attest, bank: in
     if transaction.value == PauseAction.END:
         reason = RejectReason.REVOKED if is_queued else RejectReason.DENIED
         pending.reject(working_set, payment, Cause.DENIED, reason)
-        if is_queued and working_set.level.guards_pending:
-            (leg,) = payment.instruction.legs
-            allow_attester_block(working_set, payer_id, leg.asset, leg.amount_minor, record.digest)
     elif is_queued:
         _reschedule_queued(working_set, bank, payment, pause.is_paused)
     elif _may_release(working_set, payment.instruction, record.digest, pause):

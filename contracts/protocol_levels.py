@@ -273,7 +273,7 @@ _LEVEL_8: Final = replace(
         ("moved", 1),
         ("rotations", 1),
     ),
-    golden="e001a4b3d1d507157ea97332b594136ecf16223cb63da06e834dae55af094fd1",
+    golden="dcadbe59b1fa6604b2cb532a6ffb676abd3a2fd98e97ea5445eb3ab92d6b525f",
     guards_pending=True,
     binds_grants=True,
     shares_validator_changes=True,

@@ -265,13 +265,12 @@ def _has_trusted_keys(working_set: WorkingSet, seizure: Seize, sender: Account) 
     """Return whether the sender is the appointing account, or signed with two confirmed keys."""
     if not seizure.by_authority:
         return sender.serial == ROOT_SERIAL and has_established_keys(working_set, seizure.account)
+    if working_set.level.binds_grants and is_governor(working_set, seizure.account):
+        return has_established_keys(working_set, seizure.account)  # it can confirm its own keys
     confirmed = set(get_confirmed_authority_keys(working_set)).intersection(
         get_signer(seizure).keys
     )
-    return len(confirmed) >= 2 or (
-        is_governor(working_set, seizure.account)
-        and has_established_keys(working_set, seizure.account)
-    )
+    return len(confirmed) >= 2 or is_governor(working_set, seizure.account)
 
 
 def _may_cosign(working_set: WorkingSet, seizure: Seize, sender: Account) -> bool:

@@ -29,6 +29,7 @@ from tallystick.contracts.queue_book import PassReport, QueueBook
 from tallystick.contracts.work_meter import QUEUE_BYTES_PER_UNIT, WorkMeter
 from tallystick.network.proofs.bank_records import BANKS_KEY
 from tallystick.network.proofs.hold_records import WaitingRecord
+from tallystick.network.proofs.pending_records import LimitUsage
 from tallystick.network.proofs.queue_records import QUEUE
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import Hash
@@ -397,6 +398,8 @@ class PendingResolution(Struct, frozen=True, gc=False):
     """The `Cause` that resolved the payment, as a number."""
     is_blocked: bool = False
     """Whether the reserved funds are blocked as they return."""
+    counted: tuple[LimitUsage, int, tuple[str, ...]] | None = None
+    """From level 8, what `release_usage` needs if a released payment fails after all."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,10 +32,8 @@ async def can_keys_approve_alone(
         return is_root and await _has_established_keys(transaction.account, level, read_record)
     role = (await read_record(f"role/{GOVERNOR}")).value
     governor = founding_governor if role is None else ROLE.decode(role).holder
-    if transaction.account == governor and await _has_established_keys(
-        governor, level, read_record
-    ):
-        return True
+    if transaction.account == governor:
+        return await _has_established_keys(governor, level, read_record)
     if not by_authority:
         return False
     keys_record = await read_record("authority-keys")

@@ -12,15 +12,17 @@ from tallystick.contracts.queues import former_accounts
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import NO_ACCOUNT, LiftEpochLimit, Ruling
 from tallystick.network.wire.transactions.banks import BankAction
+from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.node.core.allowed_peers import may_connect
 from tests.ledger_actions import limit_row
 from tests.vectors.levels import bound_grants, guarded_payments
 from tests.vectors.levels.bound_grants import GrantScenario, activate
 from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.guarded_payments import SCREENING, GuardedScenario
-from tests.vectors.levels.history_builder import ALDER, BIRCH
+from tests.vectors.levels.history_builder import ALDER, BIRCH, checkpoint_key
 from tests.vectors.levels.instructions import CANCEL, MAY_HOLD, RELEASE
-from tests.vectors.levels.pauses import RESUME
+from tests.vectors.levels.pauses import PAUSE, RESUME
+from tests.vectors.levels.queues import LARGE, UNFUNDED
 from tests.vectors.levels.rotation import read_membership
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR
 from tests.vectors.levels.seeds import record_keys
@@ -220,3 +222,51 @@ def test_copied_tls_key_does_not_cut_off_its_owner():
     )
     s.expect(activate(s, ALDER, 0x55, member=spare.spare))
     assert not is_admitted(spare.spare, spare.tls_key_hash)
+
+
+def test_two_validators_cannot_share_a_checkpoint_key():
+    """Verifiers refuse every checkpoint of such a validator set."""
+    s = GuardedScenario(8)
+    s.expect(activate(s, ALDER, 0x51))
+    spare = next(entry.id for entry in read_membership(s).spares if entry.participant == BIRCH)
+    copy = activate(s, BIRCH, 0x52, checkpoint_keys=(checkpoint_key(spare, 0x51),))
+    s.expect((copy, "BAD_CHECKPOINT_KEY"))
+
+
+def test_released_payment_that_the_payee_declines_stops_counting():
+    s = GuardedScenario(8)
+    s.limit_days(1_000)
+    s.expect(
+        s.restrict(s.alder, s.savings, guarded_payments.REVIEW),
+        (held := s.payment(s.savings, s.alice, 1_000), HELD),
+    )
+    s.expect(
+        s.restrict(s.alder, s.alice, RestrictionFlag.NO_CREDITS),
+        s.decide(s.reviewer, held, Ruling.LET_GO),
+    )
+    assert s.final_label(held) == "DECLINED"
+    s.expect(
+        (s.payment(s.savings, s.carol, 1_000), HELD),
+        (s.payment(s.savings, s.carol, 1), "ROLLING_TOTAL"),
+    )
+
+
+def test_attester_can_block_a_paused_queued_payment_that_expired():
+    s = GuardedScenario(8)
+    queued = s.queue(s.alice, s.bob, LARGE, settle_by_ms=s.now_ms + 60_000)
+    s.expect((queued, UNFUNDED))
+    s.expect(s.pause(s.attester, queued, PAUSE))
+    s.skip_to(s.now_ms + 180_000)
+    s.sweep()
+    assert s.final_label(queued) == "NOT_FUNDED"
+    s.expect(s.block(s.attester, s.alice, queued, 100))
+
+
+def test_governor_cannot_confirm_its_own_second_key():
+    s = GrantScenario(8)
+    s.expect(s.set_keys(s.governor, 70, 71))
+    s.expect(
+        s.assign_role(s.governor, "freeze-authority", s.governor),
+        s.restrict(s.governor, s.savings, bound_grants.NO_DEBITS, order=1),
+        (s.seize(s.governor, s.savings, s.carol, 1, order=1), "ENDORSEMENT_MISSING"),
+    )

@@ -225,7 +225,7 @@ def activate(s: GuardedScenario, bank: int, key: int, **overrides: Any) -> Activ
 
 
 def copy_keys_in_vain(builder: HistoryBuilder | int) -> None:
-    """Keys that another bank has copied stay usable, unless it lists the vote key right now."""
+    """Copied keys stay usable, except a vote or checkpoint key that the copier lists right now."""
     s = GuardedScenario(builder)
     s.skip_to(s.now_ms + DAY_MS)
     s.expect(copy := activate(s, BIRCH, 0x51))
@@ -235,7 +235,9 @@ def copy_keys_in_vain(builder: HistoryBuilder | int) -> None:
     s.expect(activate(s, BIRCH, 0x52, member=copy.spare, vote_key=other_vote_key))
     s.expect((activate(s, ALDER, 0x51), s.pick("SETTLED", "MEMBER_KEY_USED")))
     s.skip_to(s.now_ms + DAY_MS)
-    s.expect((activate(s, ALDER, 0x52), s.pick("SETTLED", "MEMBER_KEY_USED")))
+    s.expect((copied := activate(s, ALDER, 0x52), s.pick("BAD_CHECKPOINT_KEY", "MEMBER_KEY_USED")))
+    renewed = activate(s, ALDER, 0x52, checkpoint_keys=(checkpoint_key(copied.spare, 0x56),))
+    s.expect((renewed, s.pick("SETTLED", "MEMBER_KEY_USED")))
     s.skip_to(s.now_ms + DAY_MS)
     s.expect(*((activate(s, bank, 0x51), "MEMBER_KEY_USED") for bank in (ALDER, BIRCH)))
 

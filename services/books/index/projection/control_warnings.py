@@ -68,7 +68,10 @@ def select_authority_events(
     """Yield the transactions of a block that `write_control_warnings` needs."""
     for position, (transaction, outcome) in zip(positions, pairs, strict=True):
         if outcome.status != Status.SETTLED:
-            is_needed = outcome.reason == RejectReason.MEMBER_KEY_USED.number
+            is_needed = outcome.reason in (
+                RejectReason.MEMBER_KEY_USED.number,
+                RejectReason.BAD_CHECKPOINT_KEY.number,
+            )
         elif isinstance(transaction, OpenAccount):
             is_needed = transaction.threshold > 1
         else:
