@@ -1,4 +1,4 @@
-"""Alder Bank at level 7, with its pages and its screening in one process."""
+"""Alder Bank at level 7 or 8, with its pages and its screening in one process."""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -120,10 +120,10 @@ class HitBank(FakeBank):
 
 
 @contextmanager
-def open_hit_bank(folder: Path, url: str = "") -> Iterator[HitBank]:
+def open_hit_bank(folder: Path, url: str = "", level: int = 7) -> Iterator[HitBank]:
     bank = HitBank()
-    bank.fake_ledger.raise_level(6)
-    bank.fake_ledger.raise_level(7)
+    for next_level in range(6, level + 1):
+        bank.fake_ledger.raise_level(next_level)
     harness = PagesHarness(folder, bank.fake_ledger, submitter=bank, url=url)
     harness.app[USAGE] = bank.usage
     with harness:

@@ -38,7 +38,10 @@ from tallystick.services.books.compliance.screening.requests import (
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.projection.controls import find_binding_orders_position
+from tallystick.services.books.index.projection.controls import (
+    find_binding_orders_position,
+    find_upgrade_position,
+)
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
@@ -199,19 +202,9 @@ class HitEnforcement:
         ]
         if not payments:
             return False
-        # The amount is blocked first, so that it is never available to the payer.
-        ending_payments = [
-            payment for payment in payments if actions[payment.digest] is PauseAction.END
-        ]
-        if amount_blocks := [
-            block
-            for payment in ending_payments
-            for block in self._build_amount_restrictions(payment)
-        ]:
-            _require_accepted(
-                await self._submit(amount_blocks),
-                harmless=(RejectReason.NOT_PERMITTED, RejectReason.TOO_MANY_RESTRICTIONS),
-            )
+        await self._block_amounts(
+            [payment for payment in payments if actions[payment.digest] is PauseAction.END]
+        )
         reasons = await self._submit(
             [
                 self._build_pause_attestation(payment, actions[payment.digest])
@@ -224,6 +217,21 @@ class HitEnforcement:
         _require_accepted(reasons, harmless=(RejectReason.NOT_PENDING,))
         log.info("pending payments updated for hits", bank=bank, payments=len(payments))
         return len(due_digests) > BATCH_SIZE
+
+    async def _block_amounts(self, payments: Sequence[BankPayment]) -> None:
+        """Block the amounts of held payments before they end, so that the payer never has them.
+
+        From level 8 the ledger blocks them itself. It would keep an earlier block of the attester
+        instead of its own, and the attester alone could lift that one.
+        """
+        blocks = [
+            block for payment in payments for block in self._build_amount_restrictions(payment)
+        ]
+        if blocks and not await self._books.run_query(_ledger_blocks_returned_funds):
+            _require_accepted(
+                await self._submit(blocks),
+                harmless=(RejectReason.NOT_PERMITTED, RejectReason.TOO_MANY_RESTRICTIONS),
+            )
 
     def _is_screened(self, payment: BankPayment) -> bool:
         return self._lists is None or payment.position <= self._screened_position
@@ -307,6 +315,13 @@ class HitEnforcement:
 def _has_enforcement_work(snapshot: ReadSnapshot) -> bool:
     """Return whether any bank has a pending payment or a due freeze."""
     return bool(snapshot.connection.scalar(_build_pending_work_query(snapshot.tables.waits)))
+
+
+def _ledger_blocks_returned_funds(snapshot: ReadSnapshot) -> bool:
+    position = find_upgrade_position(
+        snapshot.connection, snapshot.tables, lambda level: level.guards_pending
+    )
+    return position is not None
 
 
 @lru_cache(maxsize=2)

@@ -3,6 +3,7 @@
 import io
 import zipfile
 from base64 import b64encode
+from contextlib import nullcontext
 
 import pytest
 from msgspec import msgpack
@@ -25,6 +26,7 @@ from tallystick.services.books.backup.screening_state import (
     read_lists_and_hits,
 )
 from tallystick.services.books.compliance.cases.blocked_amount_queries import list_blocked_amounts
+from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.cases.seizures import _decode_plan
 from tallystick.services.books.compliance.screening.hits import (
     BlockedPayment,
@@ -181,6 +183,42 @@ def test_held_payment_shows_hit_and_is_blocked_when_confirmed(bank):
     bank.decide("Tavrik Olmusen", "confirm_hit")
     bank.enforce()
     assert (bank.fake_ledger.balance(payee), list_steps(bank, payer)) == (0, [("seize", 7_00)])
+
+
+@pytest.fixture(scope="module")
+def level_8_bank(tmp_path_factory):
+    with open_hit_bank(tmp_path_factory.mktemp("hits"), level=8) as hit_bank:
+        yield hit_bank
+
+
+@pytest.mark.parametrize(
+    ("name", "is_paused"), [("Ysolde Marrek", True), ("Corvin Teszlar", False)]
+)
+def test_confirmed_hold_is_blocked_once_and_attester_cannot_lift_it(level_8_bank, name, is_paused):
+    bank, scenario, ledger = level_8_bank, level_8_bank.scenario, level_8_bank.fake_ledger
+    payer, payee = bank.customer(), ledger.open(BIRCH)
+    held = ledger.make_holdable_payment(payer, payee, 7_00)
+    scenario.seal(
+        "review held", scenario.make_restriction(bank.root, payer, RestrictionFlag.REVIEW), held
+    )
+    bank.name(payee, name)
+    bank.is_cut_off = not is_paused
+    with nullcontext() if is_paused else pytest.raises(OperationalError):
+        bank.publish(name)
+    bank.harness.run(file_alerts(bank.harness.books, ledger.now_ms))
+    bank.decide(name, "confirm_hit")
+    bank.is_cut_off = False
+    bank.enforce()
+    assert list_steps(bank, payer) == [("seize", 7_00)]
+    lift = {"reference": scenario.digest(held), "lift": int(RestrictionFlag.BLOCK_AMOUNT)}
+    scenario.seal(
+        "!lifted reviewed !overdrawn paid",
+        scenario.make_restriction(scenario.attester, payer, 0, **lift),
+        scenario.make_restriction(bank.root, payer, 0, lift=int(RestrictionFlag.REVIEW)),
+        ledger.make_transfer(payer, scenario.carol, 493_01),
+        ledger.make_transfer(payer, scenario.carol, 493_00),
+    )
+    scenario.seal("released", scenario.make_restriction(bank.reviewer, payer, 0, **lift))
 
 
 def test_queued_gateway_payment_is_screened_again_and_cancelled(bank):
