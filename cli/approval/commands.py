@@ -220,7 +220,7 @@ def _show_approval(approval: Approval, wallet: Wallet, json: bool) -> None:
     terms = wallet.terms
     genesis = wallet.network.genesis
     fields: dict[str, Any] = transaction_to_document(approval.transaction)
-    fields |= build_payment_document(encode(approval.transaction), terms)
+    fields |= build_payment_document(encode(approval.transaction), terms, for_signers=True)
     for hidden_field in ("chain", "lane", "witnesses", "amount_minor", "uetr"):
         fields.pop(hidden_field, None)
     if isinstance(approval.transaction, ReplaceSeed):
@@ -258,6 +258,7 @@ def _format_fields_in_place(fields: dict[str, Any]) -> None:
         fields.pop("verdict" if "verdict" in fields else "action")  # "decides" as a number
     for index, leg in enumerate(fields.pop("legs", ())):
         fields[f"leg {index}"] = format_leg(leg)
+    fields.pop("signed_by", None)  # always empty, because the file keeps the signatures apart
     for duplicate_field in ("payer", "payee"):  # duplicates of "account" and "creditor"
         fields.pop(duplicate_field, None)
     if settle_by_ms := fields.pop("settle_by_ms", 0):

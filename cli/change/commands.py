@@ -7,6 +7,7 @@ The file format is defined in docs/guides/change-limits.md and `wallet.core.chan
 
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -20,9 +21,12 @@ from tallystick.cli.change.replay import (
     format_replay_lines,
 )
 from tallystick.cli.wallet_support.control_output import describe_control
-from tallystick.cli.wallet_support.output import escape_controls, show_json
+from tallystick.cli.wallet_support.outcome_output import show_rejection_cause
+from tallystick.cli.wallet_support.output import EXIT_REJECTED, escape_controls, show_json
 from tallystick.cli.wallet_support.queue_output import describe_queue_change
+from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import Sending
+from tallystick.network.proofs.governance_records import COMPLIANCE, GOVERNOR
 from tallystick.network.wire import transactions as kinds
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
@@ -31,10 +35,10 @@ from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.bank_changes import describe_bank_change
 from tallystick.wallet.core.change_description import NameFormatter, describe_change
-from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.outcomes import Outcome, Rejected
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.core.validator_changes import describe_validator_change
-from tallystick.wallet.errors import BadFile, Denied
+from tallystick.wallet.errors import BadFile, Denied, WalletError
 
 
 def change(
@@ -92,9 +96,69 @@ def change(
             return await apply_handover(
                 wallet, handover, may_prompt=not yes, timeout_s=sender.timeout_s
             )
-        return await wallet.apply_change(plan, timeout_s=sender.timeout_s)
+        outcome = await wallet.apply_change(plan, timeout_s=sender.timeout_s)
+        if isinstance(outcome, Rejected):
+            await _report_other_keys(wallet, file, plan, outcome, sender.json)
+        return outcome
 
     sender.send(apply_change)
+
+
+async def _report_other_keys(
+    wallet: Wallet, file: Path, plan: PlannedChange, outcome: Rejected, json: bool
+) -> None:
+    """End the command if only the keys that the file names can have caused a rejection.
+
+    The ledger reports them as STALE, like a value that was modified. No value was modified if
+    planning the file again gives the same change.
+    """
+    roles = [role for role in plan.transaction.roles if role.holder != kinds.NO_ACCOUNT]
+    names_all_keys = roles and all(role.role in plan.roles_with_keys for role in roles)
+    if outcome.reason is not RejectReason.STALE or outcome.rejected_before or not names_all_keys:
+        return
+    current_items = None
+    with suppress(WalletError):
+        current_items = _list_items((await wallet.plan_change(file)).transaction)
+    if current_items != _list_items(plan.transaction):
+        return
+    holders = " or ".join(dict.fromkeys(role.holder.hex() for role in roles))
+    SENT_RECORD.finish(EXIT_REJECTED)
+    show_rejection_cause(
+        outcome,
+        wallet.terms,
+        json,
+        cause=f"Account {holders} has other keys or another threshold than the file names. "
+        "Nothing was changed.",
+        hint="Ask its holder to check them with `tallystick account show`. Correct the file only "
+        "if they recognize every key, because their bank may have replaced the keys.",
+    )
+
+
+def _list_items(change: kinds.Change | kinds.ChangePolicy) -> list[object]:
+    limit_sets = change.limit_sets if isinstance(change, kinds.ChangePolicy) else ()
+    return [*change.limits, *change.tiers, *change.assets, *change.roles, *limit_sets]
+
+
+def _build_foreign_signer_error(
+    wallet: Wallet, change: kinds.Change | kinds.ChangePolicy
+) -> BadFile:
+    """Return the error for a change whose signing account the access token cannot read."""
+    account = change.account.hex()
+    if change.account == wallet.own_account:
+        return BadFile(
+            f"your access token cannot act for account {account}; nothing was signed",
+            hint="Use a token of that account's bank.",
+        )
+    needs_governor = change.roles or change.assets or not _list_items(change)
+    role = GOVERNOR if needs_governor else COMPLIANCE
+    default_holder = "the founding governor" if needs_governor else "the governor"
+    return BadFile(
+        f"this change needs the role {role}, which account {account} holds, and you are not "
+        "acting as that account; nothing was signed",
+        hint="Ask the holder to make the change, or use --approvals FILE to collect their "
+        f"signature. `tallystick record show role/{role}` shows the holder; if the role is "
+        f"unassigned, {default_holder} holds it.",
+    )
 
 
 async def _check_signer(wallet: Wallet, plan: PlannedChange) -> None:
@@ -106,14 +170,7 @@ async def _check_signer(wallet: Wallet, plan: PlannedChange) -> None:
     except Denied as error:
         if error.reason is not RejectReason.FOREIGN_ACCOUNT:
             raise
-        raise BadFile(
-            f"only account {plan.transaction.account.hex()} holds the role required for "
-            "this change, and your access token cannot act for that account: nothing was "
-            "signed",
-            hint="Ask the holder of the role to make the change, or use --approvals FILE to "
-            "collect their signature. `tallystick record show role/compliance` shows the "
-            "holder; if the role is unassigned, the network's governor account must sign.",
-        ) from None
+        raise _build_foreign_signer_error(wallet, plan.transaction) from None
     if holder.threshold > 1:
         raise BadFile(
             f"this change must be signed by account {holder.account.hex()}, which requires "

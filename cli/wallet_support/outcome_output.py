@@ -1,7 +1,7 @@
 """Text and JSON output for transaction outcomes, and their exit codes."""
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import typer
 
@@ -143,12 +143,12 @@ def _build_receipt_fields(outcome: ReceiptOutcome, terms: Terms) -> dict[str, An
 
 
 def build_payment_document(
-    raw: bytes, terms: Terms, moved_minor: int | None = None
+    raw: bytes, terms: Terms, moved_minor: int | None = None, *, for_signers: bool = False
 ) -> dict[str, Any]:
     """Return the details of an encoded transaction as JSON fields, such as payer, payee and amount.
 
     These are always shown, because a valid proof may concern a different payment than the user
-    expects.
+    expects. `for_signers` adds a warning that matters only before the transaction is sent.
     """
     if (kind := unknown_kind_number(raw)) is not None:
         return {"unknown_kind": kind}
@@ -163,7 +163,8 @@ def build_payment_document(
         Change | ChangePolicy | LinkCustomer | ReplaceSeed | Restrict | Seize | SetSigningLimits,
     ):
         if isinstance(transaction, Change | ChangePolicy):
-            changes = list(describe_change(transaction, terms, NameFormatter(None)))
+            names = NameFormatter(None)
+            changes = list(describe_change(transaction, terms, names, warns_of_host=for_signers))
         else:
             changes = describe_control(transaction, terms)
         if isinstance(transaction, Seize):
@@ -274,6 +275,18 @@ def show_outcome(
         raise typer.Exit(exit_code_for_outcome(outcome))
 
 
+def show_rejection_cause(
+    outcome: Rejected, terms: Terms, json: bool, cause: str, hint: str
+) -> NoReturn:
+    """Print a rejected change with a cause that is more precise than its reason code, and exit."""
+    document = build_outcome_document(outcome, terms)
+    if json:
+        show_json(document | {"cause": cause})
+    else:
+        _show_outcome_text(document | {"detail": cause, "changes": ()}, hint)
+    raise typer.Exit(EXIT_REJECTED)
+
+
 def _show_outcome_text(document: dict[str, Any], advice: str) -> None:
     """Print an outcome's headline and details, followed by at most one hint."""
     colours = {"settled": "green", "rejected": "red", "expired": "red"}
@@ -331,6 +344,8 @@ def show_details(document: dict[str, Any]) -> None:
             "signed by": ", ".join(document.get("signed_by", ())) or None,
         }
     )
+    if document.get("changes") and document["outcome"] in ("rejected", "expired"):
+        typer.echo("The following was not applied:")
     for line in (*document.get("changes", ()), *format_instruction_lines(document)):
         typer.echo(escape_controls(line))
     payer_assets = (

@@ -138,7 +138,11 @@ def test_governor_that_cannot_read_the_keys_is_asked_once_they_are_locked(networ
 def test_cosigners_are_told_to_make_the_account_the_successor_first(network, monkeypatch):
     prepare_handover(network, monkeypatch, None)
     run_cli(f"change handover.toml --approvals handover.json {GOVERNOR}")
-    assert "must be the successor first" in run_cli("approval show handover.json").stdout
+    shown = run_cli("approval show handover.json").stdout
+    assert ("must be the successor first" in shown, "signed_by" in shown) == (True, False)
+    document = json.loads(run_cli("approval show handover.json --json").stdout)
+    assert document["transaction"]["signed_by"] == []
+    assert "must be the successor first" in document["transaction"]["changes"][-1]
     assert_earlier_successor(network)
 
 

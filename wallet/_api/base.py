@@ -7,7 +7,7 @@ is declared here as an abstract method.
 from abc import abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeAlias, TypeVar
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.proofs.governance_records import ASSETS
@@ -19,7 +19,7 @@ from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import is_valid_code
-from tallystick.network.wire.transactions import Instruction, Transaction
+from tallystick.network.wire.transactions import Change, ChangePolicy, Instruction, Transaction
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.wallet.argument_checks import consume_new_id, convert_refusals
 from tallystick.wallet.core import instruction_builder as build
@@ -58,6 +58,9 @@ from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.responses import StatusAnswer, read_json
 from tallystick.wallet.verification.payee_credentials import Badges
 from tallystick.wallet.verification.response_checks import Checker
+
+if TYPE_CHECKING:
+    from tallystick.wallet._api.governance import PlannedChange
 
 T = TypeVar("T")
 Authorized: TypeAlias = Authorization | PaymentRequest | Outcome | Reference | str
@@ -302,6 +305,12 @@ class WalletBase:
     async def _fetch_policy_state(
         self, accounts: set[AccountId], bank: int | None, keys: set[SetKey]
     ) -> GovernanceState:
+        """Implemented by `GovernanceMixin`."""
+
+    @abstractmethod
+    async def _describe_plan(
+        self, change: Change | ChangePolicy, state: GovernanceState
+    ) -> "PlannedChange":
         """Implemented by `GovernanceMixin`."""
 
     @abstractmethod

@@ -6,7 +6,6 @@ from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolic
 from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.argument_checks import parse_account_id
-from tallystick.wallet.core.change_description import NameFormatter, describe_change
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.history.limit_replay import LimitReplay
 from tallystick.wallet.reads.controls import AccountControls, read_controls
@@ -87,9 +86,7 @@ class ControlQueriesMixin(WalletBase):
             bank,
             {(limit_set.asset, limit_set.tier, limit_set.holder) for limit_set in limit_sets},
         )
-        formatter = NameFormatter(self.network.genesis, self.banks)
-        description = describe_change(change, self.terms, formatter, state)
-        return PlannedChange(change, tuple(description))
+        return await self._describe_plan(change, state)
 
     async def replay_change(self, planned: PlannedChange, *, days: int = 30) -> LimitReplay:
         """Report which past payments a change of limits would have treated differently.

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD, StoredLimitSet
 from tallystick.network.proofs.governance_records import (
+    GOVERNOR,
     LIMIT_AUTHOR,
     OUTGOING_AUTHOR,
     ROLE,
@@ -53,6 +54,7 @@ from tallystick.wallet.core.change_plan import (
     needs_level_4,
 )
 from tallystick.wallet.core.outcomes import Outcome, Settled
+from tallystick.wallet.core.role_keys import collect_named_keys
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.upgrade_readiness import Readiness
 from tallystick.wallet.errors import Archived, Denied, NotFound, NotSent, Unreachable
@@ -79,6 +81,8 @@ class PlannedChange:
     transaction: Change | ChangePolicy
     """A `ChangePolicy` has all fields of a `Change`."""
     sentences: tuple[str, ...]
+    roles_with_keys: tuple[str, ...] = ()
+    """The roles for which the change file names the holder's keys."""
 
     __repr__ = format_repr
 
@@ -149,10 +153,7 @@ class GovernanceMixin(WalletBase):
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
-        description = describe_change(
-            transaction, self.terms, NameFormatter(genesis, self.banks), state
-        )
-        return PlannedChange(transaction, tuple(description))
+        return await self._describe_plan(transaction, state, entries)
 
     async def apply_change(
         self,
@@ -423,9 +424,23 @@ class GovernanceMixin(WalletBase):
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=valid_for_ms,
             )
-        names = NameFormatter(genesis, self.banks)
-        description = describe_change(transaction, self.terms, names, state)
-        return PlannedChange(transaction, tuple(description))
+        return await self._describe_plan(transaction, state, entries)
+
+    async def _describe_plan(
+        self, change: Change | ChangePolicy, state: GovernanceState, entries: Sequence[Entry] = ()
+    ) -> PlannedChange:
+        """Return a change with its description. `entries` are the tables of its file, if known."""
+        named_keys = collect_named_keys(entries)
+        assigns_governor = any(role.role == GOVERNOR for role in change.roles)
+        description = describe_change(
+            change,
+            self.terms,
+            NameFormatter(self.network.genesis, self.banks),
+            state,
+            named_keys=named_keys,
+            warns_of_host=assigns_governor and (await self.level()).level < ROLE_KEYS_LEVEL,
+        )
+        return PlannedChange(change, tuple(description), tuple(named_keys))
 
     async def _fetch_policy_state(
         self, accounts: set[AccountId], bank: int | None, keys: set[SetKey]

@@ -143,9 +143,9 @@ _REFUND_ADVICE: Final[Mapping[RejectReason, str]] = {
     RejectReason.CANCELLED: "Nothing was refunded. To refund after all, pass a new name.",
 }
 _STALE_ROLE: Final = (
-    "From protocol level 8, this also happens if a bank has recently replaced the new holder's "
-    "keys. Check them with the holder, and give them as `keys` and `threshold` in [[role]]. "
-    "Below level 8, omit those fields."
+    "From protocol level 8, this also happens if the new holder has other keys than [[role]] "
+    "names, or if it names none and the holder's bank has recently replaced them. Check them with "
+    "the holder, then correct or add `keys` and `threshold`."
 )
 _TOO_MANY_SETTLEMENT_ACCOUNTS: Final = (
     "The bank has replaced its settlement account 64 times within 7 days. Wait, and try again."

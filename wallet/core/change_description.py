@@ -7,7 +7,7 @@ available, the current state.
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.admissions import list_known_banks
@@ -74,6 +74,13 @@ ROLE_DUTIES: Final = {
 
 SetKey: TypeAlias = tuple[str, int, bytes]
 """Identifies a limit set of the network or of one bank: the asset, tier and account."""
+
+
+class NamedKeys(NamedTuple):
+    """The keys, in ascending order, and the threshold that a role's new holder must have."""
+
+    keys: tuple[bytes, ...]
+    threshold: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,9 +188,15 @@ def describe_change(
     terms: Terms,
     names: NameFormatter,
     state: GovernanceState | None = None,
+    *,
+    named_keys: Mapping[str, NamedKeys] = MappingProxyType({}),
+    warns_of_host: bool = True,
 ) -> Iterator[str]:
     """Yield one sentence for each asset, limit, tier and role in a governance change. If the
     current state is given, also mention the values that are replaced.
+
+    The transaction contains only a hash of the `named_keys`, which are given by role. Turn off
+    `warns_of_host` if it is too late or unnecessary to warn that a bank can take the governor role.
     """
     limit_sets = change.limit_sets if isinstance(change, ChangePolicy) else ()
     for_bank = isinstance(change, ChangePolicy) and change.for_bank
@@ -206,7 +219,7 @@ def describe_change(
             f"{holder} moves to tier {tier.tier}, whose limits apply immediately."
             f"{current_tier_note}"
         )
-    yield from _describe_roles(change, for_bank, names, state)
+    yield from _describe_roles(change, for_bank, names, state, named_keys, warns_of_host)
     if not (change.assets or change.limits or change.tiers or change.roles or limit_sets):
         yield "Nothing changes: this only shows that the governor is active."
 
@@ -216,6 +229,8 @@ def _describe_roles(
     for_bank: bool,
     names: NameFormatter,
     state: GovernanceState | None,
+    named_keys: Mapping[str, NamedKeys],
+    warns_of_host: bool,
 ) -> Iterator[str]:
     """Yield a sentence for each role assignment, and what its signers must check."""
     owner = "the bank's " if for_bank else ""
@@ -230,10 +245,15 @@ def _describe_roles(
         duty_note = f": it {duty}" if duty else ""
         holder = _capitalize_first(names.describe_account(role.holder))
         yield f"{holder} becomes {owner}{role.role}{duty_note}.{current_holder_note}"
+        if (named := named_keys.get(role.role)) is not None:
+            yield (
+                "This applies only if the account has exactly these keys, with a threshold of "
+                f"{named.threshold}: {', '.join(key.hex() for key in named.keys)}."
+            )
         if role.role == FREEZE_AUTHORITY:
             yield "Check that account's keys: any two of them can then seize without a cosigner."
         is_hosted = role.holder != change.account and not names.is_root_account(role.holder)
-        if role.role == GOVERNOR and is_hosted:
+        if role.role == GOVERNOR and is_hosted and warns_of_host:
             yield (
                 "Below protocol level 8, that account's bank can take the role by replacing the "
                 "account's keys. The account must be the successor first, with its keys checked "

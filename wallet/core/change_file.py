@@ -296,3 +296,12 @@ def _raise_syntax_error(text: str, message: str) -> NoReturn:
     elif line and "=" not in line and not line.startswith("["):
         cause = "fields must be written as name = value"
     raise_line_error(line_number, f"{cause}: {line[:80]}" if line else cause)
+
+
+def parse_whole_number(entry: Entry, name: str, maximum: int) -> int:
+    """Parse a field as a number from 0 to `maximum`, or raise `Refused` with its line."""
+    text = entry.values[name]
+    if not (text.isascii() and text.isdecimal() and len(text) < 20 and int(text) <= maximum):
+        expected = f"a whole number from 0 to {maximum}" if maximum < 2**32 else "a whole number"
+        entry.raise_field_error(name, f"{name} must be {expected}, not {text!r}")
+    return int(text)

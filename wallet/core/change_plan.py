@@ -7,7 +7,6 @@ This module interprets names, amounts and tiers. `change_file` parses the file, 
 governance API fetches the records.
 """
 
-import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -43,7 +42,8 @@ from tallystick.wallet.core.change_description import (
     GovernanceState,
     format_grouped_amount,
 )
-from tallystick.wallet.core.change_file import Entry, raise_line_error
+from tallystick.wallet.core.change_file import Entry, parse_whole_number, raise_line_error
+from tallystick.wallet.core.role_keys import check_holder_keys, parse_named_keys
 from tallystick.wallet.core.tx_builder import ChangeParts, Terms
 from tallystick.wallet.tabular.amount_parser import infer_decimal_separator, normalize_amount
 
@@ -339,7 +339,10 @@ class ChangePlanner:
             after_ms = days * DAY_MS
         elif "after_days" in entry.values:
             entry.raise_field_error("after_days", "after_days applies only to the successor role")
-        replaces = _bind_to_keys(entry, setting_digest(state.roles.get(role)))
+        replaces = setting_digest(state.roles.get(role))
+        if (named := parse_named_keys(entry)) is not None:
+            check_holder_keys(entry, holder, named, state)
+            replaces = role_keys_digest(replaces, *named)
         return NewRole(role, holder, after_ms, replaces)
 
     def _parse_holder(self, entry: Entry) -> AccountId:
@@ -470,15 +473,6 @@ def find_required_signer(
     return signers.pop()
 
 
-def parse_whole_number(entry: Entry, name: str, maximum: int) -> int:
-    """Parse a field as a number from 0 to `maximum`, or raise `Refused` with its line."""
-    text = entry.values[name]
-    if not (text.isascii() and text.isdecimal() and len(text) < 20 and int(text) <= maximum):
-        expected = f"a whole number from 0 to {maximum}" if maximum < 2**32 else "a whole number"
-        entry.raise_field_error(name, f"{name} must be {expected}, not {text!r}")
-    return int(text)
-
-
 def check_no_duplicates(items: Sequence[tuple[Entry, str]]) -> None:
     """Raise `Refused` if two entries change the same item."""
     seen: dict[str, Entry] = {}
@@ -486,25 +480,3 @@ def check_no_duplicates(items: Sequence[tuple[Entry, str]]) -> None:
         first = seen.setdefault(name, entry)
         if first is not entry:
             entry.raise_field_error("", f"{name} already appears in line {first.lines.get('', 0)}")
-
-
-def _bind_to_keys(entry: Entry, replaces: bytes) -> bytes:
-    """Return a role assignment's `replaces`, which names the holder's keys if the file does."""
-    if "keys" not in entry.values:
-        if "threshold" in entry.values:
-            entry.raise_field_error("threshold", "threshold applies only together with keys")
-        return replaces
-    words = entry.values["keys"].lower().replace(",", " ").split()
-    hex_keys = {word.removeprefix("0x") for word in words}
-    if not hex_keys or not all(re.fullmatch("0[23][0-9a-f]{64}", key) for key in hex_keys):
-        entry.raise_field_error(
-            "keys", "keys must list the holder's public keys, each as 66 hex digits"
-        )
-    threshold = 1
-    if "threshold" in entry.values:
-        threshold = parse_whole_number(
-            entry, "threshold", maximum=min(len(hex_keys), bounds.SIGNATURES_MAX)
-        )
-    elif len(hex_keys) > 1:
-        entry.raise_field_error("keys", "add threshold, the number of these keys that must sign")
-    return role_keys_digest(replaces, map(bytes.fromhex, hex_keys), threshold)

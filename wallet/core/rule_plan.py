@@ -38,14 +38,13 @@ from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet, Period
 from tallystick.wallet.core import change_description
 from tallystick.wallet.core.change_description import GovernanceState, SetKey, format_limit_row
-from tallystick.wallet.core.change_file import Entry, raise_line_error
+from tallystick.wallet.core.change_file import Entry, parse_whole_number, raise_line_error
 from tallystick.wallet.core.change_plan import (
     SCORE_FIELDS,
     ChangePlanner,
     check_no_duplicates,
     encode_score_rule,
     parse_basis_points,
-    parse_whole_number,
 )
 from tallystick.wallet.core.control_builder import BANK_ROLES
 

@@ -198,11 +198,14 @@ async def test_role_assignment_can_name_the_keys_of_its_holder() -> None:
     wallet = InMemoryWallet(8)
     keys = [key.hex() for key in public_keys(2, 9)]
     role = {"role": "compliance", "holder": "Alder", "keys": keys}
-    other_threshold, exact = [
-        await wallet.plan_change({"role": [role | {"threshold": threshold}]})
-        for threshold in (1, 2)
-    ]
-    assert wallet.settle(other_threshold, exact) == [150, 0]
+    exact = await wallet.plan_change({"role": [role | {"threshold": 2}]})
+    assert f"with a threshold of 2: {', '.join(sorted(keys))}." in str(exact)
+    assert wallet.settle(exact) == [0]
+    for other in ({"threshold": 1}, {"keys": keys[0]}):
+        with pytest.raises(NotSent, match="has other keys or another threshold"):
+            await wallet.plan_change({"role": [role | other]})
+    with pytest.raises(NotSent, match="a vacant role has no holder"):
+        await wallet.plan_change({"role": [{"role": "score", "holder": "none", "keys": keys[0]}]})
     with pytest.raises(NotSent, match="add threshold"):
         await wallet.plan_change({"role": [role]})
     with pytest.raises(NotSent, match="66 hex digits"):
