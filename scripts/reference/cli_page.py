@@ -55,11 +55,13 @@ With `--json`, standard output contains exactly one JSON document. For every com
 the form `{"error": {"code": …, "sentence": …, "hint": …}}`. If a server fails after it has
 printed its ready document, read the error on standard error.
 
-Besides the reason codes and the SDK's error codes, `code` can have these values.
+`code` is a reason code, another of the SDK's error codes, or one of these values.
 
 | Code | Meaning |
 |---|---|
 | `USAGE` | The command line is invalid. |
+| `BAD_FILE` | A file is missing, unreadable or invalid, or the selected key or token does not fit the command. |
+| `UNREACHABLE` | No node or service responded, so the request submitted nothing. Run `tallystick status`. |
 | `FAILED` | The command failed, and no more specific code applies. |
 | `INCOMPLETE` | A set-up command stopped, and may have sent transactions. Run it again. |
 | `MISSING_LIBRARY` | An optional dependency is not installed. |
