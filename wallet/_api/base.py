@@ -7,7 +7,7 @@ is declared here as an abstract method.
 from abc import abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TypeAlias, TypeVar
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.proofs.governance_records import ASSETS
@@ -26,7 +26,7 @@ from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core import queue_builder
 from tallystick.wallet.core.approvals import Signer
 from tallystick.wallet.core.authorization import Authorization
-from tallystick.wallet.core.change_description import GovernanceState, SetKey
+from tallystick.wallet.core.change_description import GovernanceState, NamedKeys, SetKey
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.instruction_builder import PendingKey
 from tallystick.wallet.core.outcomes import Interim, Outcome, Proven, ReceiptOutcome, Reference
@@ -58,9 +58,6 @@ from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.responses import StatusAnswer, read_json
 from tallystick.wallet.verification.payee_credentials import Badges
 from tallystick.wallet.verification.response_checks import Checker
-
-if TYPE_CHECKING:
-    from tallystick.wallet._api.governance import PlannedChange
 
 T = TypeVar("T")
 Authorized: TypeAlias = Authorization | PaymentRequest | Outcome | Reference | str
@@ -308,9 +305,12 @@ class WalletBase:
         """Implemented by `GovernanceMixin`."""
 
     @abstractmethod
-    async def _describe_plan(
-        self, change: Change | ChangePolicy, state: GovernanceState
-    ) -> "PlannedChange":
+    async def _describe_change(
+        self,
+        change: Change | ChangePolicy,
+        state: GovernanceState,
+        named_keys: dict[str, NamedKeys],
+    ) -> tuple[str, ...]:
         """Implemented by `GovernanceMixin`."""
 
     @abstractmethod

@@ -86,7 +86,7 @@ class ControlQueriesMixin(WalletBase):
             bank,
             {(limit_set.asset, limit_set.tier, limit_set.holder) for limit_set in limit_sets},
         )
-        return await self._describe_plan(change, state)
+        return PlannedChange(change, await self._describe_change(change, state, {}))
 
     async def replay_change(self, planned: PlannedChange, *, days: int = 30) -> LimitReplay:
         """Report which past payments a change of limits would have treated differently.

@@ -40,6 +40,7 @@ from tallystick.wallet.core import account_record, control_builder, two_approval
 from tallystick.wallet.core.account_record import AccountRecord
 from tallystick.wallet.core.change_description import (
     GovernanceState,
+    NamedKeys,
     NameFormatter,
     SetKey,
     describe_change,
@@ -427,10 +428,19 @@ class GovernanceMixin(WalletBase):
         return await self._describe_plan(transaction, state, entries)
 
     async def _describe_plan(
-        self, change: Change | ChangePolicy, state: GovernanceState, entries: Sequence[Entry] = ()
+        self, change: Change | ChangePolicy, state: GovernanceState, entries: Sequence[Entry]
     ) -> PlannedChange:
-        """Return a change with its description. `entries` are the tables of its file, if known."""
         named_keys = collect_named_keys(entries)
+        sentences = await self._describe_change(change, state, named_keys)
+        return PlannedChange(change, sentences, tuple(named_keys))
+
+    async def _describe_change(
+        self,
+        change: Change | ChangePolicy,
+        state: GovernanceState,
+        named_keys: dict[str, NamedKeys],
+    ) -> tuple[str, ...]:
+        """Describe a change to its signers, with the warnings that apply at the current level."""
         assigns_governor = any(role.role == GOVERNOR for role in change.roles)
         description = describe_change(
             change,
@@ -440,7 +450,7 @@ class GovernanceMixin(WalletBase):
             named_keys=named_keys,
             warns_of_host=assigns_governor and (await self.level()).level < ROLE_KEYS_LEVEL,
         )
-        return PlannedChange(change, tuple(description), tuple(named_keys))
+        return tuple(description)
 
     async def _fetch_policy_state(
         self, accounts: set[AccountId], bank: int | None, keys: set[SetKey]
