@@ -130,7 +130,8 @@ def plan_payment_block(
     """Return the change that blocks one payment's amount under its digest, unless it is blocked.
 
     From level 8, this serves paused payments that end, and hits on a bank's own account. An amount
-    that finds no room is added to the asset's overflow block.
+    that finds no room is added to the asset's overflow block. The ledger takes over a block that an
+    account placed under the same reference, so that an attester can no longer lift it.
     """
 
     def find_block(reference: bytes) -> Restriction | None:
@@ -143,7 +144,9 @@ def plan_payment_block(
         reference, payee = OVERFLOW_REFERENCE, b""
         if (old_entry := find_block(reference)) is not None:
             amount_minor = min(amount_minor + old_entry.amount_minor, AMOUNT_MINOR_MAX)
-    if amount_minor <= (0 if old_entry is None else old_entry.amount_minor):
+    if old_entry is not None and old_entry.account:
+        amount_minor = max(amount_minor, old_entry.amount_minor)
+    elif amount_minor <= (0 if old_entry is None else old_entry.amount_minor):
         return None
     flags = _BLOCK if old_entry is None else old_entry.flags
     new_entry = Restriction(False, reference, flags, asset, amount_minor, height, b"", payee)

@@ -270,3 +270,15 @@ def test_governor_cannot_confirm_its_own_second_key():
         s.restrict(s.governor, s.savings, bound_grants.NO_DEBITS, order=1),
         (s.seize(s.governor, s.savings, s.carol, 1, order=1), "ENDORSEMENT_MISSING"),
     )
+
+
+@pytest.mark.parametrize("earlier_amount", [9, 10, 11])
+def test_attester_cannot_lift_the_ledgers_block_by_placing_its_own_first(earlier_amount):
+    s = GuardedScenario(8)
+    held = hold_for_possible_match(s, 10)
+    s.expect(s.block(s.attester, s.savings, held, earlier_amount))
+    s.skip_to(s.now_ms + 180_000)
+    s.sweep()
+    s.expect((s.unblock(s.attester, s.savings, held), "NOT_PERMITTED"))
+    assert s.blocks(s.savings) == {s.digest(held): max(10, earlier_amount)}
+    s.expect(s.unblock(s.reviewer, s.savings, held))
