@@ -221,8 +221,7 @@ class HitEnforcement:
     async def _block_amounts(self, payments: Sequence[BankPayment]) -> None:
         """Block the amounts of held payments before they end, so that the payer never has them.
 
-        From level 8 the ledger blocks them itself. It would keep an earlier block of the attester
-        instead of its own, and the attester alone could lift that one.
+        From level 8 the ledger blocks them itself.
         """
         blocks = [
             block for payment in payments for block in self._build_amount_restrictions(payment)
