@@ -1,9 +1,8 @@
 """Checks that the Python verifier stays one short file that depends only on proof and wire formats,
 and that the JavaScript verifier stays in sync.
 
-Only the long tests run the JavaScript verifier (`js`), because it needs Node.js. These checks run
-every time and detect any struct or reason code that it lacks, so a format change must update both
-verifiers.
+Running the JavaScript verifier (`js`) needs Node.js. These checks do not, and detect any struct or
+reason code that it lacks, so a format change must update both verifiers.
 """
 
 import ast
@@ -30,7 +29,7 @@ from tallystick.network.wire.transactions.queues import BusinessDay
 ROOT = Path(__file__).resolve().parent.parent.parent
 VERIFIER = ROOT / "network/proofs/verifier.py"
 JS_VERIFIER = ROOT / "js"
-ALLOWED = ("tallystick.network.wire", "tallystick.network.proofs")
+ALLOWED = ("tallystick.network.wire", "tallystick.network.proofs", "tallystick.common.time_units")
 LIBRARIES = {"msgspec", "coincurve", "cryptography", "nacl", "sha3", "py_arkworks_bls12381"}
 """Libraries for the encoding, secp256k1, Ed25519 and Keccak. BLS12-381 is needed only for the
 genesis document.

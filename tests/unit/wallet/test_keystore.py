@@ -3,7 +3,6 @@ private to their owner.
 """
 
 import hashlib
-import os
 import stat
 import tracemalloc
 from pathlib import Path
@@ -17,6 +16,7 @@ from tallystick.wallet.keys import keystore
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.secret_file import read_secret_text
+from tests.privileges import enforce_file_permissions
 
 SECRET = bytes(range(1, 33))
 
@@ -295,10 +295,8 @@ def test_cp1252_secret_file_is_read(tmp_path: Path) -> None:
 
 
 def test_unwritable_folder_raises_permission_error(tmp_path: Path) -> None:
-    if os.geteuid() == 0:
-        pytest.skip("root may write everywhere")
     tmp_path.chmod(0o500)
-    with pytest.raises(NoRights, match="cannot be written") as exc_info:
+    with enforce_file_permissions(), pytest.raises(NoRights, match="cannot be written") as exc_info:
         keystore.save(tmp_path / "k.json", {})
     assert isinstance(exc_info.value, PermissionError | BadFile)
     with pytest.raises(BadFile):

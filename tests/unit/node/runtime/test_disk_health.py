@@ -22,6 +22,7 @@ from tallystick.node.runtime.disk_health import (
     STUCK_SECONDS,
     DiskHealth,
 )
+from tests.privileges import enforce_file_permissions
 
 
 class FakeClock:
@@ -79,11 +80,11 @@ def test_missing_folder_is_reported_until_it_returns(tmp_path: Path) -> None:
     assert health.free_bytes > 0
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
 def test_unwritable_folder_is_reported(tmp_path: Path) -> None:
     tmp_path.chmod(0o500)
     health = DiskHealth(tmp_path)
-    health.check()
+    with enforce_file_permissions():
+        health.check()
     tmp_path.chmod(0o700)
     assert "is not writable" in health.list_problems()[0]
 
