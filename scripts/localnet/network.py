@@ -310,6 +310,16 @@ class LocalNetwork:
             BUSY_S,
         )
 
+    def wait_for_books(self) -> None:
+        """Wait until the books service has indexed every block that is final now."""
+        height = max(status["height"] for status in self.fetch_statuses())
+        self.wait_ready(BOOKS)
+        wait_until(
+            lambda: self.status(BOOKS, BUSY_S)["height"] >= height,
+            f"the books service did not reach block {height}",
+            BUSY_S,
+        )
+
     def _fetch_levels(self) -> list[int]:
         return [int(status["level"]) for status in self.fetch_statuses()]
 

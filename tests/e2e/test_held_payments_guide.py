@@ -42,7 +42,7 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
         for amount in ("8000", "3000")
     ]
     network.start(BOOKS)
-    network.wait_ready(BOOKS)
+    network.wait_for_books()
     placeholders = dict(
         zip(("DIGEST", "OTHER"), [payment["digest"] for payment in payments], strict=True)
     ) | {

@@ -30,7 +30,7 @@ def test_documented_commands_print_documented_output(network: LocalNetwork) -> N
     )
     run_cli_process(network, "network", "level", "raise", "2", *governor)
     network.start(BOOKS)
-    network.wait_ready(BOOKS)
+    network.wait_for_books()
     for command, expected_lines in iter_documented_commands(page):
         deadline = time.monotonic() + 60
         while True:  # the books service may lag slightly
