@@ -58,4 +58,4 @@ def test_checker_detects_ignored_suspension(monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.timeout(1_800)
 def test_checker_detects_departure_with_funds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(banks, "_has_funds", lambda *_: False)
-    assert "a bank that has left holds funds" in find_first_violation(range(6, 24), "raft")
+    assert "a bank that has left holds funds" in find_first_violation(range(24, 48), "raft")

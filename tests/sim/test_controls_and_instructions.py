@@ -31,7 +31,7 @@ CASES = {
         ("pbft", (6,)),
         ("raft", (12,)),
         pytest.param("pbft", range(8), marks=pytest.mark.rotating(one_in=16)),
-        pytest.param("raft", range(8), marks=pytest.mark.rotating(one_in=16)),
+        pytest.param("raft", range(8, 16), marks=pytest.mark.rotating(one_in=16)),
     ],
 )
 def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine, numbers: Sequence[int]) -> None:

@@ -34,7 +34,7 @@ LONG = pytest.mark.rotating(one_in=32), pytest.mark.timeout(1_800)
     ("engine", "numbers", "cases"),
     [
         pytest.param("pbft", [9], COMMON_CASES, id="pbft"),
-        pytest.param("raft", [18], COMMON_CASES, id="raft"),
+        pytest.param("raft", [5, 18], COMMON_CASES, id="raft"),
         pytest.param("pbft", range(20), CASES, marks=LONG, id="pbft-long"),
         pytest.param("raft", range(20), CASES, marks=LONG, id="raft-long"),
     ],

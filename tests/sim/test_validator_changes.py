@@ -171,7 +171,7 @@ def test_checker_detects_epoch_close_without_change(
     height, record = find_first_certified_block(swapped_run)
     forged_record = with_fields(record, result=with_fields(record.result, next_epoch=b"\x01" * 32))
     with pytest.raises(Violation, match=r"I2.*closes its epoch: True, for 0 changes"):
-        epochs.apply_block(height, forged_record, [])
+        epochs.apply_block(height, forged_record, [], follows_moves=False)
     core = swapped_run._voting_replicas()[0]
     closing_block = core.ledger.block(epochs.closing_heights[0])
     assert closing_block is not None

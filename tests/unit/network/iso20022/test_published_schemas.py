@@ -230,7 +230,7 @@ def test_other_versions_match_generated_bindings(name: str) -> None:
 def test_definitions_match_published_schema(published_dir: Path, name: str) -> None:
     path = published_dir / "xsd" / f"{name}.xsd"
     if name == "camt.018.001.05" and not path.exists():
-        pytest.skip(f"no published schema at {path}")
+        pytest.skip(f"the published vectors have no {path.name}")
     schema = Schema(path)
     root = "AppHdr" if name in HEADERS else "Document"
     seen: set[tuple[str, int]] = set()
