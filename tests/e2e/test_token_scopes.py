@@ -108,5 +108,6 @@ def test_forbidden_tier_change_error_names_role_holder(
     args = ["change", str(file), "--yes", "--as", "bank-a", "--network", str(network.folder)]
     result = CliRunner().invoke(make_wallet_app(), args)
     assert result.exit_code != 0
-    assert f"account {network.account('central-bank').hex()} holds the role" in result.output
+    holder = network.account("central-bank").hex()
+    assert f"needs the role compliance, which account {holder} holds" in result.output
     assert "FOREIGN_ACCOUNT" not in result.output
