@@ -29,7 +29,7 @@ CASES = {
     ("engine", "numbers"),
     [
         ("pbft", (6,)),
-        ("raft", (12,)),
+        ("raft", (10, 12)),
         pytest.param("pbft", range(8), marks=pytest.mark.rotating(one_in=16)),
         pytest.param("raft", range(8, 16), marks=pytest.mark.rotating(one_in=16)),
     ],
