@@ -16,6 +16,8 @@ AXE = Path(__file__).with_name("axe") / "node_modules" / "axe-core" / "axe.min.j
 PHONE = {"width": 320, "height": 640}
 DESKTOP = {"width": 1280, "height": 900}
 
+expect.set_options(timeout=60_000)  # the default of five seconds is too short on a busy machine
+
 
 @pytest.fixture(scope="module")
 def browser(chromium: str) -> Iterator[Browser]:

@@ -18,8 +18,6 @@ from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]
 
-expect.set_options(timeout=60_000)
-
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory):

@@ -4,6 +4,7 @@ The shop must ship once, refund once, and lose no money.
 """
 
 import os
+import socket
 import sqlite3
 import subprocess
 import sys
@@ -11,18 +12,18 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Error, sync_playwright
+from playwright.sync_api import Browser, Error
 
-from tallystick import Outcome
+from tallystick import Entry, Outcome
 from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tests.e2e.browser import browser, chromium
 from tests.unit.wallet.documented_programs import BLOCK, ROOT
-from tests.verifier.conftest import chromium
 
-__all__ = ["chromium"]
+__all__ = ["browser", "chromium"]  # fixtures
 
 
 CRASHING_SHOP_SCRIPT = """
@@ -47,9 +48,14 @@ def mortal(*args, **named):
 sqlite3.connect = mortal
 runpy.run_path("shop.py", run_name="__main__")
 """
-READ_PAGE_SCRIPT = (
-    "h1 => [h1.innerText, location.href, document.querySelector('a')?.getAttribute('href')]"
-)
+CLICK_SCRIPT = """label =>
+    [...document.querySelectorAll('button')].find(button => button.innerText == label).click()"""
+"""Fails at once on an error page, where Playwright's `click` would wait for the button."""
+READ_PAGE_SCRIPT = """() => [
+    document.querySelector('h1').innerText,
+    location.href,
+    document.querySelector('a').getAttribute('href'),
+]"""
 """Reads everything in one call, because the page reloads every two seconds and the shop may be down
 by then.
 """
@@ -104,9 +110,62 @@ def pay(network: RunningNetwork, link: str) -> Outcome:
         return wallet.pay_request(link)
 
 
+def read_history(network: RunningNetwork) -> list[Entry]:
+    with network.blocking_wallet("bank-a") as wallet:
+        wallet.balance(confirmed=True)  # so that the history must include the refund's block
+        return list(wallet.history(limit=10, status="settled", counterparty="bank-b"))
+
+
+class Customer:
+    """Repeats a visit to the shop until it succeeds.
+
+    Each visit has a new tab, so that it cannot inherit an error page or an unfinished navigation.
+    No step has a short timeout, which a busy machine could exceed on every attempt: a crash of the
+    shop ends a step at once with a network error.
+    """
+
+    def __init__(self, browser: Browser, port: int, exit_codes: list[int]) -> None:
+        self._browser, self._port, self._exit_codes = browser, port, exit_codes
+        self._deadline_s = time.monotonic() + 600
+
+    def visit_until(self, heading: str, order: str = "", button: str = "") -> tuple[str, str]:
+        """Return the order's URL and payment link once its page has the heading."""
+        last_result = "the shop never listened"
+        while time.monotonic() < self._deadline_s:
+            assert set(self._exit_codes) <= {9}, "the shop failed by itself"
+            if self._is_shop_listening():
+                try:
+                    last_result, url, link = self._visit(order, button)
+                except Error as error:
+                    last_result = error.message
+                else:
+                    if heading in last_result:
+                        return url, link
+            time.sleep(0.5)
+        raise AssertionError(
+            f"no page said {heading!r} after {len(self._exit_codes)} crashes: {last_result}"
+        )
+
+    def _is_shop_listening(self) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self._port)) == 0
+
+    def _visit(self, order: str, button: str) -> list[str]:
+        with closing(self._browser.new_page()) as tab:
+            if order:
+                tab.goto(order)
+            else:
+                action = f"http://127.0.0.1:{self._port}/buy/tea"
+                tab.set_content(f'<form method="post" action="{action}"><button>Buy tea</button>')
+            if button:
+                with tab.expect_navigation():
+                    tab.evaluate(CLICK_SCRIPT, button)
+            return tab.evaluate(READ_PAGE_SCRIPT)
+
+
 @pytest.mark.timeout(900)
 def test_order_is_shipped_and_refunded_once_despite_crashes(
-    network: RunningNetwork, chromium: str, tmp_path: Path
+    network: RunningNetwork, browser: Browser, tmp_path: Path
 ) -> None:
     page = (ROOT / "docs/guides/accept-payments.md").read_text("utf-8")
     for match in BLOCK.finditer(page):
@@ -117,47 +176,18 @@ def test_order_is_shipped_and_refunded_once_despite_crashes(
     subprocess.run(
         [sys.executable, "-c", setup_script, str(network.folder)], cwd=tmp_path, env=env, check=True
     )
-    address = f"http://127.0.0.1:{(port := free_base_port(1))}"
+    port = free_base_port(1)
 
-    with run_crashing_shop(network, tmp_path, port) as exit_codes, sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
-        tab = browser.new_page()
-        deadline_s = time.monotonic() + 600
-
-        def click_until(does: str, expected_heading: str, order: str = "") -> tuple[str, str]:
-            """Click a button repeatedly until the expected page appears. Return the order's URL and
-            payment link.
-            """
-            while time.monotonic() < deadline_s:
-                with suppress(Error):
-                    heading, url, link = tab.locator("h1").evaluate(READ_PAGE_SCRIPT, timeout=500)
-                    if expected_heading in heading:
-                        return url, link
-                with suppress(Error):
-                    tab.click(f"text={does}", timeout=500)
-                with suppress(Error):
-                    if order:
-                        tab.goto(order, timeout=2_000)
-                    elif "/orders/" not in tab.url:
-                        tab.set_content(
-                            f'<form method="post" action="{address}/buy/tea"><button>Buy tea</button></form>'
-                        )
-                        tab.click("text=Buy tea", timeout=500)
-                        tab.wait_for_url("**/orders/*", timeout=2_000)
-            raise AssertionError(
-                f"{expected_heading!r} never came; the shop has died {len(exit_codes)} times"
-            )
-
-        order, link = click_until("Buy tea", "is open")
-        with ThreadPoolExecutor(1) as customer:  # Playwright owns this thread's loop
-            assert customer.submit(pay, network, link).result()
-        click_until("Pay nothing more", "is paid", order)
-        click_until("Return the order", "is refunded", order)
-        browser.close()
+    with run_crashing_shop(network, tmp_path, port) as exit_codes:
+        customer = Customer(browser, port, exit_codes)
+        order, link = customer.visit_until("is open", button="Buy tea")
+        with ThreadPoolExecutor(1) as payer:  # Playwright owns this thread's loop
+            assert payer.submit(pay, network, link).result()
+        customer.visit_until("is paid", order)
+        customer.visit_until("is refunded", order, button="Return the order")
         assert exit_codes.count(9) > 5
-    with network.blocking_wallet("bank-a") as wallet:
-        wallet.balance(confirmed=True)  # so that the history must include the refund's block
-        entries = wallet.history(limit=10, status="settled", counterparty="bank-b")
+    with ThreadPoolExecutor(1) as payer:
+        entries = payer.submit(read_history, network).result()
     assert [str(entry.moved) for entry in entries] == ["12.50", "-12.50"]
     assert entries[0].refunds == entries[1].place
     with sqlite3.connect(tmp_path / "shop.db") as database:
