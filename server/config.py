@@ -86,6 +86,18 @@ def load_settings(
     return settings
 
 
+def convert_settings(
+    document: Mapping[str, object], settings_type: type[T], folder: Path
+) -> tuple[T, list[str]]:
+    """Convert a parsed TOML document, and return the settings with every error.
+
+    Each error starts with the setting's name and a colon. An invalid setting gets its default or an
+    empty value, so that the caller can still check the others.
+    """
+    reader = _SettingsReader(settings_type, folder, {}, empty_paths=False)
+    return reader.read_table(settings_type, document, header="", fixed={}), reader.errors
+
+
 def decode_text(data: bytes) -> str:
     """Decode a text file as UTF-8, with or without a byte order mark, or as UTF-16 with one. Raises
     `ValueError` for other encodings.

@@ -10,6 +10,7 @@ from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 from reference.docstrings import to_markdown
 from reference.formatting import escape, join_code_spans, render_link, render_page, render_table
 from reference.source import field_docstrings
+from tallystick.cli.bank.settings import BankSettings
 from tallystick.common.key_source import ExternalKey
 from tallystick.node.config import NodeConfig
 from tallystick.services.books.config import BooksConfig
@@ -18,6 +19,7 @@ from tallystick.services.iso.config import IsoConfig
 from tallystick.services.relay.config import RelayConfig
 
 FILES: Final[tuple[tuple[str, type, str], ...]] = (
+    ("bank.toml", BankSettings, "A whole bank, through `tallystick bank setup`"),
     ("node.toml", NodeConfig, "[A validator or an observer](../operations/run-a-node.md)"),
     ("books.toml", BooksConfig, "[The books service](../guides/history-and-statements.md)"),
     ("iso.toml", IsoConfig, "[The ISO 20022 gateway](../guides/iso20022-gateway.md)"),

@@ -1,0 +1,308 @@
+"""Reads `bank.toml`, which describes a whole bank, and reports each problem with its line.
+
+The checks that need the ledger, the database or an HSM belong to the steps of `bank setup`, which
+add their problems to the same `SettingsFile`.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field, fields, replace
+from difflib import get_close_matches
+from pathlib import Path
+from typing import Any, Final, Literal
+
+from tallystick.cli.bank.layout import locate_bank_file
+from tallystick.cli.operator_support.output import format_error
+from tallystick.common.address import HostPort
+from tallystick.network.iso20022.identifier_codes import parse_free_form_bic
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.keys import is_valid_spend_key
+from tallystick.network.wire.money import format_amount, parse_amount
+from tallystick.network.wire.text_checks import is_printable
+from tallystick.server.config import ConfigError, convert_settings
+from tallystick.services.iso.interbank.gateway_descriptor import check_url
+from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_toml
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.tabular.amount_parser import infer_decimal_separator, normalize_amount
+
+APPROVERS_MAX: Final = bounds.SIGNATURES_MAX - 2
+"""The settlement account also has the gateway's key, and a temporary key while it is set up."""
+NAME_LENGTH_MAX: Final = 70
+
+_HEADER: Final = re.compile(r"\s*(\[\[?)\s*([\w.-]+)\s*\]")
+_KEY: Final = re.compile(r"""\s*(?:"([^"]*)"|'([^']*)'|([\w-]+))\s*=""")
+_SECRET_LINE: Final = re.compile(r"(?i): [^:]*(database|hsm|postgres|pkcs11).*")
+
+
+@dataclass(frozen=True, slots=True)
+class AssetSettings:
+    """One `[[asset]]` table."""
+
+    code: str
+    """The asset's code, such as USD."""
+    per_payment: str
+    """The largest payment that the gateway signs alone. A larger one also needs an approver."""
+    per_day: str
+    """The largest total that the gateway signs alone in 24 hours."""
+    two_reviewers_above: str = ""
+    """Releasing a held payment above this amount needs two reviewers. If empty, `per_payment`."""
+    reporting_threshold: str = "10000"
+    """The legal reporting threshold, to which the starter monitoring rules are scaled."""
+
+
+@dataclass(frozen=True, slots=True)
+class ScreeningSettings:
+    """The `[screening]` table."""
+
+    embargoes: tuple[str, ...] = ()
+    """The embargoed countries, as ISO 3166 codes."""
+    if_missing: Literal["hold", "reject", "report"] = "hold"
+    """What happens to a payment that cannot be screened. With `report`, it settles even if a party
+    is listed.
+    """
+    dual_clearing: bool = True
+    """Whether clearing a sanctions hit needs two reviewers."""
+
+
+@dataclass(frozen=True, slots=True)
+class BankSettings:
+    """The settings in `bank.toml`."""
+
+    bic: str
+    """The bank's BIC."""
+    gateway: str
+    """The HOST:PORT at which other banks and your payment hub reach the gateway."""
+    name: str = ""
+    """The name that other banks and ISO 20022 responses show. If empty, the name on the ledger."""
+    exchange: Path = Path("exchange")
+    """The folder to which your public bank file is written, and from which the others are read."""
+    banks: tuple[str, ...] = ()
+    """The banks that you exchange payments with, by their names on the ledger. Set-up waits for
+    their files. If empty, every member's file in `exchange` is used.
+    """
+    database: str = ""
+    """`postgresql://USER@HOST/NAME`. If empty, the services share a SQLite file."""
+    hsm: str = ""
+    """A `pkcs11:` URI with a `pin-source` and without an `object`. The keys of the services and
+    the delegated roles are generated in that token. If empty, they are files.
+    """
+    gateway_listen: str = ""
+    """The HOST:PORT on which the gateway listens, if that differs from `gateway`."""
+    fraud_listen: str = "127.0.0.1:7692"
+    """The HOST:PORT of the fraud service's health checks and metrics."""
+    webhooks: tuple[str, ...] = ()
+    """The hosts to which the books service may send webhooks, each `HOST` or `HOST:PORT`."""
+    approvers: dict[str, str] = field(default_factory=dict)
+    """The staff who approve payments above the gateway's limits, and changes of those limits. Maps
+    1 to 8 names to the public keys that `tallystick keys new` prints.
+    """
+    reviewers: dict[str, str] = field(default_factory=dict)
+    """The compliance officers, who decide on held payments, sanctions hits and monitoring rules.
+    Maps 2 to 16 names to public keys.
+    """
+    lists: dict[str, str] = field(default_factory=dict)
+    """The path of each sanctions list, by name: `ofac-sdn`, `ofac-consolidated`, `un`, or any other
+    name for an OpenSanctions file.
+    """
+    asset: tuple[AssetSettings, ...] = ()
+    """An asset that the gateway pays in. At least one is required."""
+    screening: ScreeningSettings = ScreeningSettings()
+    """How sanctions screening is enforced."""
+
+
+_AMOUNTS: Final = tuple(setting.name for setting in fields(AssetSettings) if setting.name != "code")
+
+
+class SettingsFile:
+    """A parsed `bank.toml`, and the problems that have been found in it so far."""
+
+    def __init__(self, path: Path) -> None:
+        """Read the file or folder at `path`. Raise `ConfigError` only if it is not TOML."""
+        self.path = locate_bank_file(path)
+        self._problems: dict[str, tuple[int, str]] = {}
+        document, text = _read_document(self.path)
+        self._lines = dict(_iter_setting_lines(text))
+        settings, errors = convert_settings(_normalize(document), BankSettings, self.path.parent)
+        for error in errors:
+            setting, _, message = error.partition(": ")
+            self.report(setting, message)
+        self.settings = replace(settings, bic=parse_free_form_bic(settings.bic) or settings.bic)
+        self._check_identity()
+        self._check_people()
+        if not self.settings.lists:
+            self.report("lists", 'name a sanctions list, such as ofac-sdn = "lists/ofac"')
+        if not 1 <= len(self.settings.asset) <= bounds.SIGNING_LIMITS_MAX:
+            self.report("asset", f"add 1 to {bounds.SIGNING_LIMITS_MAX} [[asset]] tables")
+
+    def report(self, setting: str, message: str) -> None:
+        """Record a problem with a setting, such as `asset[0].code`, unless it already has one."""
+        if any(re.match(rf"{re.escape(setting)}($|[.\[])", known) for known in self._problems):
+            return
+        table = setting.partition(".")[0]
+        line = self._lines.get(setting) or self._lines.get(table, 0)
+        label = re.sub(r"\[\d+\]", "", setting)
+        prefix = f"line {line}: " if line else ""
+        self._problems[setting] = line, f"{self.path.name}: {prefix}{label}: {message}"
+
+    @contextmanager
+    def checking(self, setting: str) -> Iterator[None]:
+        """Record an error of the enclosed block as a problem with `setting`."""
+        try:
+            yield
+        except WalletError as error:
+            self.report(setting, error.message)
+        except Refused as error:
+            self.report(setting, error.detail)
+        except (OperationalError, OSError, ValueError) as error:
+            self.report(setting, format_error(error))
+
+    def raise_problems(self) -> None:
+        """Raise a `ConfigError` with every problem in the order of the lines, if there is any."""
+        if self._problems:
+            raise ConfigError(self.path, [text for _, text in sorted(self._problems.values())])
+
+    def resolve_assets(self, decimals: Mapping[str, int]) -> None:
+        """Check the assets against the network's, and rewrite each amount as a plain decimal."""
+        tables = self.settings.asset
+        separator = infer_decimal_separator(
+            (self._lines.get(f"asset[{index}].{name}", 0), getattr(table, name))
+            for index, table in enumerate(tables)
+            for name in _AMOUNTS
+        )
+        resolved: dict[str, AssetSettings] = {}
+        for index, table in enumerate(tables):
+            code = table.code.strip().upper()
+            if code in resolved or code not in decimals:
+                problem = f"is not an asset of this network{suggest(code, decimals)}"
+                problem = "is listed twice" if code in resolved else problem
+                self.report(f"asset[{index}].code", f"{code!r} {problem}")
+                continue
+            minor = {}
+            for name in _AMOUNTS:
+                with self.checking(f"asset[{index}].{name}"):
+                    if (text := getattr(table, name).strip()) or name != "two_reviewers_above":
+                        text = normalize_amount(text, code, decimals[code], separator)
+                        minimum = {"two_reviewers_above": 0, "reporting_threshold": 100}
+                        minor[name] = parse_amount(text, decimals[code], minimum.get(name, 1))
+            if minor.get("per_payment", 0) > minor.get("per_day", bounds.AMOUNT_MINOR_MAX):
+                self.report(f"asset[{index}].per_day", "must not be less than per_payment")
+            minor.setdefault("two_reviewers_above", minor.get("per_payment", 0))
+            amounts = {name: format_amount(value, decimals[code]) for name, value in minor.items()}
+            resolved[code] = replace(table, code=code, **amounts)
+        self.settings = replace(self.settings, asset=tuple(resolved.values()))
+
+    def _check_identity(self) -> None:
+        settings = self.settings
+        if not parse_free_form_bic(settings.bic):
+            problem = f"{settings.bic!r} is not a BIC" if settings.bic else "enter your bank's BIC"
+            self.report("bic", f"{problem}, such as DEUTDEFF")
+        if settings.name and not _is_name(settings.name):
+            self.report("name", f"must be at most {NAME_LENGTH_MAX} printable characters")
+        for name in ("gateway", "gateway_listen", "fraud_listen"):
+            with self.checking(name):
+                if (address := getattr(settings, name)) or name != "gateway_listen":
+                    check_url(f"https://{HostPort.parse(address)}")
+        if settings.gateway.startswith(("0.0.0.0:", "[::]:")):
+            self.report("gateway", "must be an address at which other banks can reach you")
+
+    def _check_people(self) -> None:
+        owners: dict[str, str] = {}
+        for table, count_min, count_max in (
+            ("approvers", 1, APPROVERS_MAX),
+            ("reviewers", 2, bounds.DECIDERS_MAX),
+        ):
+            people: dict[str, str] = getattr(self.settings, table)
+            if not count_min <= len(people) <= count_max:
+                message = f'list {count_min} to {count_max} {table}, each as "Name" = "PUBLIC KEY"'
+                self.report(table, message)
+            for name, key in people.items():
+                setting, login = f"{table}.{name}", to_login(name)
+                if not login or not _is_name(name):
+                    self.report(setting, f"a name has 1 to {NAME_LENGTH_MAX} printable characters")
+                elif not _is_public_key(key):
+                    message = "expected the public key that `tallystick keys new` printed: 66 hex "
+                    self.report(setting, message + "digits that start with 02 or 03")
+                elif other := owners.get(key) or owners.get(login):
+                    message = f"has the same name or key as {other}; each person has one role and "
+                    self.report(setting, message + "their own key")
+                owners |= dict.fromkeys((key, login), setting)
+
+
+def read_bank_settings(path: Path) -> BankSettings:
+    """Read `bank.toml`, given that file or its folder. Raise `ConfigError` with every problem."""
+    file = SettingsFile(path)
+    file.raise_problems()
+    return file.settings
+
+
+def to_login(name: str) -> str:
+    """Return the form of a person's name that `--as` and file names use, such as `anna-meier`."""
+    return "-".join(re.findall(r"\w+", name.casefold()))
+
+
+def suggest(text: str, choices: Mapping[str, object]) -> str:
+    """Return the end of a message that names the closest choice, or else all of them."""
+    if matches := get_close_matches(text, list(choices), n=1):
+        return f" (did you mean {matches[0]!r}?)"
+    return f" (it has {', '.join(sorted(choices))})"
+
+
+def _is_name(text: str) -> bool:
+    return len(text) <= NAME_LENGTH_MAX and is_printable(text)
+
+
+def _is_public_key(text: str) -> bool:
+    is_well_formed = re.fullmatch("0[23][0-9a-f]{64}", text) is not None
+    return is_well_formed and is_valid_spend_key(bytes.fromhex(text))
+
+
+def _read_document(path: Path) -> tuple[dict[str, Any], str]:
+    try:
+        with path.open("rb") as file:
+            return read_toml(file.read(FILE_BYTES_MAX + 1))
+    except OSError as error:
+        message = f"{path}: {error.strerror}; `tallystick network launch` writes it to your folder"
+    except Refused as error:  # the message quotes the line, which may have a password
+        message = f"{path.name}: {_SECRET_LINE.sub('', error.detail or str(error))}"
+    raise ConfigError(path, [message])
+
+
+def _iter_setting_lines(text: str) -> Iterator[tuple[str, int]]:
+    """Yield the name of each table and setting, as `convert_settings` spells it, and its line."""
+    prefix = ""
+    row_counts: dict[str, int] = {}
+    for number, line in enumerate(text.split("\n"), start=1):
+        if header := _HEADER.match(line):
+            name = header[2]
+            if name not in row_counts:
+                yield name, number
+            row = row_counts[name] = row_counts.get(name, -1) + 1
+            table = f"{name}[{row}]" if header[1] == "[[" else name
+            prefix = f"{table}."
+            yield table, number
+        elif key := _KEY.match(line):
+            yield prefix + (key[1] or key[2] or key[3] or ""), number
+
+
+def _normalize(document: dict[str, Any]) -> dict[str, Any]:
+    """Accept unquoted amounts, one text in place of a list, and pasted keys and addresses."""
+    for name in ("approvers", "reviewers"):
+        if isinstance(people := document.get(name), dict):
+            for person, key in people.items():
+                people[person] = "".join(str(key).split()).lower().removeprefix("0x")
+    if isinstance(document.get("asset"), dict):
+        document["asset"] = [document["asset"]]
+    for table in document["asset"] if isinstance(document.get("asset"), list) else ():
+        if isinstance(table, dict):
+            table |= {name: str(value) for name, value in table.items() if type(value) is int}
+    for table, name in ((document, "banks"), (document.get("screening"), "embargoes")):
+        if isinstance(table, dict) and isinstance(table.get(name), str):
+            table[name] = [word.strip() for word in table[name].split(",") if word.strip()]
+    if isinstance(document.get("gateway"), str):
+        document["gateway"] = document["gateway"].strip().removeprefix("https://").rstrip("/")
+    for name in ("database", "hsm"):  # a type error would quote the value
+        if name in document:
+            document[name] = str(document[name]).strip()
+    return document

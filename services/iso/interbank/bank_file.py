@@ -1,0 +1,119 @@
+"""The public bank file: everything that another bank needs to pay this one, signed by its root keys.
+
+The signatures cover the gateway descriptor's fingerprint, and with it the chain and the bank.
+"""
+
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import Meta, Struct, structs
+
+from tallystick.network.iso20022.identifier_codes import parse_free_form_bic
+from tallystick.network.wire import bounds as wire_bounds
+from tallystick.network.wire import json_codec
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.eip712 import Digester
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import account_id
+from tallystick.network.wire.ids import ParticipantId, TxDigest
+from tallystick.network.wire.keys import verify_spend_signature
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.text_checks import is_printable
+from tallystick.network.wire.transactions import Bytes20, SignatureBytes, TimeMs
+from tallystick.services.iso.interbank import bounds
+from tallystick.services.iso.interbank.gateway_descriptor import (
+    GatewayDescriptor,
+    descriptor_digest,
+    find_descriptor_signers,
+    verify_descriptor,
+)
+from tallystick.wallet.tabular.text_encoding import to_utf8
+from tallystick.wallet.transport.network_file import read_size_limited_file
+
+FILE_BYTES_MAX: Final = 32 * 1024
+"""Room for the descriptor and 20 signatures, even in UTF-16."""
+_TAG: Final = Tag(b"tallystick/bank-file")
+
+
+class BankFile(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """A bank's name, BIC, settlement account and gateway."""
+
+    format: Literal["tallystick/bank"]
+    version: Literal[1]
+    made_ms: TimeMs
+    """The creation time. A newer file supersedes the bank's older ones."""
+    name: Annotated[str, Meta(min_length=1, max_length=140)]
+    bic: Annotated[str, Meta(min_length=8, max_length=11)]
+    settlement_account: Bytes20
+    settlement_serial: Annotated[int, Meta(ge=0, lt=2**63)]
+    """The serial number from which the account's id is derived, which proves whose it is."""
+    gateway: GatewayDescriptor
+    signatures: Annotated[
+        tuple[SignatureBytes, ...], Meta(max_length=wire_bounds.SIGNATURES_MAX)
+    ] = ()
+
+    @property
+    def digest(self) -> TxDigest:
+        """The digest that the bank's root keys sign."""
+        fields = self.made_ms, self.name, self.bic, self.settlement_account
+        return TxDigest(_TAG.hash(msgspec.msgpack.encode((*fields, self.gateway.fingerprint))))
+
+
+def read_bank_file(path: Path) -> BankFile:
+    """Read a bank file without verifying it. Raise `Refused` or `BadFile` if it is unusable."""
+    return decode_bank_file(to_utf8(read_size_limited_file(path, FILE_BYTES_MAX)))
+
+
+def decode_bank_file(content: bytes) -> BankFile:
+    """Decode a bank file's JSON. Raise `Refused` if it is malformed."""
+    try:
+        return json_codec.from_json(content, BankFile, FILE_BYTES_MAX)
+    except Refused as error:
+        raise Refused(error.reason, f"not a valid bank file: {error.detail}") from None
+
+
+def find_bank_file_signers(
+    file: BankFile, digester: Digester, keys: Collection[bytes]
+) -> set[bytes]:
+    """Return which of these keys have signed both the file and its gateway descriptor."""
+    return {
+        key
+        for key in find_descriptor_signers(file.gateway, digester, keys)
+        if any(verify_spend_signature(key, file.digest, entry) for entry in file.signatures)
+    }
+
+
+def sign_bank_file(
+    file: BankFile, digester: Digester, key: bytes, sign: Callable[[TxDigest], bytes]
+) -> BankFile:
+    """Return the file with the signatures of one root key added to it and to its descriptor."""
+    if find_bank_file_signers(file, digester, [key]):
+        return file
+    gateway = file.gateway
+    if not find_descriptor_signers(gateway, digester, [key]):
+        signature = sign(descriptor_digest(digester, gateway))
+        gateway = structs.replace(gateway, signatures=(*gateway.signatures, signature))
+    return structs.replace(file, gateway=gateway, signatures=(*file.signatures, sign(file.digest)))
+
+
+def verify_bank_file(
+    file: BankFile, digester: Digester, keys: Collection[bytes], threshold: int, now_ms: int
+) -> None:
+    """Raise `Refused` unless the file is valid, and signed by its bank's current root `keys`."""
+    gateway = file.gateway
+    verify_descriptor(gateway, digester, keys, threshold, now_ms)
+    if len(find_bank_file_signers(file, digester, keys)) < threshold:
+        detail = f"the file was altered, or the root keys of bank {gateway.bank} did not sign it"
+        raise Refused(RejectReason.BAD_SIGNATURE, detail)
+    own_account = account_id(gateway.chain, ParticipantId(gateway.bank), file.settlement_serial)
+    if file.settlement_account != own_account:
+        detail = f"the settlement account does not belong to bank {gateway.bank}"
+    elif parse_free_form_bic(file.bic) != file.bic or not is_printable(file.name):
+        detail = "the bank's BIC or name is invalid"
+    elif file.made_ms > now_ms + bounds.CLOCK_MS:
+        detail = "the file's creation time is in the future; check both banks' clocks"
+    else:
+        return
+    raise Refused(RejectReason.BAD_FIELD, detail)
