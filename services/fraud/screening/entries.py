@@ -51,6 +51,8 @@ class ListEntry(Struct, frozen=True, array_like=True, gc=False):
     """The aliases that the publisher marks as no longer in use."""
     may_be_person: bool = False
     """Whether the list leaves open if this organization is in fact a person."""
+    has_unrated_aliases: bool = False
+    """Whether `aliases` may include weak ones, because the list does not tell them apart."""
 
     @property
     def fingerprint(self) -> bytes:

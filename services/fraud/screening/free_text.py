@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from tallystick.services.fraud.screening.entries import BIC8, ListEntry
+from tallystick.services.fraud.screening.name_index import is_nickname
 from tallystick.services.fraud.screening.normalization import Word, normalize_name, phonetic_key
 from tallystick.services.fraud.screening.vocabulary import LEGAL_FORMS, PARTICLES, TITLES
 
@@ -73,8 +74,10 @@ class PhraseFinder:
                 self._names_by_key[key].add(len(self._required_counts))
             self._required_counts.append(required)
         elif entry.kind == "organization":
-            words = normalize_name(name).words
-            if len(words) == 1 and len(words[0].text) >= SINGLE_WORD_LETTERS_MIN:
+            normalized = normalize_name(name)
+            words = normalized.words
+            is_long_word = len(words) == 1 and len(words[0].text) >= SINGLE_WORD_LETTERS_MIN
+            if is_long_word and not is_nickname(entry, name, normalized):
                 self._single_words.add(words[0].text.upper())
 
     def _longest_phrase_length(self, keys_by_word: Sequence[frozenset[str]]) -> int:

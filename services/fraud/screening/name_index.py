@@ -18,7 +18,12 @@ from tallystick.services.fraud.screening.namesakes import (
     find_conflicting_details,
 )
 from tallystick.services.fraud.screening.normalization import Name, Word, normalize_name, parse_word
-from tallystick.services.fraud.screening.similarity import Difference, compare_names
+from tallystick.services.fraud.screening.similarity import (
+    ADDED_WORD,
+    WEAK_OVERLAP_COST,
+    Difference,
+    compare_names,
+)
 
 WEAK_ALIAS_PENALTY: Final = 15
 """Points deducted for a weak alias, so that only an almost exact match is a hit. Weak aliases of
@@ -44,6 +49,7 @@ class _ListedName(NamedTuple):
     text: str
     name: Name
     is_weak: bool
+    is_nickname: bool
 
 
 class NameIndex:
@@ -108,12 +114,29 @@ class NameIndex:
                 form = (name.words, name.unspaced)
                 if len(name.words) >= min_words and form not in seen_forms:
                     seen_forms.add(form)
-                    self._listed.append(_ListedName(list_name, entry, text, name, is_weak))
+                    listed = _ListedName(
+                        list_name, entry, text, name, is_weak, is_nickname(entry, text, name)
+                    )
+                    self._listed.append(listed)
         for identifier in entry.identifiers:
             self._identifiers[identifier].append((list_name, entry))
         document_keys = {key for document in entry.documents for key in list_lookup_keys(document)}
         for key in document_keys:
             self._documents[key].append((list_name, entry))
+
+
+def is_nickname(entry: ListEntry, text: str, name: Name) -> bool:
+    """Return whether one of an entry's names is an alias of one word that many others share.
+
+    That is any such alias of a person. If the list does not rate aliases, it is also one that is no
+    part of the entry's longer names. `name` is the normalized `text`.
+    """
+    if len(name.words) != 1 or text == entry.name:
+        return False
+    if entry.kind == "person" or not entry.has_unrated_aliases:
+        return entry.kind == "person"
+    other_names = map(normalize_name, (entry.name, *entry.aliases))
+    return not any(len(other.words) > 1 and name.words[0] in other.words for other in other_names)
 
 
 def _match_name(
@@ -124,6 +147,11 @@ def _match_name(
     if candidate.is_weak:
         score -= WEAK_ALIAS_PENALTY
         differences += (Difference("weak alias", "", candidate.text, WEAK_ALIAS_PENALTY),)
+    if candidate.is_nickname:
+        has_other_words = any(difference.kind == ADDED_WORD for difference in differences)
+        if has_other_words or (candidate.entry.kind == "person" and name.breaks):
+            score -= round(WEAK_OVERLAP_COST)
+            differences += (Difference("alias of one word", "", candidate.text, WEAK_OVERLAP_COST),)
     if score >= threshold and details != NO_DETAILS:
         contradictions = tuple(find_conflicting_details(details, candidate.entry))
         score -= round(sum(difference.points for difference in contradictions))

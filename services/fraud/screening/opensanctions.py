@@ -103,4 +103,5 @@ def _build_entry(fields: Mapping[str, str]) -> ListEntry:
             for number in split_column(column)
         ),
         may_be_person=fields["schema"].strip() == "LegalEntity",
+        has_unrated_aliases=True,
     )

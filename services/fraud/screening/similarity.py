@@ -55,6 +55,9 @@ PER_SHARE_CUT: Final = 35.0
 RARE_WORD_LETTERS_MIN: Final = 7
 """A word of this length and a business word identify a listed name anywhere in a text."""
 
+ADDED_WORD: Final = "not in the listed name"
+"""The kind of difference for a word that only the screened name has."""
+
 _SAME_WORD_KINDS: Final = ("", "abbreviation", "particle", "umlaut")
 
 
@@ -125,6 +128,17 @@ def _is_particle_pair(screened: Name, pair: WordPair) -> bool:
     return pair.kind != "spacing" and screened.words[pair.screened[0]].text in PARTICLES
 
 
+def _is_distinctive_pair(screened: Name, listed: Name, pair: WordPair) -> bool:
+    """Return whether a pair is evidence of a match. An ordinary screened word is none, even if it
+    resembles a rare listed one.
+    """
+    return (
+        pair.kind not in ("other word", "initial")
+        and any(is_distinctive(listed.words[position]) for position in pair.listed)
+        and (pair.kind == "spacing" or is_distinctive(screened.words[pair.screened[0]]))
+    )
+
+
 def _join_words(name: Name, positions: Sequence[int]) -> str:
     return " ".join(name.words[position].text for position in positions)
 
@@ -138,11 +152,15 @@ def _compare_without_spaces(screened: Name, listed: Name) -> Iterator[Difference
     )
     letter_count = min(screened.letter_count, listed.letter_count)
     is_spaced_differently = len(screened.words) != len(listed.words)
-    if not edits or (is_spaced_differently and letter_count >= INEXACT_JOIN_LETTERS_MIN):
+    is_ordinary = not any(map(is_distinctive, screened.words))
+    may_be_misspelled = letter_count >= INEXACT_JOIN_LETTERS_MIN and not is_ordinary
+    if not edits or (is_spaced_differently and may_be_misspelled):
         points = SPACING_COST + edits * unspaced_edit_cost(letter_count)
         yield Difference("spacing and spelling" if edits else "spacing", text, listed_text, points)
     screened_text = screened.unspaced[0]
     if screened.length < SHORT_FIELD_LENGTH or 2 * len(screened_text) < screened.length:
+        return
+    if is_ordinary and screened.length < FULL_FIELD_LENGTH:
         return
     for listed_text in listed.unspaced:
         if listed_text.startswith(screened_text):
@@ -205,6 +223,8 @@ def _explain_pairs(screened: Name, listed: Name, pairs: list[WordPair]) -> list[
         screened, added_positions, shared_words, listed if is_complete else None
     )
     has_same_words = is_complete and all(pair.kind in _SAME_WORD_KINDS for pair in pairs)
+    if len(pairs) == 1 and pairs[0].kind == "abbreviation":
+        has_same_words = False  # an acronym such as TDG does not stand for "Trading"
     if is_complete and _sum_points(additions) > (BRANCH_COST if shared_words else 0):
         branch = _find_branch_suffix(
             screened, pairs, added_positions, has_distinctive_word=bool(shared_words)
@@ -215,7 +235,8 @@ def _explain_pairs(screened: Name, listed: Name, pairs: list[WordPair]) -> list[
         difference.kind != "branch or address" and difference.screened not in PARTICLES
         for difference in additions
     )
-    if not shared_words and (has_added_word or not has_same_words):
+    has_evidence = any(_is_distinctive_pair(screened, listed, pair) for pair in pairs)
+    if not has_evidence and (has_added_word or not has_same_words):
         differences.append(Difference("no distinctive word in common", "", "", WEAK_OVERLAP_COST))
     return differences + omissions + additions + _explain_single_word_match(screened, listed, pairs)
 
@@ -271,7 +292,7 @@ def _explain_added_words(
     )
     cost_limit = SURROUNDING_MAX if is_identified else None
     costs = _unpaired_word_costs(screened, added_positions, len(shared_words), cost_limit)
-    return [Difference("not in the listed name", word, "", cost) for word, cost in costs]
+    return [Difference(ADDED_WORD, word, "", cost) for word, cost in costs]
 
 
 def _unpaired_word_costs(

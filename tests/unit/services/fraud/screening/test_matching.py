@@ -15,6 +15,7 @@ from tallystick.services.fraud.screening.evaluation import (
     read_labelled_name_pairs,
     score_pair,
 )
+from tallystick.services.fraud.screening.free_text import PhraseFinder
 from tallystick.services.fraud.screening.name_index import NameIndex
 from tallystick.services.fraud.screening.namesakes import PartyDetails
 from tallystick.services.fraud.screening.normalization import normalize_name
@@ -70,6 +71,31 @@ def test_match_reasons_add_up_to_score():
         'spelling: "varnok" / "varnik" (-9)',
         'only in the listed name: "yurievich" (-8)',
     )
+
+
+@pytest.mark.parametrize(
+    ("screened", "expected"),
+    [
+        ("Hassan Trading LLC", ""),
+        ("Hassan Ltd", ""),
+        ("Mr Hassan", "person"),
+        ("Falcon Trading LLC", ""),
+        ("Falcon S.A.", "unrated"),
+        ("Tremavold Trading LLC", "unrated"),
+        ("Quorvex Trading LLC", "rated"),
+    ],
+)
+def test_alias_of_one_word_does_not_match_longer_names(screened, expected):
+    unrated = "Tremavold Oil Company", ("Falcon", "Tremavold")
+    entries = [
+        ListEntry("person", "person", "Oskel Varnik", ("Hassan",)),
+        ListEntry("unrated", "organization", *unrated, has_unrated_aliases=True),
+        ListEntry("rated", "organization", "Dunmarra Shipping", ("Quorvex",)),
+    ]
+    matches = NameIndex({"": entries}).search(screened, DEFAULT_THRESHOLD)
+    assert "".join(match.entry.id for match in matches) == expected
+    phrases = PhraseFinder(entries).find_phrases("Falcon tickets, Tremavold and Quorvex")
+    assert phrases == ["Tremavold", "Quorvex"]
 
 
 def test_bic_matches_any_branch():
@@ -137,6 +163,11 @@ def test_common_variants_of_listed_name_match(screened, listed):
         ("Global Trading Solutions", "GLOBAL TRADING"),
         ("Kirat Ltd", "SIRAT"),
         ("Dunmarra Aircraft", "DUNMARRA SHIPPING"),
+        ("Bank B", "BRINEHOLM BANKING CORPORATION, LTD."),
+        ("General Trading LLC", "TDG Ltd."),
+        ("Trading", "TDG Ltd."),
+        ("Trade Bank", "TRADEX CO"),
+        ("International Bank", "BANK TESSA INTERNATIONAL PLC"),
     ],
 )
 def test_similar_names_of_other_parties_do_not_match(screened, listed):
