@@ -4,6 +4,7 @@ import asyncio
 import json
 import sys
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -295,6 +296,12 @@ def init(
         bool,
         typer.Option("--feed", help="On a confidential network, follow the feed of one --bank."),
     ] = False,
+    owner: Annotated[
+        str,
+        typer.Option(
+            metavar="BANK", help="Bank that runs these books. No other bank can store data in them."
+        ),
+    ] = "",
 ) -> None:
     """Set up a books service for an existing network. Creates a TLS key and books.toml, and prints
     the entry to add to network.json.
@@ -312,6 +319,9 @@ def init(
         fail("--feed requires exactly one --bank")
     name = "-".join([NAME, *map(str, bank_ids[:4])])
     plan = BooksPlan(folder, network, token, jwks, port, host, name, tuple(bank_ids), feed)
+    if owner:
+        (owner_bank,) = resolve_configured_shard([owner], genesis) or (0,)
+        plan = replace(plan, owner_bank=owner_bank)
     entry = create_books_folder(plan)
     network_entry = {"book_shards" if bank_ids else "books": [entry]}
     entry_json = json.dumps(network_entry, indent=2)

@@ -194,6 +194,7 @@ def _create_books(
         host,
         banks=(descriptor.participant,) if follows_feed else (),
         follows_feed=follows_feed,
+        owner_bank=0 if follows_feed else descriptor.participant,
     )
     endpoint = create_books_folder(plan)
     write_output(books_dir / ISSUERS_FILE, render_issuer_tables(descriptor, is_own=True).encode())

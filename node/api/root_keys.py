@@ -1,7 +1,7 @@
 """Serves the current keys of a bank's root account and credential signer, so that payers can verify
 the bank's signatures, and confirms whether a given key belongs to any other account.
 
-The responses contain only public keys and signing thresholds.
+The responses contain only public keys, signing thresholds and the account at which a bank is paid.
 """
 
 import re
@@ -11,11 +11,11 @@ from aiohttp import web
 
 from tallystick.network.proofs.bank_records import BANKS_KEY, decode_banks
 from tallystick.network.proofs.control_records import bank_role_key
-from tallystick.network.proofs.governance_records import CREDENTIAL_SIGNER, ROLE
+from tallystick.network.proofs.governance_records import CREDENTIAL_SIGNER, ROLE, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id
-from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import DEPENDENCIES
@@ -35,7 +35,7 @@ ROUTES: Final = RouteTable(
 @ROUTES.add("root_keys", "GET /v1/banks/{bank}/keys", ANYBODY_KNOWN)
 async def get_root_keys(request: web.Request) -> schemas.RootKeysResponse:
     """Get the current keys and signing threshold of a bank's root account and of its credential
-    signer. The response has no proof.
+    signer, and its settlement account. The response has no proof.
 
     This never responds with 404, because wallets take that to mean an older node without this
     route.
@@ -47,9 +47,8 @@ async def get_root_keys(request: web.Request) -> schemas.RootKeysResponse:
     is_lagging = bool(find_lag_reasons(status, dependencies.now_ms(), dependencies.ready_lag_ms))
     is_number = _BANK_PATTERN.fullmatch(bank_text) is not None and int(bank_text) < 2**32
     bank = ParticipantId(int(bank_text) if is_number else 0)
-    root_account = (
-        reader.account(account_id(dependencies.network.chain, bank, 0)) if is_number else None
-    )
+    root_id = account_id(dependencies.network.chain, bank, 0)
+    root_account = reader.account(root_id) if is_number else None
     # A node that is behind may not have seen the bank's admission yet.
     if not is_number or (root_account is None and not is_lagging):
         raise Refused(
@@ -69,12 +68,19 @@ async def get_root_keys(request: web.Request) -> schemas.RootKeysResponse:
         keys=[key.hex() for key in root_account.keys],
         threshold=root_account.threshold,
         credential_signer=_find_credential_signer(reader, bank),
+        settlement_account=(_find_role_holder(reader, bank, SETTLEMENT_ACCOUNT) or root_id).hex(),
     )
 
 
+def _find_role_holder(reader: Ledger, bank: int, role: str) -> AccountId | None:
+    record = reader.record(bank_role_key(bank, role))
+    holder = None if record is None else AccountId(ROLE.decode_trusted(record).holder)
+    return None if holder is None or reader.account(holder) is None else holder
+
+
 def _find_credential_signer(reader: Ledger, bank: int) -> schemas.SigningKeys | None:
-    role = reader.record(bank_role_key(bank, CREDENTIAL_SIGNER))
-    holder = None if role is None else reader.account(ROLE.decode_trusted(role).holder)
+    holder_id = _find_role_holder(reader, bank, CREDENTIAL_SIGNER)
+    holder = None if holder_id is None else reader.account(holder_id)
     if holder is None:
         return None
     return schemas.SigningKeys(keys=[key.hex() for key in holder.keys], threshold=holder.threshold)

@@ -247,6 +247,10 @@ class RootKeysResponse(_Model):
     threshold: int
     credential_signer: SigningKeys | None = None
     """The account whose keys may sign payee credentials instead, if the bank has assigned one."""
+    settlement_account: Hex = ""
+    """The account at which other banks pay the bank: its root account, unless it has assigned the
+    role `settlement-account`.
+    """
 
 
 class AccountKeyResponse(_Model):

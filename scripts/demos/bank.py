@@ -41,10 +41,9 @@ class DemoBank(Terminal):
         self.statuses: dict[str, str] = {}
         """The final status of each payment in those messages, by UETR."""
 
-    def start_books(self, is_shard: bool = True) -> dict[str, Any]:
-        """Create the bank's directory, start its books service, and return the service's entry for
-        network.json. A shard stores only the bank's data, and so does not know the other banks'
-        settlement accounts. On a confidential network, it follows the bank's feed.
+    def start_books(self) -> dict[str, Any]:
+        """Create the bank's directory, start its books shard, and return the shard's entry for
+        network.json. On a confidential network, the shard follows the bank's feed.
         """
         source, name = self._network.folder, self.name
         secrets = *source.glob(f"wallets/{name}.*"), source / "tokens" / f"{name}.jwt"
@@ -55,13 +54,12 @@ class DemoBank(Terminal):
         follows_feed = bool(self._network.document.get("confidential"))
         grant = (name, "read:own") if follows_feed else ("", "read:all")
         self.issue_token(source, f"{name}-books", *grant)
-        section, scope = ("book_shards", f"--bank {name}") if is_shard else ("books", "")
         entries = self.query(
-            f"books init {BOOKS} --network network.json --token-file {name}-books.jwt {scope} "
+            f"books init {BOOKS} --network network.json --token-file {name}-books.jwt --bank {name} "
             f"--jwks {shlex.quote(str(source / 'tokens/jwks.json'))} --host 127.0.0.1 "
             f"--port {self._port} {'--feed' * follows_feed}"
-        )[section]
-        document = self._network.document | {"books": []} | {section: entries}
+        )["book_shards"]
+        document = self._network.document | {"books": [], "book_shards": entries}
         self.write_file("network.json", json.dumps(document))
         self.launch(BOOKS, f"{BOOKS}/books.toml")
         return dict(entries[0])

@@ -56,7 +56,7 @@ class CustodyDemo(Demo):
     def run_chapters(self) -> None:
         self.banks = [DemoBank(self.console, self.network, name) for name in (BANK, OTHER_BANK)]
         self.bank, self.other_bank = self.banks
-        map_concurrently(lambda bank: bank.start_books(is_shard=False), self.banks)
+        map_concurrently(DemoBank.start_books, self.banks)
         reader = BlockingWallet.connect(self.folder, token=self.network.token(BANK))
         self.reader = self.clients.enter_context(reader)
         self.move_keys_into_tokens()

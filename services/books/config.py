@@ -110,6 +110,10 @@ class BooksConfig:
     """`blocks` reads whole blocks. `feed` reads only the outcomes of the one bank in `banks`, with
     that bank's own token, as on a confidential network.
     """
+    owner_bank: int = 0
+    """The number of the bank that runs this instance for itself. Other banks' users then cannot
+    store payees, references or anything else here. 0 if banks share the instance.
+    """
 
 
 def load_config(path: Path) -> BooksConfig:
@@ -131,6 +135,7 @@ def _find_config_errors(config: BooksConfig) -> list[str]:
         errors.append("either jwks or issuers must be set, so that clients can authenticate")
     allowed_ranges = (
         ("api_port", 0, 65_535),
+        ("owner_bank", 0, 2**32 - 1),
         ("cache_mb", 0, CACHE_MB_MAX),
         ("keep_years", 0, KEEP_YEARS_MAX),
         ("requests_per_s", 1, REQUESTS_PER_S_MAX),

@@ -1,5 +1,6 @@
 """Tests the local confidential network of `network init --operators` and `running_network`."""
 
+import asyncio
 import base64
 import json
 from collections.abc import Iterator
@@ -18,7 +19,9 @@ from tallystick.cli.systemd.service_requirements import build_books_service
 from tallystick.node.config import load_config
 from tallystick.services.books.config import load_config as load_books_config
 from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import NotSent
+from tallystick.wallet.history.payees import AddedPayees
 from tallystick.wallet.transport.network_file import NetworkFile
 
 
@@ -170,3 +173,25 @@ def test_generated_configs_use_the_banks_own_books_service(
     services = [build_books_service(load_books_config(path), path, "") for path in configs]
     assert len({service.unit for service in services}) == len(services) == 6
     assert network.folder / "tokens" / "bank-d-books.jwt" in services[-2].private
+
+
+def test_feed_books_accept_only_the_real_settlement_account_of_another_bank(
+    network: RunningNetwork,
+) -> None:
+    settlement, customer = (
+        network.open_account("bank-a", network.signer("bank-a")) for _ in range(2)
+    )
+    with network.blocking_wallet("bank-a") as root:
+        root.assign_bank_role("settlement-account", settlement)
+    network.start_books("bank-b")
+
+    async def list_bank(account: bytes) -> AddedPayees:
+        entry = {"name": "Example Savings", "bic": "BANKDEFF", "account": account.hex()}
+        async with Wallet(network.folder, token=network.token("bank-b")) as wallet:
+            await wallet.balance(network.account("bank-b"))
+            await wallet.books.history(network.account("bank-b"), 1, False, {})  # has caught up
+            return await wallet.books.payees.add([entry])
+
+    (error,) = asyncio.run(list_bank(customer)).wrong
+    assert f"use {settlement.hex()} for bank-a" in error.sentence
+    assert asyncio.run(list_bank(settlement)).added == 1

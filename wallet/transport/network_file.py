@@ -42,6 +42,8 @@ class EndpointEntry(Struct, frozen=True):
     """SHA-256 of the TLS key's SubjectPublicKeyInfo, in hex."""
     node: int | None = None
     certificate: str = ""
+    owner_bank: int = 0
+    """For a books service, the number of the bank that runs it for itself, or 0 if it is shared."""
 
     @property
     def pin(self) -> bytes:
@@ -255,6 +257,7 @@ def _build_balancers(
             name=url.removeprefix("https://").rstrip("/")[:64],
             url=url,
             tls_key_hash=servers[0].tls_key_hash,
+            owner_bank=max(server.owner_bank for server in servers),
             behind=servers,
         )
         for url in urls

@@ -3,17 +3,21 @@
 A bank's or a customer's request is admitted if the shard has all that the token may see. A token
 that may read everything is admitted only where the request names one of the shard's accounts or
 banks. The default is to refuse, so a new route is safe without declaring a `ShardScope`.
+
+An instance that one bank runs for itself (`owner_bank`) also refuses other banks' writes.
 """
 
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from aiohttp import web
+from aiohttp import hdrs, web
 from sqlalchemy import select
 
 from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.route import Route
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer
 from tallystick.services.books.api.query_parameters import (
@@ -56,6 +60,8 @@ async def require_page_on_shard(
     books: Books, request: web.Request, viewer: Viewer, scope: ShardScope
 ) -> None:
     """Raise `Refused(WRONG_SHARD)` unless this instance has the data of a page."""
+    if request.method == hdrs.METH_POST:
+        _require_own_instance(books, viewer)
     if books.is_full or (viewer.everything and scope is ShardScope.INSTANCE):
         return
     account = None
@@ -69,6 +75,8 @@ async def require_page_on_shard(
 async def require_route_on_shard(request: web.Request, route: Route, scope: ShardScope) -> None:
     """Raise `Refused(WRONG_SHARD)` unless this instance has the data of an API request."""
     deps = request.app[BOOKS]
+    if route.request is not None:
+        _require_own_instance(deps.books, get_viewer(request))
     if deps.books.is_full:
         return
     viewer = get_viewer(request)
@@ -82,6 +90,18 @@ async def require_route_on_shard(request: web.Request, route: Route, scope: Shar
     else:  # routes for user data also work while an upgrade rebuilds the tables
         await deps.books.run_query_on_any_schema(
             lambda snapshot: _require_on_shard(snapshot, viewer, subject)
+        )
+
+
+def _require_own_instance(books: Books, viewer: Viewer) -> None:
+    bank = None if viewer.everything else viewer.participant
+    if books.owner_bank is not None and bank not in (None, books.owner_bank):
+        owner = Banks.of(books.genesis).name_of(books.owner_bank)
+        raise Refused(
+            RejectReason.WRONG_SHARD,
+            f"This books instance belongs to {owner}, and stores no other bank's data. Use your "
+            "own bank's books service.",
+            bank=bank,
         )
 
 

@@ -44,6 +44,8 @@ class BooksPlan:
     """Whether the service reads the feed of the one bank in `banks`, instead of whole blocks."""
     issuers: Path | None = None
     """An issuers file that the service trusts instead of `jwks`."""
+    owner_bank: int = 0
+    """The bank that runs the service for itself, or 0 if banks share it."""
 
 
 def create_books_folder(plan: BooksPlan) -> dict[str, object]:
@@ -76,6 +78,8 @@ def create_books_folder(plan: BooksPlan) -> dict[str, object]:
         text += f"banks = {list(plan.banks)}   # a change needs `tallystick books rebuild`\n"
     if plan.follows_feed:
         text += 'source = "feed"                 # only the outcomes of this bank\n'
+    if plan.owner_bank:
+        text += f"owner_bank = {plan.owner_bank}   # other banks cannot store data here\n"
     (plan.folder / "books.toml").write_text(text, "utf-8")
     host = format_url_host(plan.host)
     entry: dict[str, object] = {
@@ -86,6 +90,8 @@ def create_books_folder(plan: BooksPlan) -> dict[str, object]:
     }
     if plan.banks:
         entry["banks"] = list(plan.banks)
+    if plan.owner_bank:
+        entry["owner_bank"] = plan.owner_bank
     return entry
 
 

@@ -61,6 +61,7 @@ from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, AccountKeys
+from tallystick.services.books.people.settlement_lookup import SettlementAccountReader
 from tallystick.services.books.web import OidcSignIn, TokenSignIn
 from tallystick.services.db.connections import Database, write_when_reachable
 from tallystick.services.personal_data.vault import Vault, open_vault
@@ -119,10 +120,7 @@ async def build_books_server(
 
     Raises `OperationalError` naming any file that cannot be used.
     """
-    try:
-        network = await asyncio.to_thread(NetworkFile.load, config.network)
-    except BadFile as error:
-        raise OperationalError(f"{config_path}: network: {error}") from None
+    network = await _load_network(config, config_path)
     genesis = network.genesis
     vault = open_vault(config, config_path)
     await _prepare_storage(config, database, genesis, vault)
@@ -136,7 +134,16 @@ async def build_books_server(
     query_cache = open_query_cache(
         config.cache, config.cache_mb, config_path.parent, secret, genesis, registry
     )
-    books = Books(database, genesis, query_cache, vault, network, messages)
+    books = Books(
+        database,
+        genesis,
+        query_cache,
+        vault,
+        network,
+        messages,
+        settlement_lookup=SettlementAccountReader(network, config.token),
+        owner_bank=config.owner_bank or None,
+    )
     limited_routes = {route.name for route in (*ROUTES, ETHEREUM)} | {"page"}
     limits = build_rate_limits(config, config_path.parent, chain, limited_routes, registry)
     middleware_parts = build_middleware_dependencies(
@@ -166,6 +173,13 @@ async def build_books_server(
     app[USAGE] = UsageReader(network, config.token).__call__
     server = ApiServer(app, tls_context, bounds.CONNECTIONS_MAX)
     return BooksServer(server, vault, config.api_host, config.api_port)
+
+
+async def _load_network(config: BooksConfig, config_path: Path) -> NetworkFile:
+    try:
+        return await asyncio.to_thread(NetworkFile.load, config.network)
+    except BadFile as error:
+        raise OperationalError(f"{config_path}: network: {error}") from None
 
 
 async def _prepare_storage(

@@ -7,10 +7,10 @@ Each response is built from one snapshot, so its height and balances are always 
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 
 from sqlalchemy import Connection, Select, Table, bindparam, select
 
@@ -34,6 +34,8 @@ from tallystick.wallet.transport.network_file import NetworkFile
 
 P = ParamSpec("P")
 T = TypeVar("T")
+SettlementLookup: TypeAlias = Callable[[Collection[int]], Awaitable[dict[int, bytes]]]
+"""Returns the account at which each of the given banks is paid, where the validators report one."""
 
 POLL_S: Final = 0.02
 """Polling interval while waiting for a block to be indexed."""
@@ -101,7 +103,14 @@ class Books:
         vault: Vault | None = None,
         network: NetworkFile | None = None,
         messages: MessageSource | None = None,
+        *,
+        settlement_lookup: SettlementLookup | None = None,
+        owner_bank: int | None = None,
     ) -> None:
+        self.settlement_lookup = settlement_lookup
+        """Finds the settlement accounts of the banks that a shard does not store."""
+        self.owner_bank = owner_bank
+        """The only bank that may store its data here, or None if the instance is shared."""
         self.messages = messages
         self.network = network
         self._shard: tuple[int, Shard] | None = None

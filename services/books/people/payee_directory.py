@@ -13,9 +13,11 @@ from sqlalchemy import Connection, column, select, table
 
 from tallystick.network.party_details import DETAIL_PARSERS
 from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.shard_access import is_foreign_bank
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
@@ -52,6 +54,24 @@ class PayeeMatches:
     """One payee per matching account, at most `MATCHES_MAX`."""
     error: str
     """Describes the problem if the text itself is malformed. Empty otherwise."""
+
+
+@dataclass(frozen=True, slots=True)
+class _PayeeAccounts:
+    """What the ledger says about the accounts of new payees."""
+
+    bank_by_account: Mapping[bytes, int]
+    """Has only the accounts that exist."""
+    banks: Banks
+    root_accounts: set[bytes]
+    settlement_accounts: dict[int, bytes]
+    foreign_banks: set[int]
+    """The banks whose settlement accounts matter here, but are not stored in this shard."""
+
+    @property
+    def pooled(self) -> set[bytes]:
+        """The accounts that receive payments on behalf of all of a bank's customers."""
+        return {*self.root_accounts, *self.settlement_accounts.values()}
 
 
 def require_directory_bank(viewer: Viewer) -> int:
@@ -187,10 +207,10 @@ async def add_payees(
     bank = require_directory_bank(viewer)
     vault = require_vault(books)
     indexed_payees, conflicts = _parse_payees(payee_fields)
-    existing_accounts, bank_accounts = await books.run_query(
-        _find_existing_accounts, {payee.account for _, payee in indexed_payees}
-    )
-    conflicts += _iter_account_conflicts(indexed_payees, existing_accounts, bank_accounts)
+    accounts = await books.run_query(_load_accounts, {payee.account for _, payee in indexed_payees})
+    if accounts.foreign_banks and books.settlement_lookup is not None:
+        accounts.settlement_accounts.update(await books.settlement_lookup(accounts.foreign_banks))
+    conflicts += _iter_account_conflicts(indexed_payees, accounts)
     if conflicts:
         conflicts.sort(key=lambda conflict: conflict.place)
         return AddPayeesResult(wrong=tuple(conflicts[: payees.CONFLICTS_MAX]))
@@ -204,7 +224,7 @@ async def add_payees(
             vault,
             bank,
             new_payees,
-            bank_accounts,
+            accounts.pooled,
             author,
             now_ms,
             replace=replace,
@@ -255,47 +275,50 @@ def _parse_payees(
 
 
 def _iter_account_conflicts(
-    indexed_payees: Sequence[tuple[int, Payee]],
-    existing_accounts: Collection[bytes],
-    bank_accounts: Collection[bytes],
+    indexed_payees: Sequence[tuple[int, Payee]], accounts: _PayeeAccounts
 ) -> Iterator[PayeeConflict]:
+    pooled_accounts = accounts.pooled
     for index, payee in indexed_payees:
-        if payee.account not in existing_accounts:
+        bank = accounts.bank_by_account.get(payee.account)
+        if bank is None:
             message = (
                 "the account was not found on the ledger; if it was just opened, try again shortly"
             )
             yield PayeeConflict(index, "account", message)
-        elif payee.is_bank and payee.account not in bank_accounts:
+        elif payee.is_bank and payee.account not in pooled_accounts:
             message = (
                 "a payee with only a BIC must use a bank's root account or settlement account; add "
                 "the payee's IBAN or account number"
             )
+            if (expected := accounts.settlement_accounts.get(bank)) is not None:
+                message += f", or use {expected.hex()} for {accounts.banks.name_of(bank)}"
+            elif bank in accounts.foreign_banks:
+                message += ", or upgrade the validators, which do not report settlement accounts"
             yield PayeeConflict(index, "bic", message)
 
 
-def _find_existing_accounts(
-    snapshot: ReadSnapshot, account_ids: Collection[bytes]
-) -> tuple[set[bytes], set[bytes]]:
-    """Return the accounts that exist, and the subset that are banks' own.
-
-    A bank's root account and settlement account receive payments on behalf of all its customers.
-    """
+def _load_accounts(snapshot: ReadSnapshot, account_ids: Collection[bytes]) -> _PayeeAccounts:
     accounts = snapshot.tables.accounts.c
     rows = [
         row
         for batch in batched(account_ids)
         for row in snapshot.connection.execute(
-            select(accounts.account, accounts.serial).where(
+            select(accounts.account, accounts.serial, accounts.participant).where(
                 accounts.account.in_(batch), accounts.participant.is_not(None)
             )
         )
     ]
-    settlement_accounts = set(get_settlement_accounts(snapshot).values())
-    existing_accounts = {row.account for row in rows}
-    bank_accounts = {
-        row.account for row in rows if row.serial == 0 or row.account in settlement_accounts
-    }
-    return existing_accounts, bank_accounts
+    return _PayeeAccounts(
+        bank_by_account={row.account: row.participant for row in rows},
+        banks=snapshot.banks,
+        root_accounts={row.account for row in rows if row.serial == 0},
+        settlement_accounts=get_settlement_accounts(snapshot),
+        foreign_banks={
+            row.participant
+            for row in rows
+            if row.serial != 0 and is_foreign_bank(snapshot, row.participant)
+        },
+    )
 
 
 def _attach_parties(snapshot: ReadSnapshot, entries: Sequence[Entry]) -> list[DirectoryPayee]:

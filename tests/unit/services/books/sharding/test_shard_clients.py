@@ -1,6 +1,7 @@
 """The SDK and `doctor` with a network file that lists shards."""
 
 import json
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -21,6 +22,8 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.errors import Archived, BadFile, NotAccepted, Unreachable
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word, _ValidatorLookup
+from tallystick.wallet.transport import books_shards
+from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.network_file import NetworkFile
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger
@@ -163,3 +166,54 @@ def test_banks_setting_accepts_names_and_numbers(tmp_path: Path) -> None:
     )
     (tmp_path / "books.toml").write_text(path_settings + 'banks = [2, "Cedar Bank"]')
     assert load_config(tmp_path / "books.toml").banks == ("2", "Cedar Bank")
+
+
+@pytest.fixture
+def bodies_by_port(monkeypatch: pytest.MonkeyPatch) -> dict[int, bytes]:
+    """Record the request bodies that wallets send to each port."""
+    bodies: dict[int, bytes] = defaultdict(bytes)
+    send = Endpoints.call
+
+    async def record(self: Endpoints, endpoint: Any, *args: Any, **options: Any) -> Any:
+        bodies[int(endpoint.entry.url.rpartition(":")[2])] += options.get("body") or b""
+        return await send(self, endpoint, *args, **options)
+
+    monkeypatch.setattr(Endpoints, "call", record)
+    return bodies
+
+
+@pytest.mark.parametrize("token_names_bank", [True, False])
+@pytest.mark.parametrize("has_own_books", [True, False])
+@pytest.mark.parametrize("section", ["book_shards", "books"])
+async def test_payees_never_reach_another_banks_books(
+    harnesses, bodies_by_port, tmp_path, monkeypatch, section, has_own_books, token_names_bank
+) -> None:
+    entries = []
+    for harness, bank in list(zip(harnesses, (ALDER, BIRCH), strict=True))[: 1 + has_own_books]:
+        scope = {"owner_bank": bank} if section == "books" else {"banks": [bank]}
+        entries.append(_make_endpoint_entry(harness) | scope)
+    if not token_names_bank:
+        monkeypatch.setattr(books_shards, "parse_token_bank", lambda _: None)
+    token = harnesses[0].token("submit read:own", BIRCH)
+    payee = {"name": "Bob Secret", "account": BOB.account.hex()}
+    async with Wallet(_write_network_file(tmp_path, **{section: entries}), token=token) as wallet:
+        if has_own_books:
+            assert (await wallet.books.payees.add([payee], check=True)).added == 1
+        else:
+            with pytest.raises(BadFile, match="only other banks' books"):
+                await wallet.books.payees.add([payee])
+    assert bodies_by_port[harnesses[0].edge.port] == b""
+
+
+async def test_books_of_one_bank_refuse_another_banks_payees(tmp_path: Path) -> None:
+    with BooksHarness(tmp_path, FAKE_LEDGER) as harness:
+        harness.books.owner_bank = ALDER
+        harness.banks = ("listed as shared",)
+        _write_network_file(tmp_path, books=[_make_endpoint_entry(harness)])
+        payees = [{"name": "Bob Secret", "account": BOB.account.hex()}]
+        async with Wallet(tmp_path, token=harness.token("submit read:own", ALDER)) as owner:
+            assert (await owner.books.payees.add(payees)).added == 1
+        async with Wallet(tmp_path, token=harness.token("submit read:own", BIRCH)) as other:
+            with pytest.raises(NotAccepted, match="belongs to Alder Bank"):
+                await other.books.payees.add(payees)
+            assert await other.books.payees.listed() == []
