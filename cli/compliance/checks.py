@@ -52,6 +52,7 @@ class _Validators(Struct):
 
 
 class _Readiness(Struct):
+    missing: tuple[str, ...] = ()
     validators: _Validators | None = None
 
 
@@ -148,7 +149,8 @@ class _BankChecks:
             message = f"The fraud service does not respond at {listen}."
             return error_finding("service", message, f"tallystick fraud run{self._config_option}")
         if response.status != 200:
-            return error_finding("service", "The fraud service is not ready.", "See its log.")
+            message = f"The fraud service is not ready: {'; '.join(readiness.missing)}."
+            return error_finding("service", message, "See its log.")
         validators = readiness.validators
         if not self._config.connect or validators is None:
             message = "Only payments sent to a node with `score_service` are screened."

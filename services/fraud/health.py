@@ -49,11 +49,13 @@ class FraudServiceStatus(Collector):
     def not_ready_reasons(self) -> list[str]:
         """The reasons why the service is not ready."""
         is_connecting = self.is_connecting or None in self.validators.values()
+        is_cut_off = bool(self.validators) and not (is_connecting or self.connected_validator_count)
         return [
             reason
             for reason in (
                 "" if self.is_caught_up else "still catching up with the ledger",
                 "connecting to the validators" if self.is_caught_up and is_connecting else "",
+                "no validator is connected" if is_cut_off else "",
                 self.blocked_reason,
                 self.key_problem,
             )

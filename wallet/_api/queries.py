@@ -7,6 +7,7 @@ verified against its receipt.
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from tallystick.network.proofs.state_records import ProvenRecord, parse_record_name
@@ -30,6 +31,7 @@ from tallystick.wallet.reads.protocol_level import (
     collect_readiness,
 )
 from tallystick.wallet.reads.reserved_funds import add_reserved_funds
+from tallystick.wallet.transport.responses import StatusAnswer, read_json
 
 BANKS_LISTED_MAX = 8
 """Maximum number of bank names to list in an error message."""
@@ -417,7 +419,14 @@ class QueriesMixin(WalletBase):
             Unreachable: No node responded.
         """
         self._check_open()
-        return build_network_level(await self.status(), await self._fetch_current_validators())
+        network = build_network_level(await self.status(), await self._fetch_current_validators())
+        if any(node.error is None for node in network.nodes):
+            return network
+        # A load balancer may still respond, although the nodes behind it cannot be reached.
+        status = await self.reader.first(
+            "/v1/status", lambda _, response: read_json(response, StatusAnswer)
+        )
+        return replace(network, level=status.level)
 
     async def list_outdated_clients(self, level: int) -> OutdatedClients:
         """Return the recent clients of the nodes and books that may not understand a level.

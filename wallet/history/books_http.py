@@ -117,7 +117,9 @@ class BooksQueries:
         """
         self._nodes = nodes
         self._terms = terms
-        self._reader = Reader(endpoints, checker, terms)
+        self._reader = Reader(
+            endpoints, checker, terms, no_response_message="The books service did not respond"
+        )
         self._endpoints = endpoints
         self._checker = checker
         self.known_ms = 0

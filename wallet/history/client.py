@@ -11,7 +11,7 @@ from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.proofs.statement_file import ProvenStatement
 from tallystick.network.wire.transactions import Change, ChangePolicy
 from tallystick.wallet.core.payment_request import PaymentRequest
-from tallystick.wallet.errors import Denied, NotFound, Unreachable
+from tallystick.wallet.errors import Denied, NotFound
 from tallystick.wallet.history.books_http import BooksQueries
 from tallystick.wallet.history.control_history import ControlHistory
 from tallystick.wallet.history.cursors import parse_numbered_cursor, stream_start_position
@@ -333,10 +333,7 @@ class BooksClient:
 
     async def _fetch_latest_cursor(self) -> str:
         """Return the cursor for a stream that starts now."""
-        try:
-            return await self._fetch_ledger_cursor() or await self._queries.fetch_latest_position()
-        except Unreachable as error:
-            raise Unreachable(f"The books service did not respond: {error.message}") from None
+        return await self._fetch_ledger_cursor() or await self._queries.fetch_latest_position()
 
     async def _fetch_ledger_cursor(self) -> str | None:
         """Return the ledger's current block height, formatted as a stream cursor. Return None if

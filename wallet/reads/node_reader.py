@@ -165,8 +165,10 @@ class Reader:
         terms: Terms,
         now_ms: Callable[[], int] = unix_ms,
         archive: ReceiptArchive | None = None,
+        no_response_message: str = "No node responded",
     ) -> None:
         self._archive = archive
+        self._no_response_message = no_response_message
         self._endpoints = endpoints
         self._checker = checker
         self._terms = terms
@@ -541,7 +543,7 @@ class Reader:
                 self._endpoints.well(endpoint)
                 self._endpoints.took(endpoint, request_type, started_s)
                 return result
-        raise best_error or Unreachable(f"No node responded: {last_failure}")
+        raise best_error or Unreachable(f"{self._no_response_message}: {last_failure}")
 
     def _wrap_with_epoch_fetch(self, parse: Callable[[Endpoint, HttpAnswer], T]) -> AsyncParser[T]:
         """Wrap a parser so that the validator sets that it lacks are fetched."""

@@ -223,10 +223,10 @@ async def test_unreachable_or_missing_books_service_gives_clear_error(harness, d
     wallet = Wallet(
         build_network_file(harness, port=1), None, day.alice.account, "x", patience=QUICK
     )
-    with pytest.raises(Unreachable):
-        await wallet.history()
-    with pytest.raises(Unreachable, match="The books service did not respond"):
-        await anext(wallet.incoming())
+    for query in (wallet.history(), anext(wallet.incoming())):
+        with pytest.raises(Unreachable, match="The books service did not respond") as error:
+            await query
+        assert "node" not in error.value.message
     no_books = NetworkFile("town", harness.fake_ledger.genesis, ())
     with pytest.raises(BadFile, match="lists no books service"):
         await Wallet(no_books, None, day.alice.account).history()
