@@ -30,6 +30,7 @@ class CommandGroup(TyperGroup):
     """A group with the commands that its module registers, followed by those in `entries`."""
 
     entries: ClassVar[Mapping[str, Entry]] = {}
+    headings: ClassVar[tuple[str, str] | None] = None
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -43,6 +44,19 @@ class CommandGroup(TyperGroup):
         with error_boundary(ctx.meta[_AS_JSON]):
             return super().invoke(ctx)
 
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        """List the commands, in two sections if the group has `headings`."""
+        if self.headings is None:
+            super().format_commands(ctx, formatter)
+            return
+        own_names = [name for name in self.commands if name not in self.entries]
+        summaries = {name: command.help or "" for name, command in self.commands.items()}
+        sections = zip(self.headings, (self.entries, own_names), strict=True)
+        _write_sections(
+            formatter,
+            {heading: {name: summaries[name] for name in names} for heading, names in sections},
+        )
+
 
 class RootGroup(CommandGroup):
     """The `tallystick` command, whose help lists the commands by audience and imports none."""
@@ -51,15 +65,24 @@ class RootGroup(CommandGroup):
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Write one section per audience."""
-        name_width = max(map(len, COMMANDS))
-        summary_length = 2 * (formatter.width - name_width - 4)
-        for heading, entries in SECTIONS.items():
-            rows = [
-                (name.ljust(name_width), _shorten_summary(entry.summary, summary_length))
-                for name, entry in entries.items()
-            ]
-            with formatter.section(heading):
-                formatter.write_dl(rows)
+        sections = {
+            heading: {name: entry.summary for name, entry in entries.items()}
+            for heading, entries in SECTIONS.items()
+        }
+        _write_sections(formatter, sections)
+
+
+def _write_sections(formatter: Any, sections: Mapping[str, Mapping[str, str]]) -> None:
+    """Write the commands and their summaries under each heading, in aligned columns."""
+    name_width = max(len(name) for summaries in sections.values() for name in summaries)
+    summary_length = 2 * (formatter.width - name_width - 4)
+    for heading, summaries in sections.items():
+        rows = [
+            (name.ljust(name_width), _shorten_summary(summary, summary_length))
+            for name, summary in summaries.items()
+        ]
+        with formatter.section(heading):
+            formatter.write_dl(rows)
 
 
 class _Registry(typer.Typer):
@@ -94,6 +117,7 @@ def top_level_group(name: str) -> typer.Typer:
 
     class TopLevelGroup(CommandGroup):
         entries = COMMANDS[name].subcommands
+        headings = COMMANDS[name].headings
 
     return command_group(COMMANDS[name].summary, TopLevelGroup)
 

@@ -21,6 +21,8 @@ class Entry:
     """Libraries without which the target is not imported."""
     subcommands: Mapping[str, "Entry"] = field(default_factory=dict)
     """The group's commands that other modules define."""
+    headings: tuple[str, str] | None = None
+    """The headings in the group's help over `subcommands` and over its other commands."""
     is_hidden: bool = False
     """True for an earlier name, which works but is not listed."""
 
@@ -130,11 +132,20 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "redeem": Entry(
             "instructions.commands:redeem", "Destroy units of your own asset that you hold."
         ),
-        "bank": Entry("bank.commands:app", "List, admit, suspend and retire member banks."),
         "members": Entry(
             "members.commands:app",
             "Add, remove or replace validators.",
             subcommands={"rotate-keys": Entry("node.key_rotation:rotate_keys")},
+        ),
+    },
+    "Bank operators": {
+        "bank": Entry(
+            "bank.commands:app",
+            "Set up, run and check your bank, and manage the member banks.",
+            subcommands={
+                "run": Entry("bank.operations:run", "Run your bank's services.", extra=FRAUD),
+            },
+            headings=("Run your bank", "Manage members"),
         ),
     },
     "Node operators": {

@@ -7,6 +7,7 @@ import sys
 
 from typer.testing import CliRunner
 
+from tallystick.__main__ import app
 from tallystick.cli.command_table import SECTIONS
 from tallystick.cli.waiting import commands as holds
 
@@ -29,6 +30,13 @@ def test_every_top_level_command_is_in_exactly_one_section() -> None:
     }
     names = [name for section in SECTIONS.values() for name in section]
     assert len(names) == len(set(names))
+
+
+def test_bank_help_separates_own_bank_from_members() -> None:
+    sections = parse_help_sections(CliRunner().invoke(app, ["bank", "--help"]).output)
+    assert list(sections) == ["Run your bank", "Manage members"]
+    assert "run" in sections["Run your bank"]
+    assert {"list", "admit", "recovery"} <= set(sections["Manage members"])
 
 
 def test_release_command_keeps_its_old_name_as_hidden_alias() -> None:

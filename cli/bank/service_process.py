@@ -1,0 +1,93 @@
+"""One child process of `tallystick bank run`: starts it, finds why it exited, and stops it."""
+
+import asyncio
+import ctypes
+import json
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from tallystick.server.process.supervisor import END_SECONDS_MAX
+
+STOP_TIMEOUT_S: Final = END_SECONDS_MAX + 5
+"""Time after which a service that ignores SIGTERM is killed."""
+_LOG_TAIL_BYTES: Final = 16_384
+_PR_SET_PDEATHSIG: Final = 1
+_LIBC: Final = ctypes.CDLL(None)
+
+
+class ServiceProcess:
+    """A process that gets SIGTERM if its parent dies. Start it on the main thread, because the
+    kernel takes the end of the starting thread for the parent's death.
+    """
+
+    def __init__(self, command: Sequence[str], folder: Path, log: Path) -> None:
+        self.log = log
+        self.started_s = time.monotonic()
+        with open(log, "ab", opener=partial(os.open, mode=0o600)) as output:
+            self._log_offset = output.tell()
+            self._process = subprocess.Popen(  # noqa: S603  # our own command, without a shell
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=output,
+                cwd=folder,
+                start_new_session=True,  # Ctrl-C reaches only the parent, which keeps the order
+                preexec_fn=partial(_end_with_parent, os.getpid()),  # noqa: PLW1509  # takes no lock
+            )
+        self.pid = self._process.pid
+
+    @property
+    def exit_code(self) -> int | None:
+        """The exit code, a signal's negated number, or None while the process runs."""
+        return self._process.poll()
+
+    def describe_exit(self) -> str:
+        """Return how the process ended, with the error that it logged."""
+        code = self.exit_code or 0
+        if code < 0:
+            return f"was ended by signal {-code} ({signal.strsignal(-code)})"
+        lines = []
+        with suppress(OSError), self.log.open("rb") as file:
+            file.seek(max(self._log_offset, self.log.stat().st_size - _LOG_TAIL_BYTES))
+            lines = file.read().decode(errors="replace").strip().splitlines()
+        cause = next(filter(None, map(_extract_error, reversed(lines))), "")
+        return f"exited with code {code}: {cause}" if cause else f"exited with code {code}"
+
+    async def stop(self) -> None:
+        """Send SIGTERM, and wait until the process has ended."""
+        self._process.terminate()
+        deadline_s = time.monotonic() + STOP_TIMEOUT_S
+        while self.exit_code is None:
+            if time.monotonic() > deadline_s:
+                self._process.kill()
+            await asyncio.sleep(0.05)
+
+
+def _end_with_parent(parent_pid: int) -> None:
+    _LIBC.prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM), 0, 0, 0)
+    if os.getppid() != parent_pid:  # the parent died before the call
+        os._exit(1)
+
+
+def _extract_error(line: str) -> str:
+    """Return the error in a line of a service's standard error, or "" if it has none."""
+    try:
+        entry = json.loads(line)
+    except ValueError:
+        return line.strip()
+    if not isinstance(entry, dict):
+        return ""
+    if isinstance(entry.get("errors"), list):
+        return "; ".join(map(str, entry["errors"]))
+    if entry.get("level") not in ("error", "critical"):
+        return ""
+    exception = str(entry.get("exception", "")).strip().rpartition("\n")[2]
+    parts = entry.get("event"), entry.get("why") or entry.get("error") or exception
+    return ": ".join(str(part) for part in parts if part)
