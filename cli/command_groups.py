@@ -34,6 +34,7 @@ class CommandGroup(TyperGroup):
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
+        # Typer declares a mutable mapping, but only reads it once the group exists.
         self.commands = _LazyCommands(self.commands, self.entries)  # type: ignore[assignment]
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:

@@ -8,139 +8,32 @@ third-party servers, and install those servers. See docs/internals/testing.md.
 import argparse
 import json
 import os
-import signal
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 import recorded_costs
+import stage_plans
 from recorded_costs import ROOT
-
-BIN = Path(sys.executable).parent
-RELEASED = ROOT.parent / "shared/released"
-"""The interfaces and data of earlier releases, with the programs that check a checkout against
-them.
-"""
-LOW_PRIORITY = ("nice", "-n", "10")
-NO_TESTS_SELECTED = 5
-"""An exit status of pytest. `-k` can leave a stage without tests."""
-
-STATIC_CHECKS = {
-    "style": ("ruff", "check", "--quiet", "."),
-    "format": ("ruff", "format", "--check", "--quiet", "."),
-    "layers": ("lint-imports",),
-    "types": ("mypy",),
-}
-
-CPU_BOUND_TESTS = (
-    "tests/spec",
-    "tests/sim",
-    "tests/explorer",
-    "tests/scenarios",
-    "tests/properties",
-    "tests/unit/consensus",
-    "tests/unit/node/core",
-)
-"""Tests that use no clocks or waits. They run at low priority, whenever other tests wait."""
-CPU_BOUND_TIMEOUT = "--timeout=1800"
-"""A CPU-bound test may get only a tenth of a core."""
-E2E_TESTS = ("tests/lifecycle", "tests/e2e")
-"""Tests with networks of real nodes. The tests of a file share a network, and thus a worker."""
-HEAVY_E2E_TESTS = tuple(
-    f"tests/e2e/test_{name}.py"
-    for name in (
-        "amlsim",
-        "kill",
-        "faults",
-        "members",
-        "failure_injection",
-        "demos",
-        "leader_kills",
-    )
-)
-"""End-to-end tests that put their network under load, and therefore run only two at a time."""
-SERVICES = "tests/services"
-"""Tests that need brokers, identity providers and other servers, which the first run installs."""
-APPLICATION_TESTS = ("tests/unit/services", "tests/unit/cli", "tests/unit/wallet")
-"""About half of the quick unit tests."""
+from stage_runner import Plan, Stage, StageResult, format_durations, run_plan
 
 
-@dataclass(frozen=True, slots=True)
-class Stage:
-    """One pytest invocation."""
-
-    name: str
-    paths: tuple[str, ...]
-    ignored: tuple[str, ...] = ()
-    options: tuple[str, ...] = ()
-    launcher: tuple[str, ...] = ()
-    """The command that pytest runs under."""
-
-    def build_command(self, pytest_args: Sequence[str]) -> list[str]:
-        """Return the command line. The output ends with the slowest tests."""
-        return [
-            *self.launcher,
-            *(sys.executable, "-m", "pytest", "-q", "-rsfE", "-p", "no:cacheprovider"),
-            *("--durations=15", "--durations-min=5"),
-            *self.paths,
-            *(f"--ignore={path}" for path in self.ignored),
-            *self.options,
-            *pytest_args,
-        ]
-
-
-@dataclass(frozen=True, slots=True)
-class Plan:
-    """The foreground stages run in order, with live output. The others run alongside them."""
-
-    foreground: tuple[Stage, ...]
-    background: tuple[Stage, ...] = ()
-
-
-def plan_quick_run(with_e2e: bool) -> Plan:
-    """Give each process its own files, because pytest-xdist's workers each import all of them."""
-    others = (*CPU_BOUND_TESTS, *E2E_TESTS, SERVICES, *APPLICATION_TESTS)
-    own_ports = ("env", "TALLYSTICK_FIRST_PORT=11600")
-    return Plan(
-        foreground=(Stage("core", ("tests",), others),),
-        background=(
-            Stage("applications", APPLICATION_TESTS),
-            *[Stage("end to end", E2E_TESTS, launcher=own_ports)] * with_e2e,
-            Stage("computing", CPU_BOUND_TESTS, (), (CPU_BOUND_TIMEOUT,), LOW_PRIORITY),
-        ),
-    )
-
-
-def plan_full_run(with_e2e: bool) -> Plan:
-    """Plan for two cores. End-to-end tests get three workers, because they often wait.
-
-    The server tests come first, because later tests use the programs that they install.
-    """
-    others = (*CPU_BOUND_TESTS, *E2E_TESTS, SERVICES)
-    parallel = Stage("parallel", ("tests",), others, ("-n", "2", "--dist", "worksteal"))
-    by_file = ("--dist", "loadfile", "--no-loadscope-reorder")
-    stages = (
-        Stage("services", (SERVICES,)),
-        parallel,
-        Stage("end to end, side by side", E2E_TESTS, HEAVY_E2E_TESTS, ("-n", "3", *by_file)),
-        Stage("end to end, under load", HEAVY_E2E_TESTS, (), ("-n", "2", *by_file)),
-    )
-    in_order = ("-n", "2", "--dist", "load", "--maxschedchunk", "1", CPU_BOUND_TIMEOUT)
-    computing = Stage("computing", CPU_BOUND_TESTS, (), in_order, LOW_PRIORITY)
-    return Plan(stages if with_e2e else (parallel,), (computing,))
-
-
-def plan_run(options: argparse.Namespace) -> Plan:
+def plan_run(
+    options: argparse.Namespace, pytest_args: Sequence[str], compatibility: Sequence[Stage]
+) -> Plan:
+    """The compatibility checks start networks, so they wait for a slot like the tests."""
     if options.services:
-        return Plan((Stage("services", (SERVICES, "tests/lifecycle")),))
-    return (plan_full_run if options.all or options.long else plan_quick_run)(not options.fast)
+        plan = stage_plans.plan_services_run(pytest_args)
+    elif options.all or options.long:
+        plan = stage_plans.plan_full_run(pytest_args, with_e2e=not options.fast)
+    else:
+        plan = stage_plans.plan_quick_run(pytest_args, with_e2e=not options.fast)
+    return replace(plan, queue=(*plan.queue[:1], *compatibility, *plan.queue[1:]))
 
 
 def build_selection_args(options: argparse.Namespace) -> list[str]:
@@ -211,94 +104,52 @@ def main() -> int:
     repeat_hint = f"to repeat this selection: ./scripts/test --all --rotation {options.rotation}"
     if options.all:
         print(repeat_hint, flush=True)
-    start_s, checks = time.monotonic(), list_checks(options)
-    with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(len(checks) + 1) as executor:
-        futures = {name: executor.submit(run_check, name, check) for name, check in checks.items()}
+    start_s = time.monotonic()
+    if (options.all or options.long) and not options.fast:
+        install_promtool()
+    compatibility = stage_plans.list_compatibility_checks() if options.compatibility else []
+    with tempfile.TemporaryDirectory() as folder:
         pytest_args = [*build_selection_args(options), f"--report-folder={folder}", *extra_args]
-        failed = run_stages(plan_run(options), pytest_args)
-        errors = {name: error for name, future in futures.items() if (error := future.result())}
+        results = run_plan(plan_run(options, pytest_args, compatibility))
         outcomes = read_reports(Path(folder), "outcomes")
         if options.record_costs:
             measured = recorded_costs.summarize_measurements(read_reports(Path(folder), "costs"))
             merged = recorded_costs.merge_costs(recorded_costs.read_costs(), measured)
             recorded_costs.write_costs(merged)
-    failed += errors
+    failed = [result.stage.name for result in results if result.has_failed]
     if not failed and not any(stage["passed"] + stage["skipped"] for stage in outcomes):
         failed.append("no test was selected")
-    # Repeat the failures, because a CI system may keep only the last lines.
-    failures = [*errors.values(), *(line for stage in outcomes for line in stage["failures"])]
     verdict = f"FAILED: {'; '.join(failed)}" if failed else "everything passed"
-    print(*failures, *[repeat_hint] * options.all, sep="\n")
+    print(f"\n{format_durations(results)}")
+    print(*list_failures(results, outcomes), *[repeat_hint] * options.all, sep="\n")
     print(f"{verdict} ({(time.monotonic() - start_s) / 60:.1f} minutes)")
-    print(
-        format_totals(
-            outcomes, len(failed), options.compatibility and "compatibility" not in checks
-        )
-    )
+    print(format_totals(outcomes, len(failed), options.compatibility and not compatibility))
     return 1 if failed else 0
 
 
-def list_checks(options: argparse.Namespace) -> dict[str, list[list[str]]]:
-    """Return the commands of each check that runs alongside the tests."""
-    checks = {
-        name: [[str(BIN / program), *args]]
-        for name, (program, *args) in STATIC_CHECKS.items()
-        if not options.services
-    }
-    surface, opens = RELEASED / "surface", RELEASED / "opens"
-    if options.compatibility and surface.is_file() and opens.is_file():
-        tables = sorted(RELEASED.glob("*/surface.json"))
-        comparisons = [[str(surface), "--compare", str(table), "."] for table in tables]
-        checks["compatibility"] = [*comparisons, [str(opens), "."]]
-    return checks
+def install_promtool() -> None:
+    """The tests of the alert rules skip without it, and may start before the server tests."""
+    from localnet.network import ScriptError
+    from servers import prometheus
+
+    try:
+        prometheus.install_programs()
+    except ScriptError as error:
+        print(error, flush=True)
 
 
-def run_check(name: str, commands: list[list[str]]) -> str:
-    """Run a check's commands. Return the end of their output if any fails, or else ""."""
-    start_s = time.monotonic()
-    results = [
-        subprocess.run(command, capture_output=True, text=True, check=False) for command in commands
+def list_failures(results: Sequence[StageResult], outcomes: Sequence[dict[str, Any]]) -> list[str]:
+    """Return the failures to repeat, because a CI system may keep only the last lines."""
+    failed_checks = (
+        result for result in results if result.has_failed and not result.stage.is_pytest
+    )
+    return [
+        *(
+            "\n".join([f"{check.stage.name}:", *check.output.splitlines()[-10:]])
+            for check in failed_checks
+        ),
+        *(line for stage in outcomes for line in stage["failures"]),
     ]
-    outputs = [result.stdout + result.stderr for result in results if result.returncode != 0]
-    status = f"{'FAILED' if outputs else 'ok'} ({time.monotonic() - start_s:.1f} s)"
-    print(f"\n{name:8} {status}", *outputs, sep="\n", flush=True)
-    return "\n".join([f"{name}:", *"".join(outputs).splitlines()[-10:]]) if outputs else ""
-
-
-def run_stages(plan: Plan, pytest_args: Sequence[str]) -> list[str]:
-    """Run all stages, and return the names of those that failed."""
-    statuses = {}
-    with ExitStack() as stack:
-        background = [
-            (stage, *stack.enter_context(start_in_background(stage.build_command(pytest_args))))
-            for stage in plan.background
-        ]
-        for stage in plan.foreground:
-            print(f"pytest, {stage.name}", flush=True)
-            statuses[stage.name] = subprocess.call(stage.build_command(pytest_args))
-        for stage, process, output in background:
-            print(f"pytest, {stage.name}", flush=True)
-            statuses[stage.name] = process.wait()
-            output.seek(0)
-            print(output.read(), end="")
-    return [name for name, status in statuses.items() if status not in (0, NO_TESTS_SELECTED)]
-
-
-@contextmanager
-def start_in_background(command: list[str]) -> Iterator[tuple[subprocess.Popen[bytes], IO[str]]]:
-    """Yield the process and the file with its output. Interrupt the process if it outlasts the
-    block.
-    """
-    with (
-        tempfile.TemporaryFile("w+", errors="replace") as output,
-        subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output
-        ) as process,
-    ):
-        try:
-            yield process, output
-        finally:
-            process.send_signal(signal.SIGINT)
 
 
 def read_reports(folder: Path, kind: str) -> list[dict[str, Any]]:

@@ -5,6 +5,7 @@ names.
 import gc
 import io
 import logging
+import os
 import subprocess
 import sys
 from collections.abc import Generator, Iterator
@@ -94,6 +95,12 @@ def fork_commands(request: pytest.FixtureRequest, fork_server: ForkServer) -> It
             patch.setattr(subprocess, "_fork_exec", fork_server.fork_exec)
             patch.setattr(subprocess, "_USE_POSIX_SPAWN", False)
         yield
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Extend every timeout at low priority, where a test may get only a twentieth of a core."""
+    if os.nice(0) >= 10:
+        item.add_marker(pytest.mark.timeout(3_600), append=False)
 
 
 def pytest_runtest_setup() -> None:

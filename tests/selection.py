@@ -28,9 +28,6 @@ ESSENTIAL_TESTS = (
 )
 """The files and functions that the quick run includes, whatever they cost."""
 LONG_TESTS = {
-    "tests/e2e/test_container.py::test_image_settles_payments_with_mounted_secrets": (
-        "installs a Debian system, and builds every stage of the image in it"
-    ),
     "tests/e2e/test_fresh_system.py::test_readme_quickstart_settles_on_fresh_debian": (
         "installs two Debian systems, and the project in each"
     ),

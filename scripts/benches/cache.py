@@ -35,7 +35,14 @@ from benches.http_load import HttpLoad
 from benches.measurement import alternate
 from benches.runner import BenchParser, Result, build_run_table, run_and_report
 from localnet.gateway import format_toml
-from localnet.network import BOOKS, LocalNetwork, ScriptError, find_free_ports, tallystick_command
+from localnet.network import (
+    BOOKS,
+    LocalNetwork,
+    ScriptError,
+    find_free_ports,
+    get_first_port,
+    tallystick_command,
+)
 from servers.redis_server import start_server
 from servers.server_folder import ServerDirectory, servers_root
 from tallystick.wallet.transport.network_file import NetworkFile
@@ -248,9 +255,9 @@ def measure(folder: Path, options: argparse.Namespace) -> Result:
     with ExitStack() as stack:
         stack.callback(redis_dir.remove)
         stack.callback(network.stop)
-        redis = start_server(redis_dir, find_free_ports(2, first=20_000)).url
+        redis = start_server(redis_dir, find_free_ports(2, get_first_port() + 1_500)).url
         databases = create_databases(network, payments)
-        port = find_free_ports(len(SERVERS) + 1, first=20_100)
+        port = find_free_ports(len(SERVERS) + 1, get_first_port() + 1_600)
         start_books_server(network, "plain", port, database="sqlite:///plain.sqlite", cache_mb=0)
         start_books_server(network, "indexes", port + 1, cache_mb=0)
         start_books_server(network, "memory", port + 2)

@@ -13,7 +13,14 @@ from pathlib import Path
 from benches.http_load import HttpLoad
 from benches.measurement import run_load, run_network
 from benches.runner import BenchParser, Result, build_figure_table, run_and_report
-from localnet.network import BOOKS, OBSERVER, LocalNetwork, find_free_ports, tallystick_command
+from localnet.network import (
+    BOOKS,
+    OBSERVER,
+    LocalNetwork,
+    find_free_ports,
+    get_first_port,
+    tallystick_command,
+)
 from tallystick.network.ethereum.erc20 import AssetRegistry, Function, pad_address
 from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -47,7 +54,8 @@ def build_balance_requests(network: LocalNetwork) -> list[str]:
 
 
 def measure(folder: Path, options: argparse.Namespace) -> Result:
-    network, port = LocalNetwork.init(folder / "network"), find_free_ports(1, first=20_000)
+    network = LocalNetwork.init(folder / "network")
+    port = find_free_ports(1, get_first_port() + 1_500)
     config = network.node_folder(BOOKS) / "books.toml"
     command = tallystick_command("web3", "run", "--config", str(config), "--port", str(port))
     job = {"requests": build_balance_requests(network), "connections": options.connections}

@@ -17,6 +17,7 @@ from localnet.network import (
     LocalNetwork,
     ScriptError,
     find_free_ports,
+    get_first_port,
     tallystick_command,
 )
 from servers import haproxy, kafka, keycloak, nginx, patroni, prometheus
@@ -45,7 +46,8 @@ class BackEnd:
     """The back-end services of one network."""
 
     def __init__(self, folder: Path, network: LocalNetwork) -> None:
-        self.folder, self.network, self.port = folder, network, find_free_ports(50, 7800)
+        self.folder, self.network = folder, network
+        self.port = find_free_ports(50, get_first_port() + 200)
         self.relay: ChildProcess | None = None
         self.databases = patroni.PatroniCluster(*self._locate("postgres"))
         self.broker = kafka.Broker(*self._locate("kafka"))

@@ -9,7 +9,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from localnet.bulk_client import TransactionFactory, load_root_signer
-from localnet.network import BOOKS, ChildProcess, LocalNetwork, find_free_ports, tallystick_command
+from localnet.network import (
+    BOOKS,
+    ChildProcess,
+    LocalNetwork,
+    find_free_ports,
+    get_first_port,
+    tallystick_command,
+)
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.services.books.app.processes import open_books
@@ -79,7 +86,8 @@ class LocalGateway:
         directory.
         """
         self.folder.mkdir(parents=True)
-        self.port = self.port or find_free_ports(1, first=12_000 + 10 * list(BICS).index(self.bank))
+        first_port = get_first_port() + 1_000 + 10 * list(BICS).index(self.bank)
+        self.port = self.port or find_free_ports(1, first_port)
         network_folder = self.network.folder
         template = self.books_template or network_folder / BOOKS
         books = tomllib.loads((template / "books.toml").read_text())

@@ -479,14 +479,26 @@ def query_tallystick(folder: Path, *args: str, exit_codes: Container[int] = (0,)
     return dict(json.loads(result.stdout))
 
 
+def get_first_port() -> int:
+    """Return the first of the 2,000 ports that this process's networks and servers use.
+
+    A port looks free until its server has started, so concurrent processes need separate ranges.
+    TALLYSTICK_FIRST_PORT sets the range. Otherwise it starts at 7600, and each pytest worker has
+    its own, away from the default ports and from port 10080, which browsers refuse.
+    """
+    if FIRST_PORT in os.environ:
+        return int(os.environ[FIRST_PORT])
+    worker = os.environ.get("PYTEST_XDIST_WORKER", "").removeprefix("gw")
+    return 10_100 + 2_000 * int(worker) if worker else 7_600
+
+
 def find_free_ports(count: int, first: int = 0) -> int:
     """Return the first of `count` consecutive free ports, at or above `first` and below the
     ephemeral range.
 
-    If `first` is 0, the search starts at TALLYSTICK_FIRST_PORT, or at 7600. Set that variable to
-    keep concurrently created networks apart.
+    If `first` is 0, the search starts at `get_first_port()`.
     """
-    first = first or int(os.environ.get(FIRST_PORT, "7600"))
+    first = first or get_first_port()
     for base in range(first, 30_000, 100):
         if all(is_port_free(base + offset) for offset in range(count)):
             return base

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from localnet.network import ScriptError
-from servers.server_folder import install_packages, run_program
+from servers.server_folder import install_packages, lock_folder, run_program
 
 LOCK: Final = Path(__file__).with_name("maven.lock")
 """The lock file, with one `HASH  FILE` entry per line in `sha256sum` format."""
@@ -40,8 +40,15 @@ def download_artifact(
     With `archive`, download only the artifact's zip file. Raises `ScriptError` on failure.
     """
     target = folder / f"{artifact}-{version}"
-    if target.is_dir():
-        return target
+    if not target.is_dir():
+        folder.mkdir(parents=True, exist_ok=True)
+        with lock_folder(folder):
+            if not target.is_dir():
+                _download(target, group, artifact, version, archive)
+    return target
+
+
+def _download(target: Path, group: str, artifact: str, version: str, archive: bool) -> None:
     missing = [
         package
         for program, package in (("java", "openjdk-17-jre-headless"), ("mvn", "maven"))
@@ -49,7 +56,7 @@ def download_artifact(
     ]
     if missing:
         install_packages(*missing)
-    staging = folder / f"{artifact}-{version}.partly"
+    staging = target.with_name(f"{target.name}.partly")
     shutil.rmtree(staging, ignore_errors=True)
     staging.mkdir(parents=True)
     project = staging / "pom.xml"
@@ -65,7 +72,6 @@ def download_artifact(
     _verify_hashes(staging)
     staging.chmod(0o755)
     staging.rename(target)
-    return target
 
 
 def _verify_hashes(folder: Path) -> None:

@@ -96,15 +96,19 @@ def start(
     ]
 
 
+def install_programs() -> None:
+    """Install the missing Debian packages, or raise `ScriptError`."""
+    if missing := [package for package in PROGRAMS.values() if shutil.which(package) is None]:
+        install_packages(*missing)
+
+
 def start_servers(
     directory: ServerDirectory, port: int, network: Path | None, webhook: str = ""
 ) -> MonitoringServers:
     """Start or reload both servers for `network`, or for the previously monitored network if it is
     None.
     """
-    missing = [package for package in PROGRAMS.values() if shutil.which(package) is None]
-    if missing:
-        install_packages(*missing)
+    install_programs()
     folder = directory.create(USER)
     servers = MonitoringServers(directory, directory.choose_port(port, PORT, 2))
     if network is not None:

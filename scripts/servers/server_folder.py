@@ -5,6 +5,7 @@ packages without starting their services. Server-specific setup is in each serve
 """
 
 import contextlib
+import fcntl
 import os
 import pwd
 import shutil
@@ -218,7 +219,7 @@ def install_packages(*packages: str) -> None:
             f"{' '.join(packages)}"
         )
     print(f"services: apt-get install {' '.join(packages)}", file=sys.stderr)
-    with _prevent_service_start():
+    with lock_folder(POLICY.parent), _prevent_service_start():
         for args in (["install"], ["update"], ["install"]):
             result = subprocess.run(
                 [
@@ -240,6 +241,17 @@ def install_packages(*packages: str) -> None:
     raise ScriptError(
         f"apt-get could not install {' '.join(packages)}: {result.stderr.strip()[-500:]}"
     )
+
+
+@contextlib.contextmanager
+def lock_folder(folder: Path) -> Iterator[None]:
+    """Wait for other processes that install something in the folder, and then exclude them."""
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
 
 
 @contextlib.contextmanager

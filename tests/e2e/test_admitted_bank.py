@@ -25,7 +25,13 @@ from msgspec import structs
 from web3 import Web3
 
 import tallystick.web3
-from localnet.network import BUSY_S, ChildProcess, find_free_ports, tallystick_command
+from localnet.network import (
+    BUSY_S,
+    ChildProcess,
+    find_free_ports,
+    get_first_port,
+    tallystick_command,
+)
 from tallystick import BlockingWallet, LocalSigner, Wallet
 from tallystick.cli.bootstrap import tokens
 from tallystick.cli.bootstrap.network_init import BANK_SCOPES
@@ -358,7 +364,7 @@ class Gateway:
     def __init__(self, network: RunningNetwork, name: str, number: int, bic: str) -> None:
         self.name, self.number, self.folder = name, number, network.folder / "hubs" / name
         self.config, self.books = self.folder / "iso.toml", self.folder / "books.toml"
-        self.address = f"127.0.0.1:{find_free_ports(1, first=13_000 + 10 * number)}"
+        self.address = f"127.0.0.1:{find_free_ports(1, get_first_port() + 1_500 + 10 * number)}"
         books = tomllib.loads((network.folder / "books" / "books.toml").read_text())
         for key in ("network", "token", "jwks", "tls_key", "tls_certificate"):
             books[key] = str(network.folder / "books" / books[key])

@@ -101,6 +101,7 @@ def start_services(pod: Pod, servers: ExitStack, port: int) -> None:
 
 
 @pytest.mark.timeout(2 * TIMEOUT_S)
+@pytest.mark.rotating(one_in=2)
 @pytest.mark.parametrize(
     ("mode", "group"), [(0o644, 0), (0o440, USER_ID)], ids=["default", "group"]
 )

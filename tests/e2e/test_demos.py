@@ -10,6 +10,8 @@ import pytest
 import demo
 from demos.network import Demo
 from localnet.releases import find_release_unavailable_reason
+from tests import forked_demo
+from tests.selection import rotate_after
 
 SUMMARIES = {
     "settlement": {"balances_equal": True, "supply_conserved": True},
@@ -65,7 +67,7 @@ RELEASED_NAMES = (
 @pytest.mark.parametrize(
     ("name", "engine"),
     [
-        *((name, "pbft") for name in SUMMARIES),
+        *rotate_after([(name, "pbft") for name in SUMMARIES], 1, one_in=2),
         *(pytest.param(name, "raft", marks=pytest.mark.rotating(one_in=8)) for name in RAFT_DEMOS),
     ],
 )
@@ -75,7 +77,9 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
     if name == "audit":
         pytest.importorskip("ray", reason="only ./scripts/setup --all installs Ray")
     summary_file, folder = tmp_path / "summary.json", tmp_path / "new" / "network"
-    command = [sys.executable, str(demo.__file__), name, "--quick", "--engine", engine]
+    # The default demo starts its processes as it does for a user.
+    program = (sys.executable, str(demo.__file__)) if name == "settlement" else forked_demo.COMMAND
+    command = [*program, name, "--quick", "--engine", engine]
     result = subprocess.run(
         [*command, "--folder", str(folder), "--json", str(summary_file)],
         capture_output=True,

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from localnet.network import BUSY_S, wait_until
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tallystick.wallet.errors import NotTaken
 from tests.books.process import BooksProcess, start_process, stop_process
@@ -63,10 +64,14 @@ def test_ethclient_reads_blocks_transactions_receipts_and_logs(
         with network.blocking_wallet("bank-a") as bank:
             bank.pay(network.account("bank-b"), "12.50", "USD")
             bank.pay(network.account("bank-b"), "99.00", "USD")  # exceeds the balance
-            while True:
+
+            def is_indexed() -> bool:
                 with suppress(NotTaken):
                     bank.history(limit=1)  # returns once both are indexed
-                    break
+                    return True
+                return False
+
+            wait_until(is_indexed, "the books service did not index the payments", BUSY_S)
         config, port = str(books.config), free_base_port(1)
         server = start_process("web3", "run", "--config", config, "--port", str(port), "--json")
         try:

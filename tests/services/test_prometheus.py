@@ -14,7 +14,14 @@ from typing import Any
 
 import pytest
 
-from localnet.network import BOOKS, OBSERVER, LocalNetwork, find_free_ports, wait_until
+from localnet.network import (
+    BOOKS,
+    OBSERVER,
+    LocalNetwork,
+    find_free_ports,
+    get_first_port,
+    wait_until,
+)
 from servers.prometheus import MonitoringServers, start_servers
 from servers.server_folder import ServerDirectory
 from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
@@ -89,7 +96,7 @@ def monitored_network(
         network.start_all()
         network.start(BOOKS)
         recorder, address = alert_receiver
-        ports = find_free_ports(2, first=9_100)
+        ports = find_free_ports(2, get_first_port() + 1_500)
         yield MonitoredNetwork(
             network,
             start_servers(make_server_dir("prometheus"), ports, network.folder, address),

@@ -90,7 +90,9 @@ def make_mutations(file: bytes, name: str, per_byte: int) -> list[tuple[int, int
     return [(offset, byte) for offset, byte in candidates if file[offset] != byte]
 
 
-@pytest.mark.parametrize("case", GENUINE, ids=lambda case: case["name"].replace(" ", "-"))
+@pytest.mark.parametrize(
+    "case", rotate_after(GENUINE, 1, one_in=6), ids=lambda case: case["name"].replace(" ", "-")
+)
 def test_both_verifiers_reject_any_changed_receipt_byte(
     js_verifier: JsVerifier, case: dict[str, Any]
 ) -> None:

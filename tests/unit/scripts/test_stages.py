@@ -1,69 +1,57 @@
-"""Tests that `./scripts/test` runs every test file exactly once, and reports what it skipped."""
+"""Tests that a full run has every test file once, and that the runner reports every failure."""
 
-import runpy
-from collections import Counter
-from pathlib import Path
+import sys
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[3]
-SCRIPT = runpy.run_path(str(ROOT / "scripts" / "test.py"))
+import stage_plans
+from recorded_costs import ROOT
+from stage_runner import Plan, Stage, format_durations, run_plan
 
 
-def parse_options(*words):
-    return SCRIPT["build_parser"]().parse_args(words)
+def build_stage(name, code, is_pytest=False):
+    return Stage(name, (sys.executable, "-S", "-c", code), is_pytest)
 
 
-def find_test_files(names):
-    paths = [ROOT / name for name in names]
+def test_full_run_has_every_test_file_exactly_once():
+    plan = stage_plans.plan_full_run([], with_e2e=True)
+    stages = [stage for stage in (*plan.queue, *plan.background) if stage.is_pytest]
+    paths = [ROOT / word for stage in stages for word in stage.command if word.startswith("tests")]
     assert [path for path in paths if not path.exists()] == []
-    return {
-        file for path in paths for file in (path.rglob("test_*.py") if path.is_dir() else [path])
-    }
-
-
-@pytest.mark.parametrize(
-    ("words", "left_out"),
-    [
-        (["--all"], []),
-        (["--long"], []),
-        ([], ["tests/services"]),
-        (["--fast"], ["tests/services", "tests/e2e", "tests/lifecycle"]),
-        (["--fast", "--all"], ["tests/services", "tests/e2e", "tests/lifecycle"]),
-    ],
-)
-def test_each_file_is_in_exactly_one_stage(words, left_out):
-    plan = SCRIPT["plan_run"](parse_options(*words))
-    files = Counter(
-        file
-        for stage in (*plan.foreground, *plan.background)
-        for file in find_test_files(stage.paths) - find_test_files(stage.ignored)
-    )
-    assert files == Counter(find_test_files(["tests"]) - find_test_files(left_out))
-
-
-@pytest.mark.parametrize(
-    ("words", "expected"),
-    [
-        ([], ["--select=quick"]),
-        (["--all", "--rotation", "abc"], ["--select=ci", "--rotation=abc"]),
-        (["--long"], ["--select=every"]),
-    ],
-)
-def test_options_choose_the_selection(words, expected):
-    assert SCRIPT["build_selection_args"](parse_options(*words)) == expected
-
-
-def test_last_line_names_what_was_skipped_without_shared_folder():
-    stage = {"passed": 5, "skipped": 3, "skipped_without_shared": 0, "failures": ["FAILED a"]}
-    assert SCRIPT["format_totals"]([stage, stage], 1, False) == "10 passed, 2 failed, 6 skipped"
-    assert SCRIPT["format_totals"]([], 1, False) == "0 passed, 1 failed, 0 skipped"
-    assert SCRIPT["format_totals"]([stage | {"skipped_without_shared": 2}], 0, True) == (
-        "5 passed, 1 failed, 3 skipped; SKIPPED because ../shared is missing: the compatibility "
-        "check, and 2 tests of published vectors or released data"
+    planned = [file for path in paths for file in (path.rglob("*.py") if path.is_dir() else [path])]
+    patterns = ("test_*.py", "*_test.py")
+    assert sorted(file for file in planned if any(map(file.match, patterns))) == sorted(
+        file for pattern in patterns for file in (ROOT / "tests").rglob(pattern)
     )
 
 
-def test_check_fails_if_any_command_fails_even_silently():
-    assert SCRIPT["run_check"]("example", [["true"], ["true"]]) == ""
-    assert SCRIPT["run_check"]("example", [["false"], ["true"]]) == "example:"
+@pytest.mark.parametrize(
+    ("code", "is_pytest", "has_failed"),
+    [
+        ("", True, False),
+        ("raise SystemExit(1)", True, True),
+        ("raise SystemExit(5)", True, False),
+        ("raise SystemExit(5)", False, True),
+        ("import os; os.kill(os.getpid(), 9)", True, True),
+    ],
+)
+def test_stage_fails_unless_it_succeeds_or_selects_no_test(code, is_pytest, has_failed):
+    stage = build_stage("example", code, is_pytest)
+    results = run_plan(Plan(queue=(stage,), background=(stage,)))
+    assert [result.has_failed for result in results] == [has_failed] * 2
+    assert format_durations(results).count("example (FAILED)") == 2 * has_failed
+
+
+def test_concurrent_stages_are_different_workers(tmp_path):
+    """Each stage waits until three have started, so that they are known to overlap."""
+    code = (
+        "import os, time\n"
+        "worker = os.environ['PYTEST_XDIST_WORKER']\n"
+        f"open(os.path.join({str(tmp_path)!r}, worker), 'w').close()\n"
+        f"while len(os.listdir({str(tmp_path)!r})) < 3: time.sleep(0.01)\n"
+        "print(worker, os.environ['PYTEST_XDIST_WORKER_COUNT'])"
+    )
+    stage = build_stage("example", code, is_pytest=True)
+    results = run_plan(Plan(queue=(stage,) * 4, background=(stage,), slots=2))
+    assert len(results) == 5
+    assert {result.output for result in results} == {"gw0 3\n", "gw1 3\n", "gw2 3\n"}

@@ -1,0 +1,177 @@
+"""Divides the tests and checks of `./scripts/test` into stages, for a machine with two cores.
+
+Each stage has its own test files, because pytest-xdist's workers would each import all of them.
+See docs/internals/testing.md.
+"""
+
+import sys
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import recorded_costs
+from recorded_costs import ROOT
+from stage_runner import Plan, Stage
+
+BIN = Path(sys.executable).parent
+RELEASED = ROOT.parent / "shared/released"
+"""The interfaces and data of earlier releases, with the programs that check a checkout against
+them.
+"""
+LOW_PRIORITY = ("nice", "-n", "10")
+SLOTS = 3
+"""Tests with servers wait about half of the time. More slots would make their timeouts expire."""
+STAGE_COST_S = 250.0
+"""The recorded cost of a stage. Smaller stages end closer together, but repeat more imports."""
+UNRECORDED_FILE_COST_S = 3.0
+
+STATIC_CHECKS = {
+    "style": ("ruff", "check", "--quiet", "."),
+    "format": ("ruff", "format", "--check", "--quiet", "."),
+    "layers": ("lint-imports",),
+    "types": ("mypy",),
+}
+
+CPU_BOUND_TESTS = (
+    "tests/spec",
+    "tests/sim",
+    "tests/explorer",
+    "tests/scenarios",
+    "tests/properties",
+    "tests/unit/consensus",
+    "tests/unit/node/core",
+)
+"""Tests that use no clocks or waits. They run at low priority, whenever other tests wait."""
+E2E_TESTS = ("tests/e2e", "tests/lifecycle")
+"""Tests with networks of real nodes."""
+HEAVY_E2E_TESTS = tuple(
+    f"tests/e2e/test_{name}.py"
+    for name in (
+        "amlsim",
+        "kill",
+        "faults",
+        "members",
+        "failure_injection",
+        "demos",
+        "leader_kills",
+    )
+)
+"""End-to-end tests that put their network under load, and therefore run one at a time."""
+PRODUCTION_TESTS = "tests/production"
+"""Tests that share one costly network, and thus a process. They wait for minutes, so they do not
+occupy a slot.
+"""
+SERVICES = "tests/services"
+"""Tests that need brokers, identity providers and other servers, which the first run installs."""
+APPLICATION_TESTS = ("tests/unit/services", "tests/unit/cli", "tests/unit/wallet")
+"""About half of the quick unit tests."""
+_NOT_UNIT_TESTS = (*CPU_BOUND_TESTS, *E2E_TESTS, PRODUCTION_TESTS, SERVICES)
+
+
+def build_pytest_stage(name: str, *arguments: str, launcher: Sequence[str] = ()) -> Stage:
+    """Return a stage whose output ends with its slowest tests."""
+    pytest = (sys.executable, "-m", "pytest", "-q", "-rsfE", "-p", "no:cacheprovider")
+    durations = ("--durations=15", "--durations-min=5")
+    return Stage(name, (*launcher, *pytest, *durations, *arguments), is_pytest=True)
+
+
+def plan_quick_run(pytest_args: Sequence[str], with_e2e: bool) -> Plan:
+    ignored = (f"--ignore={path}" for path in (*_NOT_UNIT_TESTS, *APPLICATION_TESTS))
+    return Plan(
+        queue=(build_pytest_stage("core", "tests", *ignored, *pytest_args),),
+        background=(
+            build_pytest_stage("applications", *APPLICATION_TESTS, *pytest_args),
+            *[build_pytest_stage("end to end", *E2E_TESTS, *pytest_args)] * with_e2e,
+            build_pytest_stage("computing", *CPU_BOUND_TESTS, *pytest_args, launcher=LOW_PRIORITY),
+            *_list_static_checks(),
+        ),
+    )
+
+
+def plan_services_run(pytest_args: Sequence[str]) -> Plan:
+    return Plan((build_pytest_stage("services", SERVICES, "tests/lifecycle", *pytest_args),))
+
+
+def plan_full_run(pytest_args: Sequence[str], with_e2e: bool) -> Plan:
+    """Start the longest stages early, and keep the stages with the heaviest load apart.
+
+    Unit tests come last, because they are short and keep both cores busy.
+    """
+    unit = list(_split_into_stages(list_test_files(["tests"], _NOT_UNIT_TESTS), pytest_args))
+    in_order = ("-n", "2", "--dist", "load", "--maxschedchunk", "1")
+    computing = build_pytest_stage(
+        "computing", *CPU_BOUND_TESTS, *in_order, *pytest_args, launcher=LOW_PRIORITY
+    )
+    background: tuple[Stage, ...] = (computing, *_list_static_checks(LOW_PRIORITY))
+    if not with_e2e:
+        return Plan(tuple(unit), background, SLOTS)
+    queue = (
+        build_pytest_stage("services", SERVICES, *pytest_args),
+        *unit[:2],
+        build_pytest_stage("end to end, under load", *HEAVY_E2E_TESTS, *pytest_args),
+        *_split_into_stages(list_test_files(E2E_TESTS, HEAVY_E2E_TESTS), pytest_args),
+        *unit[2:],
+    )
+    if production_files := list_test_files([PRODUCTION_TESTS]):
+        production = build_pytest_stage("production", *production_files, *pytest_args)
+        background = (production, *background)
+    return Plan(queue, background, SLOTS)
+
+
+def list_compatibility_checks() -> list[Stage]:
+    """Return no stages if the releases are missing.
+
+    `surface` builds its table from the names that a release promised, so each release needs its
+    own run.
+    """
+    surface, opens = RELEASED / "surface", RELEASED / "opens"
+    if not (surface.is_file() and opens.is_file()):
+        return []
+    return [
+        Stage("compatibility of released data", (str(opens), ".")),
+        *(
+            Stage(
+                f"compatibility with {table.parent.name}",
+                (str(surface), "--compare", str(table), "."),
+            )
+            for table in sorted(RELEASED.glob("*/surface.json"))
+        ),
+    ]
+
+
+def list_test_files(folders: Sequence[str], ignored: Sequence[str] = ()) -> list[str]:
+    """Return the test files in the folders, without the ignored files and folders."""
+    files = (
+        path.relative_to(ROOT) for folder in folders for path in (ROOT / folder).rglob("test_*.py")
+    )
+    return [
+        str(file)
+        for file in sorted(files)
+        if "node_modules" not in file.parts and not any(map(file.is_relative_to, ignored))
+    ]
+
+
+def _split_into_stages(files: Sequence[str], pytest_args: Sequence[str]) -> Iterator[Stage]:
+    """Yield stages of similar cost. Neighbouring files stay together, because they share imports
+    and session fixtures.
+    """
+    recorded_s: dict[str, float] = defaultdict(float)
+    for name, cost in recorded_costs.read_costs().items():
+        recorded_s[name.partition("::")[0]] += cost.seconds
+    costs_s = [recorded_s.get(file, UNRECORDED_FILE_COST_S) for file in files]
+    share_s = sum(costs_s) / max(round(sum(costs_s) / STAGE_COST_S), 1)
+    groups: dict[int, list[str]] = defaultdict(list)
+    spent_s = 0.0
+    for file, cost_s in zip(files, costs_s, strict=True):
+        groups[int((spent_s + cost_s / 2) / share_s)].append(file)
+        spent_s += cost_s
+    for group in groups.values():
+        first, last = (file.removeprefix("tests/") for file in (group[0], group[-1]))
+        yield build_pytest_stage(f"{first} to {last}", *group, *pytest_args)
+
+
+def _list_static_checks(launcher: Sequence[str] = ()) -> list[Stage]:
+    return [
+        Stage(name, (*launcher, str(BIN / program), *arguments))
+        for name, (program, *arguments) in STATIC_CHECKS.items()
+    ]
