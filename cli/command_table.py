@@ -143,6 +143,11 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
             "bank.commands:app",
             "Set up, run and check your bank, and manage the member banks.",
             subcommands={
+                "setup": Entry(
+                    "bank.setup_command:set_up_bank",
+                    "Set up your bank from bank.toml.",
+                    extra=FRAUD,
+                ),
                 "run": Entry("bank.operations:run", "Run your bank's services.", extra=FRAUD),
             },
             headings=("Run your bank", "Manage members"),

@@ -116,6 +116,19 @@ class TokenSigningKey:
         return session.get_key(object_class=ObjectClass.PRIVATE_KEY, label=label)
 
 
+def has_token_key(uri: TokenUri) -> bool:
+    """Return whether the URI's label is in use. Raise `OperationalError` if there is no token."""
+    token_session = TokenSession(uri, lambda session: session)
+    from pkcs11 import Attribute, PKCS11Error
+
+    try:
+        return token_session.call(
+            lambda session, _: bool(list(session.get_objects({Attribute.LABEL: uri.label})))
+        )
+    except PKCS11Error as error:
+        raise OperationalError(f"cannot use {uri}: {describe_error(error)}") from None
+
+
 def generate_token_key(uri: TokenUri, curve: Curve) -> TokenSigningKey:
     """Generate a key pair inside the token, with a private key that can never be exported.
 

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from tallystick.cli.command_groups import top_level_group
+from tallystick.cli.wallet_support.bank_payee import resolve_creditor
 from tallystick.cli.wallet_support.options import AccountArgument, Amount, Asset, Holder, Json
 from tallystick.cli.wallet_support.output import (
     format_timestamp,
@@ -177,14 +178,21 @@ def balance(
 
 
 def issue(
-    creditor: Annotated[str, typer.Argument(help="Account to credit (40 hex digits).")],
+    creditor: Annotated[
+        str, typer.Argument(help="Account to credit (40 hex digits), or a bank's public file.")
+    ],
     amount: Amount,
     asset: Asset,
     *,
     sender: Sending,
 ) -> None:
     """Issue new units of an asset. Only the asset's issuer can issue new units."""
-    sender.call(Wallet.issue, creditor, amount, asset)
+
+    async def call(wallet: Wallet) -> Outcome:
+        account = await resolve_creditor(wallet, creditor)
+        return await wallet.issue(account, amount, asset, id=sender.id, timeout_s=sender.timeout_s)
+
+    sender.send(call)
 
 
 def _read_balance(options: WalletOptions, confirmed: bool) -> tuple[Balance, Terms]:

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
-from tallystick.cli.approval import listed
+from tallystick.cli.approval import bank_setup, listed
 from tallystick.cli.change.commands import describe_transaction_change
 from tallystick.cli.change.replay import (
     DEFAULT_REPLAY_DAYS,
@@ -89,7 +89,10 @@ File = Annotated[
 def show(file: File, network: Network = DEFAULT_NETWORK_FILE, json: Json = False) -> None:
     """Show the transaction, its signers so far, and how many signatures are missing."""
     wallet = WalletOptions(network).create_wallet(key=False)
-    _show_approvals(read_approvals(file, wallet.digester), wallet, json)
+    if bank_setup.is_setup_file(file):
+        bank_setup.show_or_sign(file, wallet, None, json)
+    else:
+        _show_approvals(read_approvals(file, wallet.digester), wallet, json)
 
 
 @app.command()
@@ -104,6 +107,9 @@ def sign(
     """Show the transaction and add your signature to the file. Works offline."""
     options = WalletOptions(network, name, keystore, password_file)
     wallet = options.create_wallet(key=False)
+    if bank_setup.is_setup_file(file):
+        bank_setup.show_or_sign(file, wallet, options, json)
+        return
     series = read_approvals(file, wallet.digester)
     if not json:
         _show_approvals(series, wallet, json)
@@ -133,6 +139,8 @@ def send_(
     """
 
     async def submit(wallet: Wallet) -> Outcome:
+        if bank_setup.is_setup_file(file):
+            raise BadFile(f"{file} is a bank's set-up", hint=f"Next, {bank_setup.NEXT_STEP}.")
         series = read_approvals(file, wallet.digester)
         if len(series) > 1:
             raise typer.Exit(await send_approved_upgrades(wallet, series, timeout, json))

@@ -105,9 +105,10 @@ def issue_token(
     participant: ParticipantId | None,
     expires_s: int,
     accounts: Sequence[str] = (),
+    token_id: str = "",
 ) -> str:
     """Return a signed access token. `expires_s` is a Unix timestamp, and `accounts` are the hex ids
-    to which the token is restricted.
+    to which the token is restricted. A token with a `token_id` can be revoked.
     """
     claims: dict[str, object] = {
         "iss": issuer_url(str(key.kid)),
@@ -120,6 +121,8 @@ def issue_token(
         claims["participant"] = participant
     if accounts:
         claims["accounts"] = list(accounts)
+    if token_id:
+        claims["jti"] = token_id
     return jwt.encode({"alg": "ES256", "kid": str(key.kid)}, claims, key)
 
 

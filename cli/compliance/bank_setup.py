@@ -64,7 +64,7 @@ class BankSetup:
     def __init__(self, options: SetupOptions, report: Callable[[str], None]) -> None:
         self._options, self._report = options, report
         self._lists = {
-            name.lower(): _read_sanctions_list(name, path) for name, path in options.lists.items()
+            name.lower(): read_sanctions_list(name, path) for name, path in options.lists.items()
         }
         self._embargoes = parse_countries(options.embargoes) if options.embargoes else []
         self._wallet = options.wallet.create_wallet(key=True)
@@ -259,7 +259,8 @@ class BankSetup:
         return model
 
 
-def _read_sanctions_list(name: str, path: str) -> SanctionsList:
+def read_sanctions_list(name: str, path: str) -> SanctionsList:
+    """Read a list in the format that its name implies."""
     check_list_name(name.lower())
     return READERS.get(name.lower(), READERS["opensanctions"])(Path(path).expanduser())
 

@@ -3,13 +3,12 @@
 Each step reads the proven state first, and signs only what is missing.
 """
 
-import json
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.compliance.setup_options import ACCOUNTS_FILE, read_opened_accounts
+from tallystick.cli.compliance.setup_options import read_opened_accounts, record_opened_account
 from tallystick.common.atomic_files import write_output
 from tallystick.contracts.aml.measures.assessments import MONITORING
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT, REPORT
@@ -66,8 +65,7 @@ class LedgerSetup:
             outcome = await self._wallet.open_account([key], tier=tier, timeout_s=TIMEOUT_S)
             opened = _require_settled(outcome, f"opening the {purpose} account").opened
             accounts[purpose] = (opened or b"").hex()
-            content = json.dumps(accounts, indent=2) + "\n"
-            write_output(self._config.with_name(ACCOUNTS_FILE), content.encode())
+            record_opened_account(self._config, purpose, accounts[purpose])
             self._report(f"Opened the {purpose} account {accounts[purpose]}.")
         return bytes.fromhex(accounts[purpose])
 

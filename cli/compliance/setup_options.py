@@ -12,6 +12,7 @@ from typing import Final
 
 from tallystick.cli.fraud.support import DEFAULT_CONFIG
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.common.atomic_files import write_output
 from tallystick.common.key_source import ExternalKey, parse_key_source
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.config import FraudConfig, load_config
@@ -101,6 +102,18 @@ def read_opened_accounts(config: Path) -> dict[str, str]:
     ):
         raise OperationalError(f"{path} is corrupt; restore it from a backup")
     return accounts
+
+
+def record_opened_account(config: Path, purpose: str, account: str) -> None:
+    """Record the account for a purpose. A replaced account stays listed as the bank's own."""
+    accounts = read_opened_accounts(config)
+    if (previous := accounts.get(purpose)) == account:
+        return
+    if previous is not None:
+        accounts[f"former {purpose} {previous[:8]}"] = previous
+    config.parent.mkdir(exist_ok=True)
+    content = json.dumps(accounts | {purpose: account}, indent=2) + "\n"
+    write_output(config.with_name(ACCOUNTS_FILE), content.encode())
 
 
 def render_config(

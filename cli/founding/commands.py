@@ -268,6 +268,7 @@ def launch(
     """
 
     from tallystick.cli.bootstrap.network_runner import limit_logging_to_errors
+    from tallystick.cli.founding.bank_template import write_bank_template
     from tallystick.cli.founding.launch import Launch, Waiting
     from tallystick.cli.founding.node_process import is_node_running, needs_snapshot, start_node
     from tallystick.cli.founding.party_folder import PartyFolder
@@ -278,6 +279,7 @@ def launch(
         founding = _ensure_founder_config(party, exchange)
         if founding is not None and (start_only or from_snapshot):
             raise OperationalError("--start-only and --from-snapshot are not for founders")
+        write_bank_template(party, exchange)
         if configure_only:
             _print_launch_result(party, None, as_json)
             return
@@ -340,4 +342,6 @@ def _print_launch_result(
         lines.append(
             f"  books service     tallystick books run --config {quote(str(paths['books']))}"
         )
+    if (bank_file := party.path / "bank.toml").exists():
+        lines.append(f"  your bank         fill in {bank_file}, then run: tallystick bank setup")
     print_result(as_json, {"folder": str(party.path), "level": level, **paths}, *lines)

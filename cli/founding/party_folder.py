@@ -4,6 +4,7 @@ The folder has the layout that `--network` and `--as` expect, with only this par
 """
 
 import json
+import os
 import secrets
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -25,7 +26,7 @@ from tallystick.cli.onboarding.node_setup import (
 )
 from tallystick.cli.onboarding.token_issuers import check_token_sources
 from tallystick.cli.wallet_support.wallet_factory import read_password, read_secret
-from tallystick.common.key_source import parse_key_source
+from tallystick.common.key_source import KeySource, parse_key_source
 from tallystick.network.pkcs11_signing import ED25519, LOGIN_TIMEOUT_S, TokenSigningKey
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
@@ -126,17 +127,33 @@ class PartyFolder:
         )
 
     def open_root_keys(self) -> list[KeySigner]:
-        return [self._open_key(source, self.name) for source in self.settings.keystores or ("",)]
+        return [self.open_root_key(source) for source in self.settings.keystores or ("",)]
+
+    def open_root_key(self, source: str) -> KeySigner:
+        return self._open_key(source, self.name)
+
+    def list_present_root_keys(self) -> list[str]:
+        """Return the sources of the root keys, without the keystores that have been moved away."""
+        keys = {key: self._locate_key(key, self.name) for key in self.settings.keystores or ("",)}
+        return [
+            source
+            for source, key in keys.items()
+            if not isinstance(key, Path) or os.access(key, os.R_OK)
+        ]
 
     def open_governor_key(self) -> KeySigner:
         return self._open_key(self.settings.governor_keystore, JOINT_GOVERNOR_NAME)
 
     def _open_key(self, source: str, wallet_name: str) -> KeySigner:
-        keystore, password_file = self._locate_wallet(wallet_name)
-        key = parse_key_source(source or keystore, Path(self.settings.working_directory))
+        _, password_file = self._locate_wallet(wallet_name)
+        key = self._locate_key(source, wallet_name)
         secret_file = password_file if not source and password_file.exists() else self.password_file
         prompt = f"{'Password' if isinstance(key, Path) else 'PIN'} for {key}"
         return open_signer(key, lambda: read_password(secret_file, prompt=prompt))
+
+    def _locate_key(self, source: str, wallet_name: str) -> KeySource:
+        keystore, _ = self._locate_wallet(wallet_name)
+        return parse_key_source(source or keystore, Path(self.settings.working_directory))
 
     def _locate_wallet(self, name: str) -> tuple[Path, Path]:
         wallets = self.path / "wallets"

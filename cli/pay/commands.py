@@ -13,6 +13,7 @@ import typer
 from tallystick.cli.pay.payment_file.command import pay_file, preview_file
 from tallystick.cli.pay.payment_file.journal import Journal
 from tallystick.cli.pay.payment_file.options import FileJob, FileOptions
+from tallystick.cli.wallet_support.bank_payee import resolve_creditor
 from tallystick.cli.wallet_support.options import (
     TIMEOUT_S,
     Amount,
@@ -46,7 +47,8 @@ def pay(
     creditor: Annotated[
         str,
         typer.Argument(
-            help="Payee's account (40 hex digits), or a payment request as text, a link or a file."
+            help="Payee's account (40 hex digits), a bank's public file, or a payment request as "
+            "text, a link or a file."
         ),
     ] = "",
     amount: Amount = "",
@@ -156,7 +158,7 @@ def pay(
             wallet.prepares_approvals = False
         try:
             outcome = await wallet.pay(
-                creditor,
+                await resolve_creditor(wallet, creditor),
                 amount,
                 asset,
                 id=sender.id,

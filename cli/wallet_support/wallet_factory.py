@@ -4,6 +4,7 @@
 options are declared in `options`.
 """
 
+import os
 import warnings
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -11,6 +12,7 @@ from getpass import GetPassWarning
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+import msgspec
 import typer
 
 from tallystick.cli.wallet_support.approval_option import DeferredSigner
@@ -34,6 +36,17 @@ SECRET_BYTES_MAX = 16 * 1024
 """Maximum size of a password or token file."""
 
 
+class _Profile(msgspec.Struct):
+    account: str
+    keystore: str | None = None
+    password_file: str | None = None
+
+
+def locate_profile(folder: Path, name: str) -> Path:
+    """Return the file with the account and key of one of a bank's roles or staff."""
+    return folder / "profiles" / f"{name}.json"
+
+
 @dataclass(frozen=True, slots=True)
 class WalletOptions:
     """The command-line options that select a network, a key and an account."""
@@ -47,9 +60,26 @@ class WalletOptions:
     approvals: Path | None = None
     """Approval file to write instead of signing, if any."""
 
+    def __post_init__(self) -> None:
+        """Fill in the account and key that `bank setup` has recorded for `--as NAME`."""
+        path = locate_profile(self.folder, self.name) if self.name else None
+        if path is None or not os.access(path, os.R_OK):
+            return
+        try:
+            profile = msgspec.json.decode(path.read_bytes(), type=_Profile)
+        except msgspec.DecodeError as error:
+            raise BadFile(f"{path}: {error}", hint="Repeat `tallystick bank setup`.") from None
+        object.__setattr__(self, "account", self.account or profile.account)
+        if profile.keystore and not self.keystore:
+            key = parse_key_source(profile.keystore, self.folder)
+            object.__setattr__(self, "keystore", key if isinstance(key, Path) else key.uri)
+            if profile.password_file and self.password_file is None:
+                object.__setattr__(self, "password_file", self.folder / profile.password_file)
+
     @property
     def folder(self) -> Path:
-        return self.network if self.network.is_dir() else self.network.parent
+        is_folder = os.path.isdir(self.network)  # noqa: PTH112  # Path.is_dir can raise
+        return self.network if is_folder else self.network.parent
 
     @property
     def key_source(self) -> KeySource | None:

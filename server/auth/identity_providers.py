@@ -38,6 +38,7 @@ _FIELDS: Final = frozenset(
         "audience",
         "scope_claims",
         "keys",
+        "revoked",
     }
 )
 _LOGIN_FIELDS: Final = frozenset({"client", "secret", "acr", "amr", "scope"})
@@ -94,8 +95,9 @@ def load_issuers(path: Path) -> tuple[IdentityProviderConfig, ...]:
     """Load the identity providers from a TOML file.
 
     Each `[[issuer]]` table has `name`, `url`, `participant` and `scopes`, and optionally
-    `authority`, `certificates`, `audience`, `scope_claims`, `keys` and `[issuer.people]`. Raises
-    `ValueError` if the file is invalid and `OSError` if it cannot be read.
+    `authority`, `certificates`, `audience`, `scope_claims`, `keys`, `revoked` and
+    `[issuer.people]`. Raises `ValueError` if the file is invalid and `OSError` if it cannot be
+    read.
     """
     try:
         document = tomllib.loads(path.read_bytes().decode("utf-8-sig"))
@@ -142,7 +144,10 @@ def _parse_provider(
             "banks' accounts"
         )
     url = _require_string(entry, "url", context)
-    permissions = ProviderPermissions(parse_known_scopes(scopes), participant)
+    revoked = entry.get("revoked", [])
+    if not isinstance(revoked, list) or not all(isinstance(item, str) for item in revoked):
+        raise ValueError(f"{context}: revoked must be a list of token ids (jti claims)")
+    permissions = ProviderPermissions(parse_known_scopes(scopes), participant, frozenset(revoked))
     authority = _parse_file_path(entry, "authority", folder, context)
     certificates = _parse_file_path(entry, "certificates", folder, context)
     login = None

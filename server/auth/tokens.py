@@ -104,11 +104,13 @@ class ProviderPermissions:
     scopes: frozenset[Scope]
     participant: ParticipantId | None
     """The only bank that the provider may issue tokens for, or None for any bank."""
+    revoked: frozenset[str] = frozenset()
+    """The `jti` claims of the provider's tokens that are no longer accepted."""
 
     @property
     def text(self) -> str:
         """A canonical string for comparing permissions."""
-        return f"{self.participant} {' '.join(sorted(self.scopes))}"
+        return f"{self.participant} {' '.join([*sorted(self.scopes), *sorted(self.revoked)])}"
 
 
 class KnownIssuer(Protocol):
@@ -331,6 +333,8 @@ class TokenVerifier:
                 "The token is for another audience. The identity provider must include "
                 f"{expected_audience} in the aud claim (in Keycloak, add an audience mapper)."
             )
+        if issuer is not None and str(claims.get("jti")) in issuer.permissions.revoked:
+            raise _unauthenticated_error("The token has been revoked.")
         scope_claims = SCOPE_CLAIMS if issuer is None else issuer.scope_claims
         principal = _principal_from_claims(claims, expires_s, scope_claims)
         return principal if issuer is None else _restrict_to_provider(principal, issuer, issuer_url)

@@ -85,7 +85,7 @@ def import_list(
         (version for version in list_versions(connection, bank) if version.name == name), None
     )
     if current_version is not None and not force:
-        problem = _describe_list_regression(current_version, sanctions_list)
+        problem = describe_list_regression(current_version, sanctions_list)
         if problem:
             raise OperationalError(
                 f"{problem}. Download it again, or pass --force if this is intended"
@@ -115,7 +115,8 @@ def _log_change(
     )
 
 
-def _describe_list_regression(current: ListVersion, new: SanctionsList) -> str:
+def describe_list_regression(current: ListVersion, new: SanctionsList) -> str:
+    """Return why a list looks older or less complete than the one in force, or ""."""
     if new.published and new.published < current.published:
         return f"this list is dated {new.published}, but the one in force {current.published}"
     for label, before, after in (

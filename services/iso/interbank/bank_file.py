@@ -1,4 +1,4 @@
-"""The public bank file: everything that another bank needs to pay this one, signed by its root keys.
+"""The public bank file: what another bank needs to pay this one, signed by its root keys.
 
 The signatures cover the gateway descriptor's fingerprint, and with it the chain and the bank.
 """
@@ -29,8 +29,10 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
     find_descriptor_signers,
     verify_descriptor,
 )
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.tabular.text_encoding import to_utf8
 from tallystick.wallet.transport.network_file import read_size_limited_file
+from tallystick.wallet.verification.settlement_accounts import fetch_settlement_account
 
 FILE_BYTES_MAX: Final = 32 * 1024
 """Room for the descriptor and 20 signatures, even in UTF-16."""
@@ -117,3 +119,21 @@ def verify_bank_file(
     else:
         return
     raise Refused(RejectReason.BAD_FIELD, detail)
+
+
+async def verify_with_ledger(file: BankFile, wallet: Wallet) -> None:
+    """Verify a file against its bank's current root keys and settlement account.
+
+    Raises:
+        Refused: The file is invalid or outdated.
+        WalletError: The validators did not respond.
+    """
+    bank = file.gateway.bank
+    if file.gateway.chain != wallet.terms.chain or await wallet.find_bank(bank) is None:
+        raise Refused(RejectReason.WRONG_CHAIN, "the file is for another network")
+    root = await wallet.badges.fetch_keys(bank)
+    verify_bank_file(file, wallet.digester, root.keys, root.threshold, wallet.now_ms())
+    timeout_s = wallet.endpoints.patience.unreachable_s
+    account = await fetch_settlement_account(wallet.endpoints, wallet.checker, bank, timeout_s)
+    if account not in (None, file.settlement_account):
+        raise Refused(RejectReason.BAD_FIELD, f"bank {bank} now has another settlement account")

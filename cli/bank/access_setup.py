@@ -1,0 +1,151 @@
+"""Issues the tokens of a bank's services and staff, and writes the profiles that `--as` reads."""
+
+import json
+import re
+import secrets
+from base64 import urlsafe_b64decode
+from collections.abc import Collection, Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from tallystick.cli.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN, HUB_TOKEN
+from tallystick.cli.bank.ledger_plan import Account, reviewer_purpose
+from tallystick.cli.bank.role_keys import RoleKeys
+from tallystick.cli.bank.settings import to_login
+from tallystick.cli.bank.settings_edits import read_text_and_values
+from tallystick.cli.bank.setup_context import Change, SetupContext, write_file
+from tallystick.cli.bootstrap.network_init import OPERATOR, PROMETHEUS, TOKEN_DAYS
+from tallystick.cli.bootstrap.tokens import issue_token, issuer_url, load_issuer
+from tallystick.cli.founding.charter import JOINT_GOVERNOR_NAME
+from tallystick.cli.onboarding.token_issuers import ISSUERS_FILE
+from tallystick.cli.wallet_support.wallet_factory import locate_profile
+from tallystick.common.time_units import DAY_MS
+from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
+from tallystick.network.wire.errors import OperationalError
+from tallystick.server.auth.tokens import Scope
+from tallystick.services.books.app.bootstrap import NAME as BOOKS
+from tallystick.wallet.core.control_builder import DELEGATED_ROLES
+
+RENEWAL_DAYS: Final = 60
+"""A token is renewed when it has fewer days left."""
+_SIGNER_SCOPES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN})
+_SERVICE_SCOPES: Final = {
+    GATEWAY_TOKEN: _SIGNER_SCOPES,
+    FRAUD_TOKEN: _SIGNER_SCOPES,
+    HUB_TOKEN: frozenset({Scope.GATEWAY, Scope.READ_OWN}),
+}
+_RESERVED: Final = (OPERATOR, PROMETHEUS, BOOKS, JOINT_GOVERNOR_NAME, *DELEGATED_ROLES)
+
+Grant = tuple[str, frozenset[Scope]]
+"""A token's subject and scopes."""
+
+
+def plan_tokens(context: SetupContext, roles: Collection[str]) -> list[Change]:
+    """Plan the missing and expiring tokens, and revoke those of former staff and roles."""
+    people = _list_people(context)
+    grants = {name: (name, scopes) for name, scopes in _SERVICE_SCOPES.items()}
+    grants |= {role: (role, _SIGNER_SCOPES) for role in DELEGATED_ROLES if role in roles}
+    key = load_issuer(context.folder.path / "tokens")
+    issuer, now_ms = issuer_url(str(key.kid)), context.wallet.now_ms()
+    revoked = [
+        login
+        for login in context.state.people
+        if login not in people or not _matches(_read_claims(context, login), people[login])
+    ]
+    due = {}
+    for login, grant in (grants | people).items():
+        claims = {} if login in revoked else _read_claims(context, login)
+        is_fresh = claims.get("exp", 0) * 1_000 > now_ms + RENEWAL_DAYS * DAY_MS
+        is_foreign = claims.get("iss", issuer) != issuer  # from the bank's identity provider
+        if not is_foreign and not (is_fresh and _matches(claims, grant) and "jti" in claims):
+            # A renewed token keeps its id, so that a revocation also covers its predecessor.
+            due[login] = grant, claims.get("jti") or secrets.token_hex(16)
+
+    def issue() -> None:
+        context.state.people = sorted(people)
+        context.save_state()
+        chain, expires_s = context.wallet.terms.chain, (now_ms + TOKEN_DAYS * DAY_MS) // 1_000
+        for login, ((subject, scopes), token_id) in due.items():
+            token = issue_token(key, chain, subject, scopes, context.bank, expires_s, (), token_id)
+            write_file(context.folder.token(login), token.encode(), private=True)
+
+    changes = []
+    if names := [login for login in revoked if context.folder.token(login).exists()]:
+        description = f"Revoke the tokens of {', '.join(names)}."
+        changes.append(Change(description, partial(_revoke, context, issuer, names)))
+    if due or context.state.people != sorted(people):
+        changes.append(Change(f"Issue tokens in tokens/: {', '.join(due)}." if due else "", issue))
+    return changes
+
+
+def plan_profiles(
+    context: SetupContext, keys: RoleKeys, accounts: Mapping[str, Account]
+) -> list[Change]:
+    """Plan the files from which `--as NAME` learns the account and key of a role or a person."""
+    settings = context.settings
+    purposes = {to_login(name): SETTLEMENT_ACCOUNT for name in settings.approvers}
+    purposes |= {to_login(name): reviewer_purpose(name) for name in settings.reviewers}
+    purposes |= {role: role for role in DELEGATED_ROLES if role in accounts}
+    changes = []
+    for login, purpose in purposes.items():
+        profile: dict[str, str | None] = {"account": accounts[purpose].id.hex()}
+        if purpose in DELEGATED_ROLES:
+            profile["keystore"], profile["password_file"] = keys.locate(purpose, "keys/")
+        path = locate_profile(context.folder.path, login)
+        content = json.dumps(profile, indent=2).encode() + b"\n"
+        if not path.exists() or path.read_bytes() != content:
+            changes.append(Change("", partial(write_file, path, content)))
+    return changes
+
+
+def _list_people(context: SetupContext) -> dict[str, Grant]:
+    settings = context.settings
+    people = {}
+    for table, names, scopes in (
+        ("approvers", settings.approvers, _SIGNER_SCOPES),
+        ("reviewers", settings.reviewers, _SIGNER_SCOPES | {Scope.COMPLIANCE}),
+    ):
+        for name in names:
+            login = to_login(name)
+            if login in (*_RESERVED, *_SERVICE_SCOPES, context.party.name.casefold()):
+                context.file.report(f"{table}.{name}", "is a reserved name; use the person's own")
+            people[login] = name, scopes
+    return people
+
+
+def _read_claims(context: SetupContext, login: str) -> dict[str, Any]:
+    """Return the unverified claims of one of the bank's own tokens, or none if it is unreadable."""
+    try:
+        payload = context.folder.token(login).read_text("utf-8-sig").split(".")[1]
+        return dict(json.loads(urlsafe_b64decode(payload + "==")))
+    except (FileNotFoundError, IndexError, TypeError, ValueError):
+        return {}
+
+
+def _matches(claims: Mapping[str, Any], grant: Grant) -> bool:
+    subject, scopes = grant
+    return (claims.get("sub"), set(str(claims.get("scope")).split())) == (subject, set(scopes))
+
+
+def _revoke(context: SetupContext, issuer: str, logins: Iterable[str]) -> None:
+    """Make the bank's own servers refuse these people's tokens, then delete their files."""
+    for login in logins:
+        if token_id := _read_claims(context, login).get("jti"):
+            for server in ("books", "node"):
+                _add_revocation(context.folder.path / server / ISSUERS_FILE, issuer, token_id)
+        locate_profile(context.folder.path, login).unlink(missing_ok=True)
+        context.folder.token(login).unlink()
+
+
+def _add_revocation(path: Path, issuer: str, token_id: str) -> None:
+    text, document = read_text_and_values(path)
+    for table in document.get("issuer", ()):
+        if table.get("url") == issuer and token_id not in table.get("revoked", ()):
+            start, url, end = text.partition(f"url = {json.dumps(issuer)}\n")
+            own_lines, header, others = end.partition("[[issuer]]")
+            own_lines = re.sub(r"(?m)^revoked\s*=\s*\[[^\]]*\].*\n?", "", own_lines)
+            line = f"revoked = {json.dumps([*table.get('revoked', ()), token_id])}\n"
+            if not url:
+                raise OperationalError(f"add this line to your own issuer in {path}: {line}")
+            write_file(path, (start + url + line + own_lines + header + others).encode())

@@ -1,0 +1,353 @@
+"""Plans the transactions that bring a bank's accounts, roles and rules in line with `bank.toml`.
+
+An account's id follows from its serial number, so a plan can name accounts that it has yet to
+open, and the root keys sign everything in one round. The sender checks each new id before it sends
+a transaction that names it.
+"""
+
+import secrets
+import tomllib
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from msgspec import structs
+
+from tallystick.cli.bank.settings import to_login
+from tallystick.cli.bank.setup_approval import Step
+from tallystick.cli.bank.setup_context import SetupContext
+from tallystick.cli.compliance.ledger_setup import BLOCKED_TIER, LedgerSetup
+from tallystick.cli.compliance.setup_options import read_opened_accounts
+from tallystick.network.proofs.governance_records import (
+    ACCOUNT_OPENER,
+    APPOINTMENT,
+    ATTESTER,
+    CREDENTIAL_SIGNER,
+    ISSUER,
+    LIMIT_AUTHOR,
+    ROLE,
+    SETTLEMENT_ACCOUNT,
+    RoleRecord,
+    setting_digest,
+)
+from tallystick.network.wire import bounds
+from tallystick.network.wire.genesis import account_id
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole, SetSigningLimits, Transaction
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.fraud.screening.coverage import TIERS
+from tallystick.wallet.core import approvals, control_builder, hold_builder, tx_builder
+from tallystick.wallet.core.bank_changes import ASSET_RECORD
+from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.core.signing_limits import parse_signing_limits
+from tallystick.wallet.errors import Denied, NotFound
+
+BLOCKED: Final = "blocked"
+"""The purpose of the account that receives seized money."""
+SETTLEMENT_THRESHOLD: Final = 2
+SETTLEMENT_TIER: Final = 3
+"""The tier of root accounts."""
+
+
+class Account(NamedTuple):
+    """An account of the bank, as it will be once the steps that are planned so far have settled."""
+
+    id: AccountId
+    serial: int
+    keys: tuple[bytes, ...]
+    threshold: int
+    is_new: bool = False
+
+
+class LedgerPlan(NamedTuple):
+    """The missing transactions in the order of sending, and every account by its purpose."""
+
+    steps: list[Step]
+    accounts: dict[str, Account]
+    root: Account
+
+
+def reviewer_purpose(name: str) -> str:
+    return f"reviewer {to_login(name)}"
+
+
+async def list_roles(context: SetupContext) -> list[str]:
+    """Return the bank's roles that have an online key. Only an issuing bank has an issuer."""
+    wallet = context.wallet
+    roles = [ACCOUNT_OPENER, SETTLEMENT_ACCOUNT, ATTESTER, CREDENTIAL_SIGNER]
+    for code in wallet.terms.exponents:
+        asset = await wallet._fetch_record_value(f"asset/{code}", ASSET_RECORD)
+        if asset is not None and asset.issuer == context.bank:
+            return [*roles, ISSUER]
+    return roles
+
+
+async def plan_ledger(
+    context: SetupContext, keys: Mapping[str, bytes], temporary_key: bytes, earlier: Iterable[Step]
+) -> LedgerPlan:
+    """Compare the ledger with the settings. `keys` has the public key of each role.
+
+    `earlier` are the steps of an unfinished run, which may have opened accounts.
+    """
+    balance = await context.wallet.balance()
+    root = Account(balance.account, 0, balance.keys, balance.threshold)
+    return await _Planner(context, root, earlier).plan(keys, temporary_key)
+
+
+class _Planner:
+    def __init__(self, context: SetupContext, root: Account, earlier: Iterable[Step]) -> None:
+        self._context, self._wallet, self._terms = context, context.wallet, context.wallet.terms
+        self._root = self._opener = root
+        self._steps: list[Step] = []
+        self._accounts: dict[str, Account] = {}
+        self._recorded = read_opened_accounts(context.folder.fraud_config)
+        self._unconfirmed = {step.purpose: step.opens for step in earlier if step.purpose}
+        self._next_serial = 0
+
+    async def plan(self, keys: Mapping[str, bytes], temporary_key: bytes) -> LedgerPlan:
+        records = {role: await self._fetch_role(role) for role in keys}
+        holders = {
+            role: record.holder if record else NO_ACCOUNT for role, record in records.items()
+        }
+        for role, key in keys.items():
+            if role == SETTLEMENT_ACCOUNT:
+                await self._plan_settlement_account(key, temporary_key, holders[role])
+                continue
+            account = await self._find_or_open(role, role, [key], [holders[role]])
+            if role == ACCOUNT_OPENER and account.id == holders[role]:
+                self._opener = account
+        await self._plan_blocked_account()
+        await self._plan_reviewers()
+        self._plan_roles(records)
+        await self._plan_rules()
+        return LedgerPlan(self._steps, self._accounts, self._root)
+
+    async def _plan_settlement_account(self, key: bytes, temporary: bytes, holder: bytes) -> None:
+        """Keep the role's holder whatever its keys are, because it has the bank's money."""
+        approvers = self._context.settings.approvers
+        keys = tuple(sorted([key, *map(bytes.fromhex, approvers.values())]))
+        account = await self._fetch_account(holder)
+        for candidate in await self._fetch_candidates(SETTLEMENT_ACCOUNT, []):
+            if account is None and key in candidate.keys:
+                account = candidate
+        if account is None:
+            all_keys = [*keys, temporary]
+            account = await self._open(
+                SETTLEMENT_ACCOUNT, "settlement", all_keys, SETTLEMENT_THRESHOLD, SETTLEMENT_TIER
+            )
+        self._accounts[SETTLEMENT_ACCOUNT] = account
+        if account.threshold > 1:  # otherwise the account cannot have limits yet
+            await self._plan_signing_limits(account)
+        if (account.keys, account.threshold) != (keys, SETTLEMENT_THRESHOLD):
+            transaction = tx_builder.build_replace_keys(
+                self._terms,
+                holder=account.id,
+                keys=keys,
+                threshold=SETTLEMENT_THRESHOLD,
+                **self._build_envelope(account),
+            )
+            description = f"Make the approvers of the gateway's payments: {', '.join(approvers)}."
+            self._add(description, transaction, account)
+        if account.threshold == 1:
+            rekeyed_account = account._replace(keys=keys, threshold=SETTLEMENT_THRESHOLD)
+            await self._plan_signing_limits(rekeyed_account)
+
+    async def _plan_signing_limits(self, account: Account) -> None:
+        terms = self._terms
+        assets = self._context.settings.asset
+        limits = parse_signing_limits(
+            {asset.code: (asset.per_payment, asset.per_day) for asset in assets}, terms
+        )
+        current = () if account.is_new else await self._wallet.signing_limits(account.id)
+        amounts = {limit.asset: (limit.per_payment, limit.per_day) for limit in current}
+        if limits == parse_signing_limits(amounts, self._wallet.terms):
+            return
+        texts = (
+            f"{format_grouped_amount(limit.per_payment_minor, limit.asset, terms)} per payment and "
+            f"{format_grouped_amount(limit.per_day_minor, limit.asset, terms)} a day"
+            for limit in limits
+        )
+        envelope = tx_builder.build_envelope(
+            terms, account.id, _generate_id(), self._wallet.now_ms(), None
+        )
+        description = f"Let the gateway pay alone up to {'; '.join(texts)}."
+        self._add(description, SetSigningLimits(*envelope, limits), account)
+
+    async def _plan_blocked_account(self) -> None:
+        root = self._root
+        account = await self._fetch_account(bytes.fromhex(self._recorded.get(BLOCKED, "")))
+        account = self._accounts[BLOCKED] = account or await self._find_or_open(
+            BLOCKED, "blocked", root.keys, [], root.threshold, BLOCKED_TIER
+        )
+        if account.is_new or not (await self._wallet.controls(account.id)).restrictions:
+            transaction = control_builder.build_restrict_transaction(
+                self._terms,
+                holder=account.id,
+                add=RestrictionFlag.NO_DEBITS,
+                **self._build_envelope(root),
+            )
+            description = "Stop the debits of the blocked account, which receives seized money."
+            self._add(description, transaction, root)
+
+    async def _plan_reviewers(self) -> None:
+        settings = self._context.settings
+        name = f"appointed/{self._context.bank}"
+        current = await self._wallet._fetch_record_value(name, APPOINTMENT)
+        appointed = current.deciders if current else ()
+        reviewers = [
+            await self._find_or_open(
+                reviewer_purpose(person), f"{person}'s reviewer", [bytes.fromhex(key)], appointed
+            )
+            for person, key in settings.reviewers.items()
+        ]
+        transaction = hold_builder.build_reviewer_appointment(
+            self._terms,
+            deciders=[reviewer.id for reviewer in reviewers],
+            two_above={asset.code: asset.two_reviewers_above for asset in settings.asset},
+            present=current,
+            **self._build_envelope(self._root),
+        )
+        if current and (appointed, current.two_above) == (
+            transaction.deciders,
+            transaction.two_above,
+        ):
+            return
+        amounts = ", ".join(
+            format_grouped_amount(entry.amount_minor, entry.asset, self._terms)
+            for entry in transaction.two_above
+        )
+        description = f"Make the reviewers: {', '.join(settings.reviewers)}. "
+        if removed_count := len(set(appointed) - set(transaction.deciders)):
+            description += f"Reviewers removed: {removed_count}. "
+        self._add(f"{description}Two must release above {amounts}.", transaction, self._root)
+
+    def _plan_roles(self, records: Mapping[str, RoleRecord | None]) -> None:
+        roles, labels = [], []
+        for role, record in sorted(records.items()):
+            holder = record.holder if record else NO_ACCOUNT
+            if holder != self._accounts[role].id:
+                roles.append(NewRole(role, self._accounts[role].id, 0, setting_digest(record)))
+                labels.append(role if holder == NO_ACCOUNT else f"{role} (from {holder.hex()})")
+        if roles:
+            transaction = control_builder.build_change_policy(
+                self._terms,
+                tx_builder.ChangeParts(roles=tuple(roles)),
+                for_bank=True,
+                **self._build_envelope(self._root),
+            )
+            self._add(f"Assign the roles: {', '.join(labels)}.", transaction, self._root)
+
+    async def _plan_rules(self) -> None:
+        context = self._context
+        if_missing = context.settings.screening.if_missing
+        ledger = LedgerSetup(self._wallet, context.bank, context.folder.fraud_config, context.warn)
+        tables = await ledger.plan_rules(if_missing)
+        author = await self._fetch_role(LIMIT_AUTHOR) if tables else None
+        if author is not None and author.holder != NO_ACCOUNT:
+            context.warn(
+                f"Payments in {', '.join(tables)} lack their screening rules, which your limit "
+                "author must endorse. Apply these with `tallystick change FILE --approvals FILE`:\n"
+                + "".join(tables.values()).rstrip()
+            )
+            return
+        fate = {"hold": "is held", "reject": "is rejected", "report": "settles"}[if_missing]
+        assets = iter(tables)
+        while batch := list(islice(assets, bounds.LIMIT_SETS_CHANGED_MAX // len(TIERS))):
+            change = tomllib.loads("".join(tables[asset] for asset in batch))
+            description = (
+                f"Screen and monitor all of the bank's payments in {', '.join(batch)}. A payment "
+                f"{fate} if the fraud service is down or a party has no name."
+            )
+            self._add(description, (await self._wallet.plan_change(change)).transaction, self._root)
+
+    async def _find_or_open(
+        self,
+        purpose: str,
+        label: str,
+        keys: Collection[bytes],
+        holders: Sequence[bytes],
+        threshold: int = 1,
+        tier: int = 0,
+    ) -> Account:
+        """Return the account for a purpose. A changed key gets a new account."""
+        recorded = bytes.fromhex(self._recorded.get(purpose, ""))
+        account = await self._fetch_account(recorded) if recorded in holders else None
+        candidates = [account] if account and set(account.keys) == set(keys) else None
+        for candidate in candidates or await self._fetch_candidates(purpose, holders):
+            if set(candidate.keys) == set(keys):
+                self._accounts[purpose] = candidate
+                return candidate
+        self._accounts[purpose] = await self._open(purpose, label, keys, threshold, tier)
+        return self._accounts[purpose]
+
+    async def _fetch_candidates(self, purpose: str, holders: Sequence[bytes]) -> list[Account]:
+        recorded = bytes.fromhex(self._recorded.get(purpose, ""))
+        ids = dict.fromkeys([*holders, recorded, self._unconfirmed.get(purpose, b"")])
+        return [account for id_ in ids if (account := await self._fetch_account(id_))]
+
+    async def _open(
+        self, purpose: str, label: str, keys: Collection[bytes], threshold: int, tier: int
+    ) -> Account:
+        serial = self._next_serial or await self._find_next_serial()
+        self._next_serial = serial + 1
+        new_id = account_id(self._terms.chain, self._context.bank, serial)
+        transaction = tx_builder.build_open_account(
+            self._terms,
+            keys=list(keys),
+            threshold=threshold,
+            tier=tier,
+            seed=secrets.token_bytes(16),
+            **self._build_envelope(self._opener),
+        )
+        article = "" if purpose.startswith("reviewer") else "the "
+        self._add(f"Open {article}{label} account.", transaction, self._opener, purpose, new_id)
+        return Account(new_id, serial, transaction.keys, threshold, is_new=True)
+
+    async def _find_next_serial(self) -> int:
+        """Find the first unused serial number by doubling and then bisecting."""
+        used, unused = 0, 0
+        while unused != used + 1:
+            serial = (used + unused) // 2 if unused else 2 * used + 1
+            if await self._fetch_account(account_id(self._terms.chain, self._context.bank, serial)):
+                used = serial
+            else:
+                unused = serial
+        return unused
+
+    async def _fetch_account(self, id_: bytes) -> Account | None:
+        """Return an account if it exists and belongs to the bank."""
+        if id_ in (b"", NO_ACCOUNT):
+            return None
+        try:
+            balance = await self._wallet.balance(AccountId(id_))
+        except (NotFound, Denied):
+            return None
+        account = Account(balance.account, balance.serial, balance.keys, balance.threshold)
+        return account if balance.participant == self._context.bank else None
+
+    async def _fetch_role(self, role: str) -> RoleRecord | None:
+        name = f"bank-role/{self._context.bank}/{role}"
+        return await self._wallet._fetch_record_value(name, ROLE)
+
+    def _build_envelope(self, sender: Account) -> dict[str, Any]:
+        return {"account": sender.id, "id": _generate_id(), "now_ms": self._wallet.now_ms()}
+
+    def _add(
+        self,
+        description: str,
+        transaction: Transaction,
+        sender: Account,
+        purpose: str = "",
+        opens: bytes = b"",
+    ) -> None:
+        wallet = self._wallet
+        until_ms = wallet._approval_deadline_ms(transaction, wallet.now_ms())
+        transaction = structs.replace(transaction, valid_until_ms=until_ms)
+        approval = approvals.create_approval(
+            transaction, wallet.digester, sender.keys, sender.threshold
+        )
+        self._steps.append(Step(approval, purpose, opens, description))
+
+
+def _generate_id() -> PaymentId:
+    return PaymentId(secrets.token_bytes(32))

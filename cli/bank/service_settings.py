@@ -1,0 +1,139 @@
+"""Derives `books.toml`, `fraud.toml` and `iso.toml` from `bank.toml`."""
+
+import os
+import re
+import tomllib
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from tallystick.cli.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN
+from tallystick.cli.bank.ledger_plan import Account
+from tallystick.cli.bank.monitoring_setup import plan_monitoring
+from tallystick.cli.bank.role_keys import RoleKeys
+from tallystick.cli.bank.settings_edits import (
+    Values,
+    apply_edits,
+    merge_values,
+    read_text_and_values,
+)
+from tallystick.cli.bank.setup_context import Change, SetupContext, write_file
+from tallystick.cli.onboarding.node_setup import select_listen_address
+from tallystick.common.address import HostPort
+from tallystick.network.proofs.governance_records import ATTESTER, SETTLEMENT_ACCOUNT
+from tallystick.network.wire.errors import OperationalError
+
+SQLITE: Final = "sqlite:///"
+_LAUNCH_VALUES: Final = {"database": f"{SQLITE}books.sqlite"}
+"""The settings that `network launch` writes and set-up may change."""
+_VALID_FOR_S: Final = 600
+_URL_PASSWORD: Final = re.compile(r"://[^/@]*:.*@|password=")
+_HEADER: Final = """\
+# Written by `tallystick bank setup` from ../bank.toml. You can edit it: set-up keeps your changes.
+# Paths are relative to this file.
+"""
+
+
+def plan_books_settings(context: SetupContext) -> tuple[list[Change], str]:
+    """Return the change of books.toml, if any, and the database that it will name."""
+    settings, path = context.settings, context.folder.books_config
+    database = settings.database or _LAUNCH_VALUES["database"]
+    if settings.database.startswith(SQLITE):
+        file = context.folder.path / database.removeprefix(SQLITE)
+        database = SQLITE + os.path.relpath(file, path.parent)
+    wanted = {"database": database, "webhooks": list(settings.webhooks) or None}
+    written = context.state.settings.get(path.name, _LAUNCH_VALUES)
+    changes, values = _plan_file(context, path, wanted, written)
+    return changes, values.get("database", database)
+
+
+def plan_service_settings(
+    context: SetupContext, keys: RoleKeys, accounts: Mapping[str, Account]
+) -> list[Change]:
+    """Return the changes of fraud.toml, the monitoring rules and iso.toml."""
+    folder, history = context.folder, context.state.settings
+    monitoring = plan_monitoring(context, history.get(folder.fraud_config.name, {}))
+    fraud = _build_fraud_settings(context, keys, accounts[ATTESTER]) | monitoring.wanted
+    gateway = _build_gateway_settings(context, keys, accounts[SETTLEMENT_ACCOUNT])
+    written = history.get(folder.gateway_config.name, {})
+    return [
+        *_plan_file(context, folder.fraud_config, fraud, monitoring.written)[0],
+        *monitoring.changes,
+        *_plan_file(context, folder.gateway_config, gateway, written)[0],
+    ]
+
+
+def _build_fraud_settings(
+    context: SetupContext, keys: RoleKeys, attester: Account
+) -> dict[str, Any]:
+    settings = context.settings
+    keystore, password_file = keys.locate(ATTESTER)
+    return {
+        "books": "../books/books.toml",
+        "network": "../network.json",
+        "token": f"../tokens/{FRAUD_TOKEN}.jwt",
+        "listen": settings.fraud_listen,
+        "account": attester.id.hex(),
+        "keystore": keystore,
+        "password_file": password_file,
+        "require_payer_name": True,
+        "require_payee_name": True,
+        "thresholds": {asset.code: asset.reporting_threshold for asset in settings.asset},
+    }
+
+
+def _build_gateway_settings(
+    context: SetupContext, keys: RoleKeys, settlement: Account
+) -> dict[str, Any]:
+    settings = context.settings
+    keystore, password_file = keys.locate(SETTLEMENT_ACCOUNT)
+    address = HostPort.parse(settings.gateway)
+    host = "127.0.0.1" if address.host == "localhost" else select_listen_address(address.host)
+    return {
+        "books": "../books/books.toml",
+        "token": f"../tokens/{GATEWAY_TOKEN}.jwt",
+        "name": context.display_name,
+        "bic": settings.bic,
+        "listen": settings.gateway_listen or str(HostPort(host, address.port)),
+        "account": settlement.id.hex(),
+        "keystore": keystore,
+        "password": password_file,
+        "valid_for_s": min(_VALID_FOR_S, context.wallet.terms.max_validity_ms // 1_000),
+        "may_wait": True,
+    }
+
+
+def _plan_file(
+    context: SetupContext, path: Path, wanted: Values, written: Values
+) -> tuple[list[Change], Values]:
+    """Return a file's change and its resulting values, and report each conflict as a problem."""
+    wanted = {name: value for name, value in wanted.items() if value is not None}
+    label = str(path.relative_to(context.folder.path))
+    text, current = read_text_and_values(path)
+    edits, conflicts = merge_values(current, wanted, written if text else {})
+    for name in conflicts:
+        context.file.report(
+            f"{label}, {name}",
+            "you have edited this setting, and bank.toml now asks for another value; remove it "
+            "from that file to use the value from bank.toml",
+        )
+    try:
+        new_text = apply_edits(text or _HEADER, edits)
+    except OperationalError as error:
+        context.file.report(label, str(error))
+        return [], current
+
+    def write() -> None:
+        if edits:
+            has_password = _URL_PASSWORD.search(edits.get("database", "")) is not None
+            write_file(path, new_text.encode(), private=has_password)
+        context.state.settings[path.name] = dict(wanted)
+        context.save_state()
+
+    if not edits:
+        is_recorded = context.state.settings.get(path.name) == wanted
+        return [] if is_recorded else [Change("", write)], current
+    description = f"Change {', '.join(edits)} in {label}." if text else f"Write {label}."
+    if text and context.folder.gateway_config.exists():
+        context.warn("Restart the services, so that they use their changed settings.")
+    return [Change(description, write)], tomllib.loads(new_text)

@@ -1,0 +1,236 @@
+"""The approval file of `bank setup`, in which each key holder signs a whole plan at once.
+
+It holds administrative transactions and the public bank file, and never a payment. Signers see
+descriptions that are derived from the signed bytes. `bank setup` writes the file before it sends
+anything, so a repeated run sends the same transactions again instead of new ones.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final, Literal, NamedTuple, Self
+
+import msgspec
+from msgspec import Raw, Struct, structs
+
+from tallystick.cli.change.commands import describe_transaction_change
+from tallystick.cli.founding.party_folder import KeySigner
+from tallystick.cli.wallet_support.output import format_timestamp
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire import json_codec
+from tallystick.network.wire.eip712 import Digester
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.transactions import (
+    Appoint,
+    ChangePolicy,
+    OpenAccount,
+    ReplaceKeys,
+    Restrict,
+    SetSigningLimits,
+    Transaction,
+)
+from tallystick.services.iso.interbank.bank_file import (
+    BankFile,
+    decode_bank_file,
+    find_bank_file_signers,
+    sign_bank_file,
+)
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core import approvals
+from tallystick.wallet.core.approvals import Approval
+from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.errors import BadFile, NotSent
+from tallystick.wallet.tabular.text_encoding import to_utf8
+from tallystick.wallet.transport.network_file import read_size_limited_file
+
+FILE_BYTES_MAX: Final = 1024 * 1024
+"""The largest plan has about 40 transactions of a few kilobytes."""
+_KINDS: Final = (OpenAccount, ReplaceKeys, SetSigningLimits, ChangePolicy, Appoint, Restrict)
+
+
+class Step(NamedTuple):
+    """A transaction with its signatures so far."""
+
+    approval: Approval
+    purpose: str = ""
+    """For a transaction that opens an account: its purpose and, in `opens`, its expected id."""
+    opens: bytes = b""
+    description: str = ""
+    """The line in the operator's plan, which is not stored."""
+
+
+class _Entry(Struct, forbid_unknown_fields=True):
+    approval: Raw
+    purpose: str
+    opens: str
+
+
+class _Document(Struct, forbid_unknown_fields=True):
+    format: Literal["tallystick/bank-setup"]
+    version: Literal[1]
+    root_keys: list[str]
+    root_threshold: int
+    transactions: list[_Entry]
+    bank_files: list[Raw]
+
+
+@dataclass(slots=True)
+class SetupApproval:
+    """Everything that one set-up has to have signed."""
+
+    digester: Digester
+    steps: list[Step] = field(default_factory=list)
+    bank_file: BankFile | None = None
+    root_keys: Sequence[bytes] = ()
+    root_threshold: int = 1
+
+    @classmethod
+    def read(cls, path: Path, digester: Digester) -> Self:
+        """Read a file and verify its transactions' signatures. Raise `BadFile` if it is invalid."""
+        content = to_utf8(read_size_limited_file(path, FILE_BYTES_MAX))
+        try:
+            document = msgspec.json.decode(content, type=_Document)
+            steps = [
+                Step(
+                    approvals.from_bytes(bytes(entry.approval), digester),
+                    entry.purpose,
+                    bytes.fromhex(entry.opens),
+                )
+                for entry in document.transactions
+            ]
+            bank_file = next((decode_bank_file(bytes(raw)) for raw in document.bank_files), None)
+            root_keys = list(map(bytes.fromhex, document.root_keys))
+        except (msgspec.DecodeError, ValueError, Refused, NotSent) as error:
+            raise BadFile(
+                f"{path} is not a valid approval file for this network: {error}",
+                hint="Restore it, or delete it and repeat `tallystick bank setup`.",
+            ) from None
+        for step in steps:
+            transaction = step.approval.transaction
+            if not isinstance(transaction, _KINDS) or not getattr(transaction, "for_bank", True):
+                raise BadFile(f"{path} has a transaction that is not part of a bank's set-up")
+        return cls(digester, steps, bank_file, root_keys, document.root_threshold)
+
+    def write(self, path: Path) -> None:
+        """Write the file privately, because it has the secret seeds of new accounts."""
+        document = _Document(
+            "tallystick/bank-setup",
+            1,
+            [key.hex() for key in self.root_keys],
+            self.root_threshold,
+            [
+                _Entry(Raw(approvals.to_bytes(step.approval)), step.purpose, step.opens.hex())
+                for step in self.steps
+            ],
+            [Raw(json_codec.to_json(self.bank_file))] if self.bank_file else [],
+        )
+        write_output(path, msgspec.json.encode(document) + b"\n", private=True)
+
+    @property
+    def bank_file_missing(self) -> int:
+        """The number of signatures that the bank file still needs."""
+        if self.bank_file is None:
+            return 0
+        signers = find_bank_file_signers(self.bank_file, self.digester, self.root_keys)
+        return max(0, self.root_threshold - len(signers))
+
+    def count_missing(self) -> dict[str, int]:
+        """Return how many signatures are missing from the "root" keys, and from "approvers"."""
+        missing = {"root": self.bank_file_missing, "approvers": 0}
+        for step in self.steps:
+            is_own = isinstance(step.approval.transaction, ReplaceKeys | SetSigningLimits)
+            group = "approvers" if is_own else "root"
+            missing[group] = max(missing[group], step.approval.missing)
+        return missing
+
+    def describe_missing(self) -> str:
+        """Say whose signatures are missing, or return "" if none is."""
+        names = {"root": "the root keys", "approvers": "the approvers"}
+        counts = self.count_missing().items()
+        return " and ".join(f"{count} of {names[group]}" for group, count in counts if count)
+
+    def sign(self, signer: KeySigner) -> bool:
+        """Sign whatever needs this key. Return whether anything in the file lists the key."""
+        is_listed = False
+        for index, step in enumerate(self.steps):
+            if signer.key in step.approval.keys:
+                is_listed = True
+                if step.approval.missing and signer.key not in dict(step.approval.signatures):
+                    self.steps[index] = step._replace(
+                        approval=approvals.sign(step.approval, signer)
+                    )
+        if self.bank_file is None or signer.key not in self.root_keys:
+            return is_listed
+        if self.bank_file_missing:
+            self.bank_file = sign_bank_file(self.bank_file, self.digester, signer.key, signer.sign)
+        return True
+
+    def adopt_signatures(self, earlier: "SetupApproval", now_ms: int) -> None:
+        """Take over each unexpired item of an earlier plan that this plan needs unchanged."""
+        unexpired = {
+            _clear_volatile_fields(step.approval): step.approval
+            for step in earlier.steps
+            if step.approval.transaction.valid_until_ms > now_ms
+        }
+        self.steps = [
+            step._replace(
+                approval=unexpired.pop(_clear_volatile_fields(step.approval), step.approval)
+            )
+            for step in self.steps
+        ]
+        if self.bank_file and earlier.bank_file:
+            has_same_keys = list(self.root_keys) == list(earlier.root_keys)
+            if has_same_keys and has_same_content(self.bank_file, earlier.bank_file):
+                self.bank_file = earlier.bank_file
+
+    def describe(self, wallet: Wallet) -> Iterator[str]:
+        """Yield the lines that a signer reads."""
+        for step in self.steps:
+            approval = step.approval
+            yield from _describe_transaction(step, wallet)
+            yield (
+                f"  sent by {approval.transaction.account.hex()}, {len(approval.signatures)} of "
+                f"{approval.threshold} signatures, valid until "
+                f"{format_timestamp(approval.transaction.valid_until_ms)}"
+            )
+        if file := self.bank_file:
+            yield f"Tell the other banks that bank {file.gateway.bank} is {file.name}, {file.bic}."
+            yield f"  settlement account {file.settlement_account.hex()}"
+            yield f"  gateway {file.gateway.url}, with the key {file.gateway.signing_key.hex()}"
+
+
+def has_same_content(first: BankFile, second: BankFile) -> bool:
+    """Return whether two bank files differ at most in their creation times and signatures."""
+
+    def clear(file: BankFile) -> BankFile:
+        gateway = structs.replace(file.gateway, made_ms=0, signatures=())
+        return structs.replace(file, made_ms=0, gateway=gateway, signatures=())
+
+    return clear(first) == clear(second)
+
+
+def _clear_volatile_fields(approval: Approval) -> tuple[object, ...]:
+    fields: dict[str, Any] = {"id": b"", "valid_until_ms": 0}
+    if isinstance(approval.transaction, OpenAccount):
+        fields["seed"] = b""
+    transaction: Transaction = structs.replace(approval.transaction, **fields)
+    return msgspec.msgpack.encode(transaction), approval.keys, approval.threshold
+
+
+def _describe_transaction(step: Step, wallet: Wallet) -> Iterator[str]:
+    transaction = step.approval.transaction
+    if isinstance(transaction, OpenAccount):
+        yield f"Open an account in tier {transaction.tier}, planned as {step.opens.hex()}"
+        yield f"  ({step.purpose}), for {transaction.threshold} of these keys:"
+    elif isinstance(transaction, ReplaceKeys):
+        yield f"Give account {transaction.holder.hex()} these keys, {transaction.threshold} to sign:"
+    elif isinstance(transaction, Appoint):
+        yield "Replace the bank's reviewers with these accounts:"
+        yield from (f"  {account.hex()}" for account in transaction.deciders)
+        for entry in transaction.two_above:
+            amount = format_grouped_amount(entry.amount_minor, entry.asset, wallet.terms)
+            yield f"  two must release a payment above {amount}"
+    else:
+        yield from describe_transaction_change(transaction, wallet.terms, wallet.network.genesis)
+    if isinstance(transaction, OpenAccount | ReplaceKeys):
+        yield from (f"  {key.hex()}" for key in transaction.keys)

@@ -1,0 +1,143 @@
+"""The command `tallystick bank setup`."""
+
+import asyncio
+from pathlib import Path
+from shlex import quote
+from typing import Annotated, Final
+
+import typer
+
+from tallystick.cli.bank.setup_run import Plan, SetupRun, Signing, open_setup
+from tallystick.cli.change.commands import confirm_signing
+from tallystick.cli.founding.options import PasswordFile, exit_on_error
+from tallystick.cli.operator_support.options import Json
+from tallystick.cli.operator_support.output import INCOMPLETE, print_result
+from tallystick.cli.wallet_support.output import escape_controls
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+
+EXIT_WAITING: Final = 3
+
+Keystores = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--keystore",
+        metavar="KEY",
+        help="Also sign with this root key or approver's key: a keystore, a pkcs11: URI or "
+        "command:. May be repeated.",
+    ),
+]
+RootKeys = Annotated[
+    bool, typer.Option(help="Sign with the root keys of `network describe`, if they are present.")
+]
+
+
+def set_up_bank(
+    file: Annotated[
+        Path, typer.Argument(metavar="[FILE]", help="bank.toml, or its folder.")
+    ] = Path(),
+    *,
+    yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the plan.")] = False,
+    keystores: Keystores = None,
+    password_file: PasswordFile = None,
+    root_keys: RootKeys = True,
+    timeout: Annotated[
+        float, typer.Option(min=0, help="Seconds to wait for the files of the banks in `banks`.")
+    ] = 600,
+    as_json: Json = False,
+) -> None:
+    """Set up your bank from bank.toml.
+
+    Creates the accounts, keys and tokens, turns on screening and monitoring, and exchanges public
+    files with the other banks. It shows its plan first. Repeat it after an interruption, and after
+    every change of the file. If signatures are missing, it writes setup-approval.json for
+    `tallystick approval sign`.
+
+    Exit codes: 0 if the bank is set up, 1 for an error, 3 if signatures or other banks' files are
+    still missing.
+    """
+
+    def report(line: str) -> None:
+        typer.echo(escape_controls(line), err=as_json)
+
+    async def run() -> str:
+        async with open_setup(file, password_file, report) as setup:
+            plan = await setup.plan()
+            _show_plan(setup, plan, as_json)
+            status, missing = "planned", plan.missing_banks
+            if not dry_run:
+                if not yes and (plan.unsigned or plan.signed or plan.final):
+                    confirm_signing()
+                signers = [
+                    WalletOptions(Path(), "", key, password_file).load_signer()
+                    for key in keystores or ()
+                ]
+                with exit_on_error(INCOMPLETE):
+                    status = "awaiting_signatures"
+                    if await setup.apply(Signing(signers, root_keys)):
+                        missing = await setup.wait_for_banks(missing, timeout)
+                        status = "awaiting_banks" if missing else "complete"
+            _show_result(setup, plan, status, missing, as_json)
+            return status
+
+    with exit_on_error():
+        status = asyncio.run(run())
+    raise typer.Exit(EXIT_WAITING if status.startswith("awaiting") else 0)
+
+
+def _show_plan(setup: SetupRun, plan: Plan, as_json: bool) -> None:
+    lines = []
+    for heading, descriptions in (
+        ("Prepare", plan.unsigned),
+        ("Sign", plan.signed),
+        ("Finish", plan.final),
+        ("Wait for", [f"The file of {name}." for name in plan.missing_banks]),
+    ):
+        if descriptions:
+            lines += [f"{heading}:", *(f"  {description}" for description in descriptions)]
+    title = f"Plan for {setup.context.display_name}" if lines else "Nothing needs to change."
+    typer.echo("\n".join(map(escape_controls, (title, *lines, ""))), err=as_json)
+
+
+def _show_result(
+    setup: SetupRun, plan: Plan, status: str, missing: list[str], as_json: bool
+) -> None:
+    context = setup.context
+    folder, approval_file = context.folder.path, context.folder.approval_file
+    is_unsigned = status == "awaiting_signatures"
+    lines = [f"warning: {warning}" for warning in context.warnings]
+    if status == "planned":
+        lines.append("Nothing was changed.")
+    elif is_unsigned:
+        lines += [
+            f"{approval_file} must be signed by {setup.approval.describe_missing()}.",
+            "Each runs this on any machine that has network.json and genesis.json:",
+            f"  tallystick approval sign {approval_file.name} --network FOLDER --keystore KEY",
+            "Then put the file back, and repeat this command.",
+        ]
+    elif missing:
+        lines.append(
+            f"{context.display_name} is set up, but cannot pay {', '.join(missing)} yet. Put the "
+            f"missing files into {context.settings.exchange}, and repeat this command."
+        )
+    else:
+        lines.append(
+            f"{context.display_name} is set up. Its public file is {setup.own_file.public_path}."
+        )
+    if status in ("complete", "awaiting_banks") and plan.signed:
+        lines += [
+            "Daily work needs no root key, so keep those offline. Each person's token is in tokens/.",
+            f"Next: tallystick bank run {quote(str(folder))}",
+        ]
+    document = {
+        "status": status,
+        "plan": [*plan.unsigned, *plan.signed, *plan.final],
+        "warnings": context.warnings,
+        "accounts": setup.accounts,
+        "public_file": str(setup.own_file.public_path),
+        "approval_file": str(approval_file) if is_unsigned else None,
+        "missing_signatures": setup.approval.count_missing() if is_unsigned else None,
+        "missing_banks": missing,
+    }
+    text_lines = (escape_controls(part) for line in lines for part in line.split("\n"))
+    print_result(as_json, document, *text_lines)

@@ -1,0 +1,201 @@
+"""The part of `bank setup` that goes into the books database: lists, embargoes and names.
+
+It writes to the database directly, so the services need not have run yet.
+"""
+
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+from sqlalchemy import Connection, inspect
+
+from tallystick.cli.bank.ledger_plan import Account, reviewer_purpose
+from tallystick.cli.bank.service_settings import SQLITE
+from tallystick.cli.bank.setup_context import Change, SetupContext
+from tallystick.cli.compliance.bank_setup import read_sanctions_list
+from tallystick.common.clock import unix_ms
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.compliance.screening import hits
+from tallystick.services.books.compliance.screening.lists import (
+    EMBARGO_LIST,
+    ListVersion,
+    list_versions,
+)
+from tallystick.services.books.config import BooksConfig, database_url, load_config
+from tallystick.services.db.connections import Database
+from tallystick.services.fraud.screening import embargoes, list_import
+from tallystick.services.fraud.screening.entries import SanctionsList, encode_entries
+from tallystick.services.iso.store.interbank_tables import HUB_CARDS
+from tallystick.services.iso.store.store_setup import prepare_store
+from tallystick.services.personal_data import payee_directory
+from tallystick.services.personal_data.authors import conceal_principal
+from tallystick.services.personal_data.identifiers import ledger_account_identifier
+from tallystick.services.personal_data.payee_directory import Entry
+from tallystick.services.personal_data.payee_entry import Payee, build_payee
+from tallystick.services.personal_data.vault import Vault, open_vault
+
+T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class Store:
+    """A bank's database, which counts as empty while it has no tables or cannot be reached."""
+
+    context: SetupContext
+    config: BooksConfig
+    database: Database
+    is_ready: bool = False
+    _vault: Vault | None = None
+
+    @property
+    def vault(self) -> Vault:
+        """The keys of the personal data. They are opened late, so that a dry run creates none."""
+        self._vault = self._vault or open_vault(self.config, self.context.folder.books_config)
+        return self._vault
+
+    async def read(self, work: Callable[[Connection, int], T], default: T) -> T:
+        """Return `work(connection, bank)`, or `default` if the database is empty."""
+        return await self.database.read(work, self.context.bank) if self.is_ready else default
+
+    async def prepare(self) -> None:
+        genesis = self.context.wallet.network.genesis
+        await self.database.write_durably(prepare_store, self.vault, genesis)
+        self.is_ready = True
+
+    async def find_payees(self, identifier: str) -> Sequence[Entry]:
+        """Return the current directory entries that have an identifier."""
+
+        def find(connection: Connection, bank: int) -> Sequence[Entry]:
+            entries = payee_directory.find_entries(connection, self.vault, bank, [identifier])
+            return entries.get(identifier, ())
+
+        return await self.read(find, ())
+
+    async def replace_payees(self, old: Collection[Entry], new: Sequence[Payee]) -> None:
+        """End some directory entries and add others, in one transaction."""
+        bank, vault, now_ms = self.context.bank, self.vault, unix_ms()
+        author = conceal_principal(vault, "token:bank setup")
+        shared = [payee.account for payee in new if payee.is_bank]
+
+        def write(connection: Connection) -> None:
+            for entry_id in {entry.id for entry in old}:
+                payee_directory.remove_payee(connection, bank, entry_id, author, now_ms)
+            if payee_directory.add_payees(
+                connection, vault, bank, new, shared, author, now_ms, additional=True
+            ).wrong:
+                raise OperationalError("the payee directory has just changed; repeat this command")
+
+        await self.database.write_durably(write)
+
+
+@asynccontextmanager
+async def open_store(context: SetupContext, url: str) -> AsyncIterator[Store]:
+    """Open the database at `url`, and report it as a problem if it is unusable."""
+    path = context.folder.books_config
+    old_config = load_config(path)
+    config = replace(old_config, database=url)
+    database = None
+    with context.file.checking("database"):
+        database = open_books(config, path)
+    store = Store(context, config, database or open_books(old_config, path))
+    try:
+        with context.file.checking("database"):
+            store.is_ready = database is not None and await _has_tables(store, database)
+            was_set_up = context.folder.gateway_config.exists()
+            if was_set_up and not store.is_ready and url != old_config.database:
+                raise OperationalError(
+                    "the new database is empty, and the bank's messages, cases and payees are in "
+                    "the old one; first restore a `tallystick books backup` into it"
+                )
+        yield store
+    finally:
+        await store.database.close()
+        if store._vault is not None:
+            store._vault.close()
+
+
+async def _has_tables(store: Store, database: Database) -> bool:
+    url = database_url(store.config, store.context.folder.books_config.parent)
+    if url.startswith(SQLITE) and not (file := Path(url.removeprefix(SQLITE))).exists():
+        if not file.parent.is_dir():
+            raise OperationalError(f"the folder {file.parent} does not exist")
+        return False
+    return await database.write(lambda connection: inspect(connection).has_table(HUB_CARDS.name))
+
+
+async def plan_screening(store: Store) -> list[Change]:
+    """Plan the database's tables, the sanctions lists, the embargoes and dual clearing."""
+    context = store.context
+    settings, bank, write = context.settings, context.bank, store.database.write_durably
+    changes = [] if store.is_ready else [Change("Create the books database.", store.prepare)]
+    no_versions: list[ListVersion] = []
+    versions = {version.name: version for version in await store.read(list_versions, no_versions)}
+    for name, path in settings.lists.items():
+        with context.file.checking(f"lists.{name}"):
+            content = read_sanctions_list(name, _resolve_path(context, path))
+            changes += _plan_import(store, name.lower(), content, versions.get(name.lower()))
+    names = [name.lower() for name in settings.lists]
+    with context.file.checking("screening.embargoes"):
+        if settings.screening.embargoes:
+            names.append(EMBARGO_LIST)
+            countries = embargoes.parse_countries(settings.screening.embargoes)
+            is_restored = EMBARGO_LIST in versions and versions[EMBARGO_LIST].needs_import
+            if is_restored or countries != await store.read(embargoes.read_embargoes, [""]):
+                action = partial(write, embargoes.replace_embargoes, bank, countries, unix_ms())
+                changes.append(Change(f"Embargo {', '.join(countries)}.", action))
+    for name in sorted(versions.keys() & set(context.state.lists) - set(names)):
+        removal = partial(write, list_import.remove_list, bank, name, unix_ms())
+        changes.append(Change(f"Stop screening against the list {name}.", removal))
+    is_dual = settings.screening.dual_clearing
+    if is_dual != await store.read(hits.requires_dual_approval_to_clear, False):
+        description = f"Require {'two reviewers' if is_dual else 'one reviewer'} to clear a hit."
+        switch = partial(write, hits.set_dual_approval_to_clear, bank, is_dual, unix_ms())
+        changes.append(Change(description, switch))
+
+    def record_lists() -> None:
+        context.state.lists = names
+        context.save_state()
+
+    return changes if context.state.lists == names else [*changes, Change("", record_lists)]
+
+
+def _resolve_path(context: SetupContext, path: str) -> str:
+    return str(context.folder.path / Path(path).expanduser())
+
+
+def _plan_import(
+    store: Store, name: str, content: SanctionsList, current: ListVersion | None
+) -> list[Change]:
+    context = store.context
+    for warning in content.warnings:
+        context.warn(f"The list {name}: {warning}")
+    date = content.published or content.file_date
+    is_changed = current is None or current.digest != encode_entries(content.entries)[1]
+    if current is not None:
+        if date and date < current.published:
+            context.warn(f"The list {name} in force is newer than its file, and was kept.")
+            return []
+        if problem := list_import.describe_list_regression(current, content):
+            raise OperationalError(
+                f"{problem}; download it again, or use `tallystick fraud screening import --force`"
+            )
+        if not is_changed and date == current.published and not current.needs_import:
+            return []
+    arguments: tuple[Any, ...] = (context.bank, name, content, unix_ms())
+    action = partial(store.database.write_durably, list_import.import_list, *arguments)
+    return [Change(f"Import the list {name}. Entries: {len(content.entries):,}.", action)]
+
+
+async def plan_reviewer_names(store: Store, accounts: Mapping[str, Account]) -> list[Change]:
+    """Plan the directory entries from which pages show the names of the reviewers' accounts."""
+    payees = []
+    for name in store.context.settings.reviewers:
+        payee = build_payee(name, accounts[reviewer_purpose(name)].id)
+        if not await store.find_payees(ledger_account_identifier(payee.account)):
+            payees.append(payee)
+    description = "Add the reviewers' names to the payee directory, so that pages show them."
+    return [Change(description, partial(store.replace_payees, (), payees))] if payees else []

@@ -1,0 +1,358 @@
+"""Sets up two banks with `bank setup` on one founded network, and changes them afterwards.
+
+`alpha` has the validator, one root key and the asset. `beta` has an observer and two root keys.
+The tests run in order, because each continues from the state that the previous one left.
+"""
+
+import json
+import shutil
+import ssl
+import subprocess
+import sys
+import tomllib
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+from typer.testing import CliRunner
+
+from tallystick import BlockingWallet, LocalSigner
+from tallystick.__main__ import app
+from tallystick.cli.bank import setup_run
+from tallystick.network.proofs.governance_records import APPOINTMENT
+from tallystick.services.fraud.config import load_config as load_fraud_config
+from tallystick.services.fraud.monitoring.rule_store import RuleStore
+from tallystick.testing import free_base_port
+from tallystick.wallet.client import Wallet
+from tests.e2e.ceremony import Ceremony, wait_until
+from tests.e2e.gateway import build_message
+
+pytestmark = pytest.mark.timeout(600)
+
+LIST = "id,schema,name,aliases\nNK-1,Company,Drovenhal Shipping,\n"
+
+
+def run(*arguments, code=0):
+    result = CliRunner().invoke(app, list(map(str, arguments)), catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result
+
+
+class Bank:
+    def __init__(self, root: Path, name: str) -> None:
+        self.root, self.name, self.folder = root, name, root / name
+        self.approval_file = self.folder / "setup-approval.json"
+        self.public_file = root / "exchange" / f"{name}.bank.json"
+
+    def create_key(self, person: str) -> str:
+        signer = LocalSigner.generate()
+        self.keystore(person).write_text(json.dumps(signer.to_keystore("secret", True)))
+        return signer.key.hex()
+
+    def keystore(self, person: str) -> Path:
+        return self.root / f"{self.name}-{person}.json"
+
+    def unlock(self, person: str) -> tuple[object, ...]:
+        return "--keystore", self.keystore(person), "--password-file", self.root / "password"
+
+    def fill_in(self, bic: str) -> None:
+        """Complete the file that `network launch` wrote."""
+        port = free_base_port(2)
+        (self.folder / "own.csv").write_text(LIST)
+        self.edit('bic = ""', f'bic = "{bic}"\nfraud_listen = "127.0.0.1:{port + 1}"')
+        self.edit(":7691", f":{port}")
+        self.edit(f'"../{self.name}-inbox"', '"../exchange"')
+        self.edit("[lists]", '[lists]\nown = "own.csv"')
+        self.add("approvers", "Anna Meier", "Ben")
+        self.add("reviewers", "Carla Díaz", "Dev")
+
+    def add(self, table: str, *people: str) -> None:
+        lines = "".join(f'\n"{person}" = "{self.create_key(person)}"' for person in people)
+        self.edit(f"[{table}]", f"[{table}]{lines}")
+
+    def edit(self, old: str, new: str, file: str = "bank.toml") -> None:
+        text = (self.folder / file).read_text()
+        assert old in text
+        (self.folder / file).write_text(text.replace(old, new, 1))
+
+    def set_up(self, *options, code=0):
+        arguments = "bank", "setup", self.folder, "--yes", "--json", "--timeout", 0, *options
+        return json.loads(run(*arguments, code=code).stdout)
+
+    def sign_offline(self, *signing, code=0):
+        offline = self.root / "offline"
+        offline.mkdir(exist_ok=True)
+        for file in ("network.json", "genesis.json"):
+            shutil.copy(self.folder / file, offline)
+        arguments = "approval", "sign", self.approval_file, "--network", offline, *signing
+        return run(*arguments, code=code).output
+
+    def read(self, *arguments):
+        options = "--network", self.folder, "--token-file", self.folder / "tokens/fraud.jwt"
+        return json.loads(run(*arguments, *options, "--json").stdout)
+
+    def connect(self) -> BlockingWallet:
+        token = (self.folder / "tokens" / f"{self.name}.jwt").read_text()
+        return BlockingWallet.connect(self.folder, token=token)
+
+    def list_files(self) -> dict[Path, bytes]:
+        files = (path for path in self.folder.rglob("*") if path.is_file())
+        return {path: path.read_bytes() for path in files if "node" not in path.parts[-4:]}
+
+    def read_active_rules(self):
+        config = load_fraud_config(self.folder / "fraud/fraud.toml")
+        store = RuleStore(config.rules, config.monitoring[0], {})
+        return store.load(store.read_state().active).rules
+
+    def request_status(self, token: str) -> int:
+        (books,) = json.loads((self.folder / "network.json").read_text())["books"]
+        trust = ssl.create_default_context(cafile=self.folder / books["certificate"])
+        headers = {"Authorization": f"Bearer {token}"}
+        request = urllib.request.Request(f"{books['url']}/v1/payees", headers=headers)
+        try:
+            with urllib.request.urlopen(request, context=trust, timeout=60) as response:
+                return response.status
+        except urllib.error.HTTPError as error:
+            return error.code
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        command = [sys.executable, "-m", "tallystick", "bank", "run", str(self.folder), "--no-node"]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+            try:
+                assert "ready" in process.stdout.readline()
+                yield
+            finally:
+                process.terminate()
+
+
+@pytest.fixture(scope="module")
+def banks(tmp_path_factory) -> Iterator[tuple[Bank, Bank]]:
+    root = tmp_path_factory.mktemp("banks")
+    (root / "password").write_text("secret")
+    alpha, beta = Bank(root, "alpha"), Bank(root, "beta")
+    for holder in ("root-1", "root-2"):
+        beta.create_key(holder)
+    ceremony = Ceremony(root)
+    ceremony.key_options["beta"] = (*beta.unlock("root-1"), *beta.unlock("root-2"))
+    terms = "--validator alpha --bank beta:alpha --observer beta --governor alpha"
+    try:
+        ceremony.countersign(("alpha", "beta"), *terms.split(), "--asset", "EUR")
+        for name in ceremony.founders:
+            ceremony.launch_in_new_process(name, 0)
+        ceremony.finish("alpha", "beta")
+        alpha.fill_in("BANKDEFF")
+        beta.fill_in("BANKFRPP")
+        yield alpha, beta
+    finally:
+        ceremony.stop_nodes()
+
+
+def test_all_problems_are_reported_with_their_lines_before_any_change(banks) -> None:
+    alpha, _ = banks
+    path = alpha.folder / "bank.toml"
+    original = path.read_text()
+    edits = {
+        '# database = "postgresql://tallystick@db.example/books"': (
+            f'database = "postgresql://bank:hunter2@127.0.0.1:{free_base_port(1)}/books"'
+        ),
+        "# hsm = ": "hsm = ",
+        "# banks = [": 'banks = ["betta", ',
+        '"own.csv"': '"absent.csv"',
+        '"EUR"': '"EURO"',
+        "embargoes": "embargos",
+    }
+    for old, new in edits.items():
+        alpha.edit(old, new)
+    alpha.edit("/usr/lib/softhsm/libsofthsm2.so", str(alpha.root / "absent.so"))
+    lines = path.read_text().splitlines()
+    files = alpha.list_files()
+
+    output = run("bank", "setup", path, "--yes", code=1).output
+
+    for new in edits.values():
+        number = next(index for index, line in enumerate(lines, 1) if new in line)
+        assert f"bank.toml: line {number}: " in output
+    assert "did you mean 'beta'" in output
+    assert "hunter2" not in output
+    assert alpha.list_files() == files
+    path.write_text(original)
+
+
+def test_plan_changes_nothing_until_it_is_confirmed(banks) -> None:
+    alpha, _ = banks
+    files = alpha.list_files()
+    plan = alpha.set_up("--dry-run")["plan"]
+    assert "Open the issuer account." in plan
+    assert "not confirmed" in run("bank", "setup", alpha.folder, code=1).output
+    assert alpha.list_files() == files
+
+
+def test_setup_resumes_after_an_interruption_at_every_step(banks, monkeypatch) -> None:
+    alpha, _ = banks
+    send, apply = Wallet.send, setup_run.SetupRun._apply
+    sent = []
+
+    async def lose_response(wallet, transaction, **options):
+        await send(wallet, transaction, **options)
+        sent.append(transaction)
+        raise OSError("interrupted")
+
+    async def stop_after_one_change(setup, changes):
+        await apply(setup, changes[:1])
+        if changes:
+            raise OSError("interrupted")
+
+    monkeypatch.setattr(Wallet, "send", lose_response)
+    monkeypatch.setattr(setup_run.SetupRun, "_apply", stop_after_one_change)
+    for _ in range(60):
+        result = CliRunner().invoke(app, ["bank", "setup", str(alpha.folder), "--yes"])
+        if "interrupted" not in result.output:
+            break
+    monkeypatch.undo()
+
+    assert result.exit_code == 0, result.output
+    report = alpha.set_up()
+    assert report["plan"] == []
+    opened = [transaction for transaction in sent if type(transaction).__name__ == "OpenAccount"]
+    assert len(opened) == len(report["accounts"]) == 8
+    settlement = alpha.read(
+        "account", "show", "--account", report["accounts"]["settlement-account"]
+    )
+    assert (settlement["threshold"], len(settlement["keys"])) == (2, 3)
+    assert not list(alpha.folder.glob("keys/temporary*"))
+    assert not alpha.approval_file.exists()
+    assert len(alpha.read_active_rules()) >= 5
+
+
+def test_two_root_keys_sign_the_whole_plan_in_one_file(banks) -> None:
+    _, beta = banks
+    beta.edit("# banks = [", "banks = [")
+    report = beta.set_up("--no-root-keys", code=3)
+    assert report["missing_signatures"] == {"root": 2, "approvers": 0}
+    assert not beta.public_file.exists()
+    assert "nothing in" in beta.sign_offline(*beta.unlock("Dev"), code=2)
+    shown = beta.sign_offline(*beta.unlock("root-1"))
+    assert "up to 100,000.00 EUR per payment" in shown
+    assert "BANKFRPP" in shown
+    assert beta.set_up("--no-root-keys", code=3)["missing_signatures"]["root"] == 1
+    assert "all required signatures" in beta.sign_offline(*beta.unlock("root-2"))
+
+    report = beta.set_up("--no-root-keys")
+
+    assert report["status"] == "complete"
+    assert "issuer" not in report["accounts"]
+
+
+def test_altered_bank_file_is_not_trusted(banks) -> None:
+    alpha, beta = banks
+    original = beta.public_file.read_text()
+    alpha.edit("# banks = [", "banks = [")
+    beta.public_file.write_text(original.replace("BANKFRPP", "BANKITMM"))
+    report = alpha.set_up(code=3)
+    assert report["missing_banks"] == ["beta"]
+    assert any("was altered" in warning for warning in report["warnings"])
+    beta.public_file.write_text(original)
+
+
+def test_daily_work_needs_no_root_key(banks) -> None:
+    alpha, beta = banks
+    shutil.move(alpha.folder / "wallets", alpha.root / "vault")
+    (line,) = alpha.set_up()["plan"]
+    assert line.startswith("Pay BANKFRPP")
+    as_alpha = "--network", alpha.folder, "--as"
+    run("issue", alpha.public_file, "5000.00", "EUR", *as_alpha, "issuer")
+    run("account", "open", "--key", alpha.create_key("customer"), *as_alpha, "account-opener")
+    (alpha.folder / "own.csv").write_text(f"{LIST}NK-2,Company,Quarnwick Minerals,\n")
+    assert alpha.set_up()["plan"] == ["Import the list own. Entries: 2."]
+    message = alpha.root / "payment.xml"
+
+    def is_settled() -> bool:
+        arguments = "iso", "send", message, "--config", alpha.folder / "iso/iso.toml"
+        response = CliRunner().invoke(app, list(map(str, arguments)))
+        assert response.exit_code in (0, 3), response.output
+        return "ACSC" in response.output
+
+    with alpha.running(), beta.running():
+        message.write_text(build_message(str(uuid4())))
+        wait_until(is_settled)
+        wait_until(lambda: bool(list(beta.folder.glob("iso/messages/received/*.xml"))))
+
+        token = (alpha.folder / "tokens/ben.jwt").read_text()
+        assert alpha.request_status(token) == 200
+        alpha.edit('"Ben" = ', '# "Ben" = ')
+        alpha.set_up(code=3)
+        wait_until(lambda: alpha.request_status(token) == 401)
+
+
+def test_approver_signs_changes_of_the_settlement_account(banks) -> None:
+    alpha, _ = banks
+    alpha.edit('per_day = "1,000,000.00"', "per_day = 2,000,000")
+    report = alpha.set_up(code=3)
+    assert report["missing_signatures"] == {"root": 0, "approvers": 1}
+    alpha.sign_offline(*alpha.unlock("Anna Meier"))
+    account = alpha.set_up()["accounts"]["settlement-account"]
+    with alpha.connect() as wallet:
+        assert wallet.signing_limits(account)[0].per_day == 2_000_000
+        assert len(wallet.balance(account).keys) == 2
+
+
+def test_offline_root_key_signs_a_new_reviewer_and_a_new_asset(banks) -> None:
+    alpha, _ = banks
+    vault = alpha.root / "vault"
+    root_key = (
+        "--keystore",
+        vault / "alpha.keystore.json",
+        "--password-file",
+        vault / "alpha.password",
+    )
+    change = alpha.root / "asset.toml"
+    change.write_text('[[asset]]\ncode = "CHF"\nissuer = "alpha"\nsupply_cap = "1000000.00"\n')
+    run("change", change, "--yes", "--network", alpha.folder, "--as", "alpha", *root_key)
+    old_reviewer = alpha.set_up("--dry-run")["accounts"]["reviewer dev"]
+    alpha.edit('"Dev" = ', '# "Dev" = ')
+    alpha.add("reviewers", "Eve")
+    alpha.edit("[approvers]", "[[asset]]\ncode = 'CHF'\nper_payment = 5\nper_day = 9\n[approvers]")
+    alpha.edit("\nmay_wait", "\n# ours\nanswer_s = 9\nmay_wait", "iso/iso.toml")
+    alpha.edit('name = "alpha"', 'name = "Alpha Savings"')
+
+    assert alpha.set_up(code=3)["missing_signatures"] == {"root": 1, "approvers": 1}
+    alpha.sign_offline(*root_key)
+    report = alpha.set_up(*alpha.unlock("Anna Meier"))
+
+    with alpha.connect() as wallet:
+        reviewers = APPOINTMENT.decode(wallet.state_record("appointed/1").value).deciders
+    assert report["accounts"]["reviewer eve"] in [account.hex() for account in reviewers]
+    assert bytes.fromhex(old_reviewer) not in reviewers
+    assert not (alpha.folder / "tokens/dev.jwt").exists()
+    assert alpha.read_active_rules()
+    assert any("No monitoring rule covers CHF" in warning for warning in report["warnings"])
+    fraud_config = "--config", alpha.folder / "fraud/fraud.toml"
+    draft = alpha.folder / "fraud/monitoring-rules-with-CHF.toml"
+    run("fraud", "rules", "propose", draft, "--as", "eve", *alpha.unlock("Eve"), *fraud_config)
+    gateway_text = (alpha.folder / "iso/iso.toml").read_text()
+    assert "# ours\nanswer_s = 9" in gateway_text
+    assert tomllib.loads(gateway_text)["name"] == "Alpha Savings"
+    assert json.loads(alpha.public_file.read_text())["name"] == "Alpha Savings"
+    assert alpha.set_up()["plan"] == []
+
+
+def test_conflicting_edit_stops_setup_before_signing(banks) -> None:
+    alpha, _ = banks
+    alpha.edit('"BANKDEFF"', '"BANKDEFF500"', "iso/iso.toml")
+    alpha.edit('"BANKDEFF"', '"BANKDEMM"')
+    assert "iso/iso.toml, bic: you have edited" in alpha.set_up(code=1)["error"]["message"]
+    assert not alpha.approval_file.exists()
+
+
+def test_removed_bank_is_no_longer_paid_and_older_file_is_ignored(banks) -> None:
+    alpha, beta = banks
+    assert "Alpha Savings" in beta.set_up("--no-root-keys")["plan"][0]
+    alpha.public_file.unlink()
+    assert beta.set_up("--no-root-keys")["plan"] == []
+    beta.edit('banks = ["alpha"]', 'banks = ["beta"]')
+    assert beta.set_up("--no-root-keys")["plan"] == ["Stop paying Alpha Savings (BANKDEFF)."]
