@@ -128,7 +128,8 @@ class SettingsFile:
         for error in errors:
             setting, _, message = error.partition(": ")
             self.report(setting, message)
-        self.settings = replace(settings, bic=parse_free_form_bic(settings.bic) or settings.bic)
+        bic = parse_free_form_bic(settings.bic) or settings.bic
+        self.settings = replace(settings, bic=bic, exchange=settings.exchange.resolve())
         self._check_identity()
         self._check_people()
         if not self.settings.lists:

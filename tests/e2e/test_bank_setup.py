@@ -34,6 +34,10 @@ from tests.e2e.gateway import build_message
 pytestmark = pytest.mark.timeout(600)
 
 LIST = "id,schema,name,aliases\nNK-1,Company,Drovenhal Shipping,\n"
+NEW_ASSET = """
+asset = [{ code = "CHF", issuer = "alpha", supply_cap = "1000000.00" }]
+limit = [{ asset = "CHF", tier = 3, one_payment = "100.00", in_24_hours = "100.00" }]
+"""
 
 
 def run(*arguments, code=0):
@@ -195,21 +199,23 @@ def test_plan_changes_nothing_until_it_is_confirmed(banks) -> None:
 def test_setup_resumes_after_an_interruption_at_every_step(banks, monkeypatch) -> None:
     alpha, _ = banks
     send, apply = Wallet.send, setup_run.SetupRun._apply
-    sent = []
+    sent, applied = [], set()
 
     async def lose_response(wallet, transaction, **options):
         await send(wallet, transaction, **options)
         sent.append(transaction)
         raise OSError("interrupted")
 
-    async def stop_after_one_change(setup, changes):
-        await apply(setup, changes[:1])
-        if changes:
-            raise OSError("interrupted")
+    async def stop_after_new_change(setup, changes):
+        for change in changes:
+            await apply(setup, [change])
+            if change.description not in applied:
+                applied.add(change.description)
+                raise OSError("interrupted")
 
     monkeypatch.setattr(Wallet, "send", lose_response)
-    monkeypatch.setattr(setup_run.SetupRun, "_apply", stop_after_one_change)
-    for _ in range(60):
+    monkeypatch.setattr(setup_run.SetupRun, "_apply", stop_after_new_change)
+    for _ in range(40):
         result = CliRunner().invoke(app, ["bank", "setup", str(alpha.folder), "--yes"])
         if "interrupted" not in result.output:
             break
@@ -311,7 +317,7 @@ def test_offline_root_key_signs_a_new_reviewer_and_a_new_asset(banks) -> None:
         vault / "alpha.password",
     )
     change = alpha.root / "asset.toml"
-    change.write_text('[[asset]]\ncode = "CHF"\nissuer = "alpha"\nsupply_cap = "1000000.00"\n')
+    change.write_text(NEW_ASSET)
     run("change", change, "--yes", "--network", alpha.folder, "--as", "alpha", *root_key)
     old_reviewer = alpha.set_up("--dry-run")["accounts"]["reviewer dev"]
     alpha.edit('"Dev" = ', '# "Dev" = ')
@@ -345,7 +351,7 @@ def test_conflicting_edit_stops_setup_before_signing(banks) -> None:
     alpha, _ = banks
     alpha.edit('"BANKDEFF"', '"BANKDEFF500"', "iso/iso.toml")
     alpha.edit('"BANKDEFF"', '"BANKDEMM"')
-    assert "iso/iso.toml, bic: you have edited" in alpha.set_up(code=1)["error"]["message"]
+    assert "iso/iso.toml, bic: you have edited" in alpha.set_up(code=1)["error"]["sentence"]
     assert not alpha.approval_file.exists()
 
 

@@ -49,7 +49,7 @@ class BankFile(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
     name: Annotated[str, Meta(min_length=1, max_length=140)]
     bic: Annotated[str, Meta(min_length=8, max_length=11)]
     settlement_account: Bytes20
-    settlement_serial: Annotated[int, Meta(ge=0, lt=2**63)]
+    settlement_serial: Annotated[int, Meta(ge=0, le=2**63 - 1)]
     """The serial number from which the account's id is derived, which proves whose it is."""
     gateway: GatewayDescriptor
     signatures: Annotated[
