@@ -29,7 +29,7 @@ PRELOADED_MODULES = (
     "tallystick.services.iso.service",
 )
 """None of these starts a thread. Commands are left out, so that their lazy loading is tested."""
-RUNTIME_VARIABLES = ("TALLYSTICK_", "PYTEST_")
+RUNTIME_VARIABLES = ("TALLYSTICK_", "PYTEST_", "SOFTHSM2_")
 """Prefixes of environment variables that no import reads."""
 REQUEST_BYTES_MAX = 1 << 16
 _PR_SET_CHILD_SUBREAPER = 36
