@@ -29,7 +29,7 @@ class Stage:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The queued stages start in order, `slots` at a time. The background stages start at once."""
+    """The queued stages start in order, `slots` at a time. Background stages start immediately."""
 
     queue: tuple[Stage, ...]
     background: tuple[Stage, ...] = ()

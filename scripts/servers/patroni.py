@@ -202,7 +202,7 @@ def _start_etcd(cluster: PatroniCluster, credentials: Secrets) -> None:
         return
     etcdctl = partial(_run_etcdctl, client_url)
     for user, password in (("root", credentials.root), ("patroni", credentials.store)):
-        etcdctl("user", "add", user, "--interactive=false", said=password)
+        etcdctl("user", "add", user, "--interactive=false", stdin=password)
     etcdctl("role", "add", "patroni")
     etcdctl("role", "grant-permission", "patroni", "readwrite", NAMESPACE, "--prefix=true")
     etcdctl("user", "grant-role", "root", "root")
@@ -211,12 +211,12 @@ def _start_etcd(cluster: PatroniCluster, credentials: Secrets) -> None:
     auth_marker.touch()
 
 
-def _run_etcdctl(address: str, *args: str, said: str = "") -> str:
+def _run_etcdctl(address: str, *args: str, stdin: str = "") -> str:
     """Run `etcdctl` against `address` and return its output. Raise `ScriptError` if it fails."""
     return run_program(
         f"etcdctl {' '.join(args[:2])} failed",
         [PACKAGES["etcd-client"], "--endpoints", address, *args],
-        input=said,
+        input=stdin,
         env={**os.environ, "ETCDCTL_API": "3"},
     )
 

@@ -48,13 +48,13 @@ class Cluster:
     def data(self) -> Path:
         return self.kept.folder / self.name
 
-    def run(self, program: str, *args: str, said: str = "") -> str:
+    def run(self, program: str, *args: str, stdin: str = "") -> str:
         """Run a PostgreSQL program as the server's user and return its output. Raise `ScriptError`
         if it fails.
         """
         command = [str(require_bin_folder() / program), *args]
         return run_program(
-            f"{program} failed", command, USER, input=said, cwd=self.kept.folder
+            f"{program} failed", command, USER, input=stdin, cwd=self.kept.folder
         ).strip()
 
     def execute_sql(self, statements: str, database: str = "postgres") -> str:
@@ -69,7 +69,7 @@ class Cluster:
             "-v",
             "ON_ERROR_STOP=1",
             "-qAt",
-            said=statements,
+            stdin=statements,
         )
 
     def start(self) -> None:

@@ -148,7 +148,7 @@ async def _resume_service(
     if config.connect and handler is not None and attester is not None:
         polling = ValidatorPolling(access, handler, attester, stream.progress)
     if config.network is not None or config.token is not None:
-        await access.reload()  # A mistake in these settings stops the service at once.
+        await access.reload()  # A mistake in these settings stops the service early.
     key_check = KeyCheck(books, bytes.fromhex(config.account), signer, stream.progress)
     await key_check.check()
     server = FraudHttpServer(stream.progress, handler, config.listen)

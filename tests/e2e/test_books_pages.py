@@ -187,7 +187,7 @@ def test_rejection_reason_is_reachable_by_keyboard(
             )
             if pattern.search(focused):
                 outline = tab.evaluate("getComputedStyle(document.activeElement).outlineStyle")
-                assert outline == "solid", "nobody sees where he is"
+                assert outline == "solid", "the keyboard focus is not visible"
                 return
         raise AssertionError(f"no way to {pattern.pattern}")
 

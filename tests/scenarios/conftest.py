@@ -7,5 +7,5 @@ import pytest
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("plays")
-    group.addoption("--rewrite", action="store_true", help="write the transcripts of plays anew")
+    group.addoption("--rewrite", action="store_true", help="regenerate the scenarios' transcripts")
     group.addoption("--diagrams", metavar="DIR", help="draw each play as a Mermaid diagram there")

@@ -121,7 +121,7 @@ async def test_cached_balances_sum_to_issued_supply(server: RedisServer, books: 
     assert {code for code, _ in amounts} == {"USD"}
     assert sum(balance for _, balance in amounts) == 150_00
     assert not read_cached_balances(
-        address, create_cache_cipher(b"the key of somebody else", books.genesis)
+        address, create_cache_cipher(b"the key of another user", books.genesis)
     )
 
 
@@ -129,7 +129,7 @@ async def test_tampered_or_foreign_entries_are_cache_misses(
     server: RedisServer, books: Books
 ) -> None:
     responses = await fill_cache(server, books)
-    foreign_reader = CachingReader(books, server.url, b"the key of somebody else")
+    foreign_reader = CachingReader(books, server.url, b"the key of another user")
     assert await foreign_reader.fetch_responses() == responses
     assert foreign_reader.get_counter("answers", source="database") == 4
     wait_until(lambda: server.command("dbsize") == "8", "the stranger still writes")
@@ -237,7 +237,7 @@ def test_two_gateways_never_exceed_quota_per_second(server: RedisServer) -> None
         request_until(second, time.monotonic() + 0.01)
         return len(admitted) > quota
 
-    wait_until(has_quota_renewed, "the quota is not given anew")
+    wait_until(has_quota_renewed, "the quota was not renewed")
     for start, _ in admitted:
         in_window = [
             1

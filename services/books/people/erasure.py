@@ -213,7 +213,7 @@ async def erase_subject(
     Args:
         books: The store and its vault.
         kinds: All kinds of records.
-        somebody: The person.
+        subject: The person.
         wait_s: How long other processes may still write tokens with an earlier search secret.
 
     Returns:

@@ -253,17 +253,19 @@ def test_references_are_uploaded_for_payments_made_elsewhere(
 
 
 @pytest.mark.parametrize(
-    ("his", "mine"),
+    ("first_id", "second_id"),
     [("1", "0001"), ("1.10", "1.1"), ("2026-12-07", "07.12.2026"), ("Dec-26", "2026-12")],
 )
 def test_id_reformatting_is_detected_in_both_directions(
-    wallet_cli: CliHarness, his: str, mine: str
+    wallet_cli: CliHarness, first_id: str, second_id: str
 ) -> None:
-    pay_file(wallet_cli, wallet_cli.file(f"{his},{wallet_cli.creditor},4.00,USD"))
+    pay_file(wallet_cli, wallet_cli.file(f"{first_id},{wallet_cli.creditor},4.00,USD"))
     delete_local_state(wallet_cli)
-    code, report = pay_file(wallet_cli, wallet_cli.file(f"{mine},{wallet_cli.creditor},4.00,USD"))
+    code, report = pay_file(
+        wallet_cli, wallet_cli.file(f"{second_id},{wallet_cli.creditor},4.00,USD")
+    )
     assert (code, total_paid_minor(wallet_cli)) == (2, 400)
-    assert f"the id is '{mine}', and was '{his}'" in report["faults"][0]["sentence"]
+    assert f"the id is '{second_id}', and was '{first_id}'" in report["faults"][0]["sentence"]
 
 
 def test_reformatted_id_of_rejected_line_is_detected(wallet_cli: CliHarness) -> None:
@@ -290,7 +292,7 @@ def test_corrected_line_stays_paid_without_pay_rejected_option(
     path = wallet_cli.file(f"0002,{wallet_cli.creditor},700.00,USD")
     pay_file(wallet_cli, path)
     pay_file(wallet_cli, save_as(path, "700.00", "7.00"), "--pay-rejected")
-    for _ in ("on his computer", "on another one"):
+    for _ in ("on the same computer", "on another one"):
         code, report = pay_file(wallet_cli, path)
         assert (code, report["settled_before"], total_paid_minor(wallet_cli)) == (0, 1, 700)
         delete_local_state(wallet_cli)

@@ -67,7 +67,7 @@ def test_damaged_certificate_is_reported_with_exit_code_1(network: Path) -> None
 
 def test_unreadable_node_files_give_warning() -> None:
     if os.geteuid() != 0:
-        pytest.skip("only root can become somebody else")
+        pytest.skip("only root can switch to another user")
     with TemporaryDirectory() as temp_dir, reserve_ports(8) as base:
         folder = Path(temp_dir)
         folder.chmod(0o755)

@@ -253,7 +253,7 @@ def test_forged_new_view_is_refused(changing_view: PbftCluster) -> None:
     assert not changing_view.engine(3).status().active
     assert changing_view.validators[NodeId(3)].traces.count("forged-new-view") == 3
     changing_view.handle_event(3, message_event(2, valid))
-    assert changing_view.engine(3).status().active, "whoever passes it on"
+    assert changing_view.engine(3).status().active, "any validator may relay it"
 
 
 def test_view_change_with_invalid_certificate_is_ignored(changing_view: PbftCluster) -> None:

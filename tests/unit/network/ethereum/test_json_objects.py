@@ -56,7 +56,7 @@ def test_block_roots_indicate_whether_block_is_empty() -> None:
     empty, full = block_to_json(block, ()), block_to_json(block, [payment.digest])
     for root in ("transactionsRoot", "receiptsRoot"):
         assert empty[root] == EMPTY_ROOT != full[root]
-        assert header_to_json(block)[root] != EMPTY_ROOT, "whoever skips empty blocks misses one"
+        assert header_to_json(block)[root] != EMPTY_ROOT, "a client would skip the block as empty"
 
 
 def test_numbers_have_no_leading_zeros() -> None:

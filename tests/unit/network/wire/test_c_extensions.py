@@ -25,5 +25,5 @@ def test_extension_is_compiled_when_compiler_exists(extension: str, module: Modu
     header = Path(sysconfig.get_path("include")) / "Python.h"
     if shutil.which("cc") is None or not header.exists():
         pytest.skip("there is no C compiler, or no headers of Python")
-    assert module.COMPILED, "./scripts/setup compiles it anew once pyproject.toml has changed"
+    assert module.COMPILED, "./scripts/setup recompiles it after pyproject.toml has changed"
     assert not load_pure_python(module, f"{module.__package__}.{extension}").COMPILED

@@ -97,7 +97,7 @@ async def test_divergent_replay_fails_proof_job(
     assert failed_job is not None
     assert "block 1 with this release does not reproduce" in failed_job.error_message
     results = [await database.write_durably(add_proof_job, alice.account, 1, 2) for _ in range(2)]
-    assert [job.is_open for job in results] == [False, True], "it is told once, then tried again"
+    assert [job.is_open for job in results] == [False, True], "it is reported once, then retried"
 
 
 async def test_open_proof_jobs_are_limited(

@@ -138,7 +138,7 @@ async def test_killed_rebuild_resumes_and_cleans_up(
         with pytest.raises(Killed):
             await rebuild_tables(database, ledger.genesis, kill, grace_s=0)
         assert await books.run_query(read_all_rows) == rows_before
-    assert killed_heights[1] > killed_heights[0] > 0, "the second one began anew"
+    assert killed_heights[1] > killed_heights[0] > 0, "the second rebuild started over"
     await rebuild_tables(database, ledger.genesis, ignore_progress, grace_s=0)
     assert await books.run_query(read_all_rows) == rows_before
     assert await database.read(read_generations) == [(2, "current")]

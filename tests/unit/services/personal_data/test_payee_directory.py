@@ -131,7 +131,7 @@ async def test_payees_with_same_name_require_distinct_ibans(store, vault):
     )
     assert (await put(store, vault, first, second)).added == 2
     result = await put(store, vault, build_payee("li wei", ROOT), replace=True)
-    assert result.wrong[0].field == "name", "which of the two would he replace?"
+    assert result.wrong[0].field == "name", "the name is ambiguous"
 
 
 async def test_customer_can_have_several_accounts(store, vault):

@@ -162,7 +162,7 @@ async def test_proofs_are_limited_to_authorized_viewers(
     books: Books, day: EverydayScenario
 ) -> None:
     settled, rejected = (day.places[code] for code in ("SETTLED", "INSUFFICIENT_FUNDS"))
-    # Bob pays Alice. Only his side sees unsettled payments, and single-account apps get no
+    # Bob pays Alice. Only the payer sees unsettled payments, and single-account apps get no
     # receipts.
     for viewer, expected_count in (
         (EVERYTHING, 2),
@@ -195,7 +195,7 @@ async def test_viewer_sees_only_permitted_payments(books: Books, day: EverydaySc
     cedar = Viewer("cedar", participant=CEDAR)
     assert list(await read_ledger(books, cedar, "transfers", LogQuery(0, height))) == []
     assert await read_ledger(books, cedar, "payment", settled) is None
-    # Bob pays Alice. Only his side sees unsettled payments.
+    # Bob pays Alice. Only the payer sees unsettled payments.
     for viewer, sees_rejected in (
         (Viewer("birch", participant=BIRCH), True),
         (Viewer("bob", accounts=frozenset({day.bob.account})), True),

@@ -98,7 +98,7 @@ def test_sign_in_opens_requested_page_and_sign_out_ends_both_sessions(
     assert form["redirect_uri"] == auth_params["redirect_uri"]
     payments_page = page_client.open("/payments")
     assert "alex" in payments_page.text
-    assert "/pay" in payments_page.links("/pay"), "nodes take his payments under the same token"
+    assert "/pay" in payments_page.links("/pay"), "nodes accept payments with the same token"
     assert page_client.open(f"/accounts/{scenario.alice.account.hex()}").status == 200
     sign_out_page = page_client.send("/sign-out")
     assert f"{issuer.url}/sign-out?client_id=books" in sign_out_page.html

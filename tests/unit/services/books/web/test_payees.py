@@ -173,7 +173,7 @@ def test_paying_by_name_shows_account_before_signing(tmp_path, scenario):
             assert f"To {PAYEE_NAME} Birch & Sons <Bank> {scenario.bob.account.hex()}" in page.text
         page = clerk.send("/pay", payee="Bobby", **payment_fields)
         assert (page.status, "'Bobby' is neither an account" in page.text) == (400, True)
-        assert 'value="Bobby"' in page.html, "he corrects what he has typed"
+        assert 'value="Bobby"' in page.html, "the form keeps the input"
 
 
 def test_directory_used_by_gateway_requires_gateway_scope(harness, clerk, scenario):
