@@ -161,6 +161,9 @@ def _write_tokens(
     if descriptor.node is not None:
         grants[OPERATOR] = proof_scopes | {Scope.OPERATE}, None
         grants[BOOKS] = frozenset({Scope.READ_ALL}), None
+        if descriptor.participant and descriptor.validator is None:
+            # The gateway also reads banks' keys with it, from a host that ignores read:all.
+            grants[BOOKS] = frozenset({Scope.READ_ALL, Scope.READ_OWN}), descriptor.participant
     elif invitation.confidential:
         grants[BOOKS] = frozenset({Scope.READ_OWN}), descriptor.participant
     if BOOKS in grants:
