@@ -7,7 +7,7 @@ from base64 import urlsafe_b64decode
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from tallystick.cli.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN, HUB_TOKEN
 from tallystick.cli.bank.ledger_plan import Account, reviewer_purpose
@@ -37,44 +37,60 @@ _SERVICE_SCOPES: Final = {
 }
 _RESERVED: Final = (OPERATOR, PROMETHEUS, BOOKS, JOINT_GOVERNOR_NAME, *DELEGATED_ROLES)
 
-Grant = tuple[str, frozenset[Scope]]
-"""A token's subject and scopes."""
+
+class Grant(NamedTuple):
+    """What a token is issued for."""
+
+    subject: str
+    scopes: frozenset[Scope]
+    key: str = ""
+    """A person's public key. A new key also gets a new token, in case both were stolen."""
+
+    @property
+    def holder(self) -> list[str]:
+        return [self.subject, " ".join(sorted(self.scopes)), self.key]
 
 
 def plan_tokens(context: SetupContext, roles: Collection[str]) -> list[Change]:
-    """Plan the missing and expiring tokens, and revoke those of former staff and roles."""
+    """Plan the missing and expiring tokens, and revoke those of former staff."""
     people = _list_people(context)
-    grants = {name: (name, scopes) for name, scopes in _SERVICE_SCOPES.items()}
-    grants |= {role: (role, _SIGNER_SCOPES) for role in DELEGATED_ROLES if role in roles}
+    grants = {name: Grant(name, scopes) for name, scopes in _SERVICE_SCOPES.items()}
+    grants |= {role: Grant(role, _SIGNER_SCOPES) for role in DELEGATED_ROLES if role in roles}
     key = load_issuer(context.folder.path / "tokens")
     issuer, now_ms = issuer_url(str(key.kid)), context.wallet.now_ms()
-    revoked = [
-        login
-        for login in context.state.people
-        if login not in people or not _matches(_read_claims(context, login), people[login])
-    ]
+    # A renewed token keeps its id, so that a revocation also covers its predecessors.
+    kept = {
+        login: record
+        for login, record in context.state.token_ids.items()
+        if login in people and record[1:] == people[login].holder
+    }
+    records = {
+        login: kept.get(login, [secrets.token_hex(16), *grant.holder])
+        for login, grant in people.items()
+    }
     due = {}
     for login, grant in (grants | people).items():
-        claims = {} if login in revoked else _read_claims(context, login)
+        claims = _read_claims(context, login)
+        is_current = claims.get("jti", "") == records.get(login, [""])[0]
         is_fresh = claims.get("exp", 0) * 1_000 > now_ms + RENEWAL_DAYS * DAY_MS
         is_foreign = claims.get("iss", issuer) != issuer  # from the bank's identity provider
-        if not is_foreign and not (is_fresh and _matches(claims, grant) and "jti" in claims):
-            # A renewed token keeps its id, so that a revocation also covers its predecessor.
-            due[login] = grant, claims.get("jti") or secrets.token_hex(16)
+        if not (is_foreign or (is_current and is_fresh)):
+            due[login] = grant
 
     def issue() -> None:
-        context.state.people = sorted(people)
+        context.state.token_ids = records
         context.save_state()
         chain, expires_s = context.wallet.terms.chain, (now_ms + TOKEN_DAYS * DAY_MS) // 1_000
-        for login, ((subject, scopes), token_id) in due.items():
+        for login, (subject, scopes, _) in due.items():
+            token_id = records.get(login, [""])[0]
             token = issue_token(key, chain, subject, scopes, context.bank, expires_s, (), token_id)
             write_file(context.folder.token(login), token.encode(), private=True)
 
     changes = []
-    if names := [login for login in revoked if context.folder.token(login).exists()]:
-        description = f"Revoke the tokens of {', '.join(names)}."
-        changes.append(Change(description, partial(_revoke, context, issuer, names)))
-    if due or context.state.people != sorted(people):
+    if revoked := [login for login in context.state.token_ids if login not in kept]:
+        description = f"Revoke the tokens of {', '.join(revoked)}."
+        changes.append(Change(description, partial(_revoke, context, issuer, revoked)))
+    if due or context.state.token_ids != records:
         changes.append(Change(f"Issue tokens in tokens/: {', '.join(due)}." if due else "", issue))
     return changes
 
@@ -106,11 +122,11 @@ def _list_people(context: SetupContext) -> dict[str, Grant]:
         ("approvers", settings.approvers, _SIGNER_SCOPES),
         ("reviewers", settings.reviewers, _SIGNER_SCOPES | {Scope.COMPLIANCE}),
     ):
-        for name in names:
+        for name, key in names.items():
             login = to_login(name)
             if login in (*_RESERVED, *_SERVICE_SCOPES, context.party.name.casefold()):
                 context.file.report(f"{table}.{name}", "is a reserved name; use the person's own")
-            people[login] = name, scopes
+            people[login] = Grant(name, scopes, key)
     return people
 
 
@@ -123,19 +139,16 @@ def _read_claims(context: SetupContext, login: str) -> dict[str, Any]:
         return {}
 
 
-def _matches(claims: Mapping[str, Any], grant: Grant) -> bool:
-    subject, scopes = grant
-    return (claims.get("sub"), set(str(claims.get("scope")).split())) == (subject, set(scopes))
-
-
 def _revoke(context: SetupContext, issuer: str, logins: Iterable[str]) -> None:
     """Make the bank's own servers refuse these people's tokens, then delete their files."""
     for login in logins:
-        if token_id := _read_claims(context, login).get("jti"):
-            for server in ("books", "node"):
-                _add_revocation(context.folder.path / server / ISSUERS_FILE, issuer, token_id)
+        token_id = context.state.token_ids[login][0]
+        for server in ("books", "node"):
+            _add_revocation(context.folder.path / server / ISSUERS_FILE, issuer, token_id)
         locate_profile(context.folder.path, login).unlink(missing_ok=True)
-        context.folder.token(login).unlink()
+        context.folder.token(login).unlink(missing_ok=True)
+        del context.state.token_ids[login]
+        context.save_state()
 
 
 def _add_revocation(path: Path, issuer: str, token_id: str) -> None:

@@ -33,7 +33,8 @@ NAME_LENGTH_MAX: Final = 70
 
 _HEADER: Final = re.compile(r"\s*(\[\[?)\s*([\w.-]+)\s*\]")
 _KEY: Final = re.compile(r"""\s*(?:"([^"]*)"|'([^']*)'|([\w-]+))\s*=""")
-_SECRET_LINE: Final = re.compile(r"(?i): [^:]*(database|hsm|postgres|pkcs11).*")
+_SECRET: Final = re.compile(r"(?<=:)[^\s:/@]+(?=@)|(?:(?<=password=)|(?<=pin-value=))[^\s&;]+")
+_SECRET_LINE: Final = re.compile(r"(?i): [^:]*(postgres|pkcs11).*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,6 +146,7 @@ class SettingsFile:
         line = self._lines.get(setting) or self._lines.get(table, 0)
         label = re.sub(r"\[\d+\]", "", setting)
         prefix = f"line {line}: " if line else ""
+        message = _SECRET.sub("***", message)
         self._problems[setting] = line, f"{self.path.name}: {prefix}{label}: {message}"
 
     @contextmanager
@@ -266,7 +268,8 @@ def _read_document(path: Path) -> tuple[dict[str, Any], str]:
     except OSError as error:
         message = f"{path}: {error.strerror}; `tallystick network launch` writes it to your folder"
     except Refused as error:  # the message quotes the line, which may have a password
-        message = f"{path.name}: {_SECRET_LINE.sub('', error.detail or str(error))}"
+        detail = _SECRET_LINE.sub("", error.detail or str(error))
+        message = f"{path.name}: {_SECRET.sub('***', detail)}"
     raise ConfigError(path, [message])
 
 

@@ -166,11 +166,11 @@ class SetupApproval:
         return True
 
     def adopt_signatures(self, earlier: "SetupApproval", now_ms: int) -> None:
-        """Take over each unexpired item of an earlier plan that this plan needs unchanged."""
+        """Take over each signed, unexpired item of an earlier plan that this plan also needs."""
         unexpired = {
             _clear_volatile_fields(step.approval): step.approval
             for step in earlier.steps
-            if step.approval.transaction.valid_until_ms > now_ms
+            if step.approval.signatures and step.approval.transaction.valid_until_ms > now_ms
         }
         self.steps = [
             step._replace(

@@ -32,8 +32,8 @@ class SetupState(Struct):
     """The generated values of each settings file, by the file's name."""
     lists: list[str] = []
     """The sanctions lists that came from bank.toml."""
-    people: list[str] = []
-    """The logins of the people who have a token."""
+    token_ids: dict[str, list[str]] = {}
+    """By login: the id of a person's token, followed by the name, role and key that it is for."""
 
 
 @dataclass(slots=True)

@@ -7,6 +7,7 @@ only accounts and keys that the ledger has.
 
 import asyncio
 import fcntl
+import re
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
@@ -39,6 +40,7 @@ LEVEL_MIN: Final = 7
 ROUNDS_MAX: Final = 4
 """How often the ledger is planned again because another party opened an account in between."""
 POLL_INTERVAL_S: Final = 1.0
+_LOOPBACK: Final = re.compile(r"//(127\.|localhost:|\[::1\])")
 _LEVEL_7_WARNING: Final = (
     "At protocol level 7, the gateway cannot cancel a queued payment alone, one root key can weaken "
     "dual approval at once, and at most 16 sanctions hits block amounts on the settlement account. "
@@ -108,6 +110,9 @@ async def _check_network(context: SetupContext) -> list[str]:
         context.file.report("network", message)
     elif level == LEVEL_MIN:
         context.warn(_LEVEL_7_WARNING)
+    is_remote = any(not _LOOPBACK.search(node.url) for node in wallet.network.endpoints)
+    if is_remote and _LOOPBACK.search(f"//{context.settings.gateway}"):
+        context.warn("`gateway` is a loopback address, which other machines cannot reach.")
     context.file.resolve_assets(wallet.terms.exponents)
     return roles
 

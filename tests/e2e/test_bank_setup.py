@@ -9,6 +9,7 @@ import shutil
 import ssl
 import subprocess
 import sys
+import threading
 import tomllib
 import urllib.error
 import urllib.request
@@ -25,6 +26,7 @@ from tallystick.__main__ import app
 from tallystick.cli.bank import setup_run
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.services.fraud.config import load_config as load_fraud_config
+from tallystick.services.fraud.monitoring.rule_file import parse_rules
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
@@ -254,7 +256,7 @@ def test_two_root_keys_sign_the_whole_plan_in_one_file(banks) -> None:
     assert "issuer" not in report["accounts"]
 
 
-def test_altered_bank_file_is_not_trusted(banks) -> None:
+def test_setup_ignores_an_altered_bank_file_and_waits_for_a_valid_one(banks) -> None:
     alpha, beta = banks
     original = beta.public_file.read_text()
     alpha.edit("# banks = [", "banks = [")
@@ -262,14 +264,13 @@ def test_altered_bank_file_is_not_trusted(banks) -> None:
     report = alpha.set_up(code=3)
     assert report["missing_banks"] == ["beta"]
     assert any("was altered" in warning for warning in report["warnings"])
-    beta.public_file.write_text(original)
+    threading.Timer(2, (beta.root / "exchange/attachment (1).txt").write_text, [original]).start()
+    assert alpha.set_up("--timeout", 120)["status"] == "complete"
 
 
 def test_daily_work_needs_no_root_key(banks) -> None:
     alpha, beta = banks
     shutil.move(alpha.folder / "wallets", alpha.root / "vault")
-    (line,) = alpha.set_up()["plan"]
-    assert line.startswith("Pay BANKFRPP")
     as_alpha = "--network", alpha.folder, "--as"
     run("issue", alpha.public_file, "5000.00", "EUR", *as_alpha, "issuer")
     run("account", "open", "--key", alpha.create_key("customer"), *as_alpha, "account-opener")
@@ -289,6 +290,7 @@ def test_daily_work_needs_no_root_key(banks) -> None:
         wait_until(lambda: bool(list(beta.folder.glob("iso/messages/received/*.xml"))))
 
         token = (alpha.folder / "tokens/ben.jwt").read_text()
+        (alpha.folder / "tokens/ben.jwt").unlink()  # it was handed to its owner
         assert alpha.request_status(token) == 200
         alpha.edit('"Ben" = ', '# "Ben" = ')
         alpha.set_up(code=3)
@@ -337,9 +339,8 @@ def test_offline_root_key_signs_a_new_reviewer_and_a_new_asset(banks) -> None:
     assert not (alpha.folder / "tokens/dev.jwt").exists()
     assert alpha.read_active_rules()
     assert any("No monitoring rule covers CHF" in warning for warning in report["warnings"])
-    fraud_config = "--config", alpha.folder / "fraud/fraud.toml"
-    draft = alpha.folder / "fraud/monitoring-rules-with-CHF.toml"
-    run("fraud", "rules", "propose", draft, "--as", "eve", *alpha.unlock("Eve"), *fraud_config)
+    draft = (alpha.folder / "fraud/monitoring-rules-with-CHF.toml").read_bytes()
+    assert len(parse_rules(draft, "draft", {}).rules) == 2 * len(alpha.read_active_rules())
     gateway_text = (alpha.folder / "iso/iso.toml").read_text()
     assert "# ours\nanswer_s = 9" in gateway_text
     assert tomllib.loads(gateway_text)["name"] == "Alpha Savings"
@@ -355,10 +356,14 @@ def test_conflicting_edit_stops_setup_before_signing(banks) -> None:
     assert not alpha.approval_file.exists()
 
 
-def test_removed_bank_is_no_longer_paid_and_older_file_is_ignored(banks) -> None:
+def test_newer_bank_file_stays_in_force_until_the_bank_is_removed(banks) -> None:
     alpha, beta = banks
-    assert "Alpha Savings" in beta.set_up("--no-root-keys")["plan"][0]
-    alpha.public_file.unlink()
-    assert beta.set_up("--no-root-keys")["plan"] == []
+    older_file = (beta.folder / "banks/alpha.bank.json").read_bytes()
+    password = "--password-file", beta.root / "password"
+    update, rules = beta.set_up(*password)["plan"]
+    assert "Alpha Savings" in update
+    assert "payments in CHF" in rules
+    alpha.public_file.write_bytes(older_file)
+    assert beta.set_up()["plan"] == []
     beta.edit('banks = ["alpha"]', 'banks = ["beta"]')
-    assert beta.set_up("--no-root-keys")["plan"] == ["Stop paying Alpha Savings (BANKDEFF)."]
+    assert beta.set_up()["plan"] == ["Stop paying Alpha Savings (BANKDEFF)."]

@@ -179,6 +179,19 @@ async def test_issuer_list_changes_apply_without_restart(
         store.tokens.authenticate(token)
 
 
+async def test_revoked_token_is_refused_without_restart(issuer: FakeIssuer, tmp_path: Path) -> None:
+    store = make_credential_store(tmp_path, issuer.entry())
+    await refresh_keys(store)
+    revoked_token, other_token = make_token(issuer, jti="a1"), make_token(issuer, jti="b2")
+    assert store.tokens.authenticate(revoked_token).participant == 2
+    entry = issuer.entry().replace("[[issuer]]", '[[issuer]]\nrevoked = ["a1"]')
+    (tmp_path / "issuers.toml").write_text(entry)
+    await store.reload_changed_files()
+    with pytest.raises(Refused, match="revoked"):
+        store.tokens.authenticate(revoked_token)
+    assert store.tokens.authenticate(other_token).participant == 2
+
+
 async def test_issuer_clock_skew_is_logged_once(issuer: FakeIssuer, tmp_path: Path) -> None:
     store = make_credential_store(tmp_path, issuer.entry())
     old_date_header = {"Date": "Wed, 01 Jan 2020 00:00:00 GMT"}

@@ -1,0 +1,241 @@
+"""Tests for bank.toml, the merging of generated settings, and the files that `bank setup` signs."""
+
+import tomllib
+
+import pytest
+from msgspec import structs
+
+from tallystick import LocalSigner
+from tallystick.cli.bank.settings import SettingsFile, read_bank_settings
+from tallystick.cli.bank.settings_edits import apply_edits, merge_values
+from tallystick.cli.bank.setup_approval import SetupApproval, Step
+from tallystick.network.wire.eip712 import Digester, Domain
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import account_id
+from tallystick.server.config import ConfigError
+from tallystick.services.iso.interbank.bank_file import BankFile, sign_bank_file, verify_bank_file
+from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+from tallystick.wallet.core import approvals, tx_builder
+from tallystick.wallet.errors import BadFile
+
+ANNA, CARLA, DEV = (LocalSigner.generate() for _ in range(3))
+TEXT = f"""\
+bic = "BANKDEFF"
+gateway = "bank.example:7691"
+
+[[asset]]
+code = "USD"
+per_payment = "100,000.00"
+per_day = "1,000,000"
+
+[approvers]
+"Anna Meier" = "{ANNA.key.hex()}"
+
+[reviewers]
+Carla = "{CARLA.key.hex()}"
+Dev = "{DEV.key.hex()}"
+
+[lists]
+un = "un.xml"
+"""
+NOW_MS = 1_800_000_000_000
+TERMS = tx_builder.Terms(7, 0, bytes(32), 86_400_000, {"USD": 2})
+DIGESTER = Digester(Domain(TERMS.chain, TERMS.genesis_hash))
+ROOT = account_id(TERMS.chain, 2, 0)
+
+
+def load(folder, content):
+    (folder / "bank.toml").write_bytes(content if isinstance(content, bytes) else content.encode())
+    file = SettingsFile(folder)
+    file.resolve_assets({"USD": 2, "EUR": 2})
+    file.raise_problems()
+    return file.settings
+
+
+def list_problems(folder, text):
+    with pytest.raises(ConfigError) as raised:
+        load(folder, text)
+    return raised.value.errors
+
+
+def test_amounts_are_normalized_and_defaults_are_safe(tmp_path) -> None:
+    settings = load(tmp_path, TEXT)
+    (asset,) = settings.asset
+    assert (asset.per_day, asset.two_reviewers_above) == ("1000000.00", "100000.00")
+    assert (settings.screening.if_missing, settings.screening.dual_clearing) == ("hold", True)
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        TEXT.replace("\n", "\r\n").encode("utf-8-sig"),
+        TEXT.encode("utf-16"),
+        TEXT.replace('= "', "= “").replace('"\n', "”\n").encode("cp1252"),
+        TEXT.replace('"1,000,000"', "1,000,000"),
+        TEXT.replace('"1,000,000"', "1_000_000"),
+        TEXT.replace("100,000.00", "100.000,00").replace("1,000,000", "1 000 000"),
+        TEXT.replace("BANKDEFF", "bank de ff").replace('"USD"', '"usd"'),
+        TEXT.replace("bank.example:7691", "https://bank.example:7691/"),
+        TEXT.replace(DEV.key.hex(), f" 0x{DEV.key.hex().upper()} "),
+        TEXT.replace("[[asset]]", "[asset]"),
+    ],
+    ids=range(10),
+)
+def test_file_as_people_save_it_reads_like_the_clean_one(tmp_path, content) -> None:
+    assert load(tmp_path, content) == load(tmp_path, TEXT)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "problem"),
+    [
+        ("BANKDEFF", "BANK", "line 1: bic: 'BANK' is not a BIC"),
+        (":7691", "", "line 2: gateway: 'bank.example' is not HOST:PORT"),
+        ("bank.example", "0.0.0.0", "line 2: gateway: must be an address"),
+        ('"USD"', '"USS"', "line 5: asset.code: 'USS' is not an asset of this network (did you"),
+        ("100,000.00", "lots", "line 6: asset.per_payment: "),
+        ("1,000,000", "5.00", "line 7: asset.per_day: must not be less than per_payment"),
+        (ANNA.key.hex(), "02...", "line 10: approvers.Anna Meier: expected the public key"),
+        (DEV.key.hex(), ANNA.key.hex(), "line 14: reviewers.Dev: has the same name or key as"),
+        ("Dev =", "# Dev =", "line 12: reviewers: list 2 to 16 reviewers"),
+        ('un = "un.xml"', "", "line 16: lists: name a sanctions list"),
+        ('"un.xml"', '"un.xml"\nhsm = "pkcs11:"', "line 18: lists.hsm: is a top-level setting"),
+        ('"un.xml"', "un.xml", "line 17: text values must be in quotation marks"),
+    ],
+    ids=range(12),
+)
+def test_wrong_value_is_reported_with_its_line(tmp_path, old, new, problem) -> None:
+    (message,) = list_problems(tmp_path, TEXT.replace(old, new))
+    assert message.startswith(f"bank.toml: {problem}")
+
+
+def test_all_problems_are_reported_together_in_line_order(tmp_path) -> None:
+    text = TEXT.replace("gateway", "gatway").replace("per_day", "per_dya").replace("DEFF", "")
+    (tmp_path / "bank.toml").write_text(text)
+    with pytest.raises(ConfigError) as raised:
+        read_bank_settings(tmp_path / "bank.toml")
+    assert [error.removeprefix("bank.toml: ") for error in raised.value.errors] == [
+        "gateway: is missing",
+        "line 1: bic: 'BANK' is not a BIC, such as DEUTDEFF",
+        "line 2: gatway: unknown setting (did you mean 'gateway'?)",
+        "line 4: asset.per_day: is missing",
+        "line 7: asset.per_dya: unknown setting (did you mean 'per_day'?)",
+    ]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "database = postgresql://bank:hunter2@db/books",
+        'databse = "postgresql://bank:hunter2@db/books',
+        'hsm = "pkcs11:token=bank?pin-value=hunter2',
+        'fraud_listen = "postgresql://bank:hunter2@db/books"',
+    ],
+    ids=range(4),
+)
+def test_problems_never_quote_a_password(tmp_path, line) -> None:
+    (message,) = list_problems(tmp_path, f"{line}\n{TEXT}")
+    assert "line 1" in message
+    assert "hunter2" not in message
+
+
+@pytest.mark.parametrize(
+    ("current", "wanted", "written", "result"),
+    [
+        ({"a": 1}, {"a": 2}, {"a": 1}, ({"a": 2}, [])),
+        ({"a": 1}, {}, {"a": 1}, ({"a": None}, [])),
+        ({"a": 9, "b": 9}, {"a": 1}, {"a": 1}, ({}, [])),
+        ({}, {"a": 1}, {"a": 1}, ({}, [])),
+        ({"a": 2}, {"a": 2}, {"a": 1}, ({}, [])),
+        ({"a": 9}, {"a": 2}, {"a": 1}, ({}, ["a"])),
+        ({"a": 9}, {"a": 2}, {}, ({}, ["a"])),
+        ({}, {"a": 2}, {"a": 1}, ({"a": 2}, [])),
+    ],
+)
+def test_merge_never_overwrites_an_operators_edit(current, wanted, written, result) -> None:
+    assert merge_values(current, wanted, written) == result
+
+
+def test_edits_keep_other_settings_and_comments() -> None:
+    text = '# ours\nold = 1\nhosts = [\n  "a",\n]\n\n[codes]\nDE1 = "X"  # kept\n\n[[row]]\n[row.keys]\nk = 1\n'
+    edits = {"old": None, "hosts": ["b"], "new": 'é"', "row": [{"keys": {"a b": "c"}}]}
+    edited = apply_edits(text, edits)
+    assert tomllib.loads(edited) | {"old": None} == {"codes": {"DE1": "X"}} | edits
+    assert edited.startswith("# ours\n")
+    assert "# kept" in edited
+    with pytest.raises(OperationalError, match="cannot change"):
+        apply_edits('"name" = 1\n', {"name": 2})
+
+
+def build_bank_file(serial=1, bank=2):
+    gateway = GatewayDescriptor(
+        "tallystick/hub-card", 1, 7, 2, NOW_MS, "https://a.example:1", *[bytes(32)] * 3
+    )
+    account = account_id(TERMS.chain, bank, serial)
+    return BankFile("tallystick/bank", 1, NOW_MS, "Bank", "BANKDEFF", account, serial, gateway)
+
+
+def sign_file(file, *signers):
+    for signer in signers:
+        file = sign_bank_file(file, DIGESTER, signer.key, signer.sign)
+    return file
+
+
+def test_bank_file_needs_the_root_threshold_over_every_field() -> None:
+    authority = DIGESTER, [ANNA.key, DEV.key], 2, NOW_MS
+    file = sign_file(build_bank_file(), ANNA, DEV)
+    verify_bank_file(file, *authority)
+    other_gateway = structs.replace(file.gateway, url="https://b.example:1", signatures=())
+    other_gateway = sign_file(structs.replace(build_bank_file(), gateway=other_gateway), ANNA, DEV)
+    for invalid in (
+        sign_file(build_bank_file(), ANNA, ANNA, CARLA),
+        sign_file(build_bank_file(bank=3), ANNA, DEV),
+        structs.replace(file, bic="BANKFRPP"),
+        structs.replace(file, name="Other"),
+        structs.replace(file, made_ms=NOW_MS + 1),
+        structs.replace(file, gateway=other_gateway.gateway),
+        structs.replace(
+            build_bank_file(serial=5), gateway=file.gateway, signatures=file.signatures
+        ),
+    ):
+        with pytest.raises(Refused):
+            verify_bank_file(invalid, *authority)
+
+
+def build_approval(key, id_, signers=()):
+    transaction = tx_builder.build_open_account(
+        TERMS, account=ROOT, keys=[key], threshold=1, tier=0, seed=id_[:16], id=id_, now_ms=NOW_MS
+    )
+    step = Step(approvals.create_approval(transaction, DIGESTER, (ANNA.key, DEV.key), 2))
+    approval = SetupApproval(DIGESTER, [step], build_bank_file(), [ANNA.key, DEV.key], 2)
+    for signer in signers:
+        assert approval.sign(signer)
+    return approval
+
+
+@pytest.mark.parametrize(
+    ("key", "now_ms", "missing"),
+    [(CARLA.key, NOW_MS, 0), (DEV.key, NOW_MS, 2), (CARLA.key, NOW_MS + 86_400_000, 2)],
+    ids=["same", "changed", "expired"],
+)
+def test_new_plan_keeps_only_signatures_that_still_apply(tmp_path, key, now_ms, missing) -> None:
+    build_approval(CARLA.key, b"1" * 32, [ANNA, DEV]).write(tmp_path / "file")
+    plan = build_approval(key, b"2" * 32)
+    plan.adopt_signatures(SetupApproval.read(tmp_path / "file", DIGESTER), now_ms)
+    assert plan.steps[0].approval.missing == missing
+    assert plan.bank_file_missing == 0
+
+
+def test_approval_file_cannot_carry_a_payment(tmp_path) -> None:
+    payment = tx_builder.transfer(
+        TERMS,
+        account=ROOT,
+        creditor=b"1" * 20,
+        amount="1",
+        asset="USD",
+        id=b"1" * 32,
+        now_ms=NOW_MS,
+    )
+    step = Step(approvals.create_approval(payment, DIGESTER, (ANNA.key,), 1))
+    SetupApproval(DIGESTER, [step]).write(tmp_path / "file")
+    with pytest.raises(BadFile, match="not part of a bank's set-up"):
+        SetupApproval.read(tmp_path / "file", DIGESTER)
