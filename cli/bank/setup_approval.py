@@ -14,7 +14,6 @@ import msgspec
 from msgspec import Raw, Struct, structs
 
 from tallystick.cli.change.commands import describe_transaction_change
-from tallystick.cli.founding.party_folder import KeySigner
 from tallystick.cli.wallet_support.output import format_timestamp
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire import json_codec
@@ -40,6 +39,8 @@ from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approvals import Approval
 from tallystick.wallet.core.change_description import format_grouped_amount
 from tallystick.wallet.errors import BadFile, NotSent
+from tallystick.wallet.keys.external import ExternalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.tabular.text_encoding import to_utf8
 from tallystick.wallet.transport.network_file import read_size_limited_file
 
@@ -149,7 +150,7 @@ class SetupApproval:
         counts = self.count_missing().items()
         return " and ".join(f"{count} of {names[group]}" for group, count in counts if count)
 
-    def sign(self, signer: KeySigner) -> bool:
+    def sign(self, signer: LocalSigner | ExternalSigner) -> bool:
         """Sign whatever needs this key. Return whether anything in the file lists the key."""
         is_listed = False
         for index, step in enumerate(self.steps):
