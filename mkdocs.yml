@@ -82,6 +82,7 @@ nav:
       - guides/set-up-compliance.md
       - guides/fraud-scoring.md
       - guides/monitoring-rules.md
+      - guides/customer-limits.md
       - guides/sanctions-screening.md
       - guides/name-matching.md
       - guides/investigate-cases.md

@@ -6,6 +6,7 @@ from typing import Final
 
 from tallystick.services.books.compliance.cases.retention import CASE_RECORDS
 from tallystick.services.books.compliance.screening.records import SCREENING_RECORDS
+from tallystick.services.books.database.store.customer_payments import CUSTOMER_PAYMENT_RECORDS
 from tallystick.services.books.people.authorship import AUTHORSHIP
 from tallystick.services.books.people.personal_records import KINDS as OF_THE_BOOKS
 from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
@@ -21,4 +22,5 @@ KINDS: Final[tuple[RecordKind, ...]] = (
     SCREENING_RECORDS,
     PASSED_RECORDS,
     GATEWAY_RECORDS,
+    CUSTOMER_PAYMENT_RECORDS,
 )

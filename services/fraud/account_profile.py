@@ -6,7 +6,7 @@ The 24-hour window has 25 buckets and the 30-day window has 31, so that nothing 
 early. `services.fraud.features` compares payments with this history.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec import Struct, field
@@ -180,6 +180,44 @@ class AccountActivity(Struct, array_like=True, gc=False):
         self.sent.append(sent)
         if len(self.sent) > RECENT_PAYMENTS_MAX:
             del self.sent[0]
+
+
+def merge_activities(activities: Sequence[AccountActivity]) -> AccountActivity:
+    """Return an independent history that has the payments of all these, and the first one's idle
+    period.
+    """
+    merged = activities[0].copy()
+    for other in activities[1:]:
+        merged.first_ms = min(merged.first_ms, other.first_ms)
+        merged.last_ms = max(merged.last_ms, other.last_ms)
+        merged.last_sent_ms = max(merged.last_sent_ms, other.last_sent_ms)
+        merged.last_got_ms = max(merged.last_got_ms, other.last_got_ms)
+        merged.hours = _merge_buckets(merged.hours, other.hours)
+        merged.days = _merge_buckets(merged.days, other.days)
+        sent = sorted(merged.sent + other.sent, key=lambda payment: payment.time_ms)
+        merged.sent = sent[-RECENT_PAYMENTS_MAX:]
+        merged.received = sorted(merged.received + other.received)[-RECENT_PAYMENTS_MAX:]
+        merged.payees = _merge_counterparties(merged.payees, other.payees)
+        merged.payers = _merge_counterparties(merged.payers, other.payers)
+        for payee, days in other.pairs.items():
+            all_days = (*merged.pairs.get(payee, ()), *days)
+            merged.pairs[payee] = tuple(sorted(all_days, key=lambda totals: totals.day))
+    return merged
+
+
+def _merge_buckets(*rings: dict[int, Bucket]) -> dict[int, Bucket]:
+    return {
+        number: _sum_buckets(ring[number] for ring in rings if number in ring)
+        for number in sorted({number for ring in rings for number in ring})
+    }
+
+
+def _merge_counterparties(first: Counterparties, second: Counterparties) -> Counterparties:
+    merged = first | second
+    for account in first.keys() & second.keys():
+        times_ms = (*first[account], *second[account])
+        merged[account] = min(times_ms), max(times_ms)
+    return dict(sorted(merged.items(), key=lambda item: item[1][1])[-COUNTERPARTIES_MAX:])
 
 
 def record_counterparty(counterparties: Counterparties, account: bytes, time_ms: int) -> bool:

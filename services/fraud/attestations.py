@@ -99,10 +99,15 @@ class ScoreAttester:
         return cached.raw if 0 < cached.until_ms - now_ms <= 2 * self.validity_ms else None
 
     def get_rescreened_attestation(
-        self, payer: bytes, payment: TxDigest, screened: ScreeningResult | None, now_ms: int
+        self,
+        payer: bytes,
+        payment: TxDigest,
+        screened: ScreeningResult | None,
+        now_ms: int,
+        must_hold: bool = False,
     ) -> bytes | None:
         """Return the cached attestation, with a new screening result unless it has a hit. Its score
-        and monitoring result stay the same.
+        stays the same, and so does its monitoring result unless `must_hold` is true.
 
         The ledger keeps the first attestation that reaches it, so this matters only if the earlier
         one was never ordered.
@@ -112,10 +117,13 @@ class ScoreAttester:
         if attestation is None or cache_entry is None or cache_entry.assessed is None:
             return attestation
         previous_results = cache_entry.assessed
-        previous_screening = previous_results.screened
-        if previous_screening == screened or (previous_screening and previous_screening.is_hit):
-            return attestation
-        return self.attest_assessment(previous_results._replace(screened=screened), now_ms)
+        if previous_results.screened and previous_results.screened.is_hit:
+            screened = previous_results.screened
+        is_held = must_hold or previous_results.is_held
+        results = previous_results._replace(screened=screened, is_held=is_held)
+        return (
+            attestation if results == previous_results else self.attest_assessment(results, now_ms)
+        )
 
     def get_signed_score(self, payment: ObservedPayment) -> ScoredPayment | None:
         """Return the fraud score that was signed for a payment before it reached the ledger, or

@@ -9,7 +9,12 @@ from msgspec.structs import replace
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.money import asset_decimals, parse_amount
-from tallystick.services.fraud.payment_record import NO_THRESHOLD, CustomerKind, ObservedPayment
+from tallystick.services.fraud.payment_record import (
+    NO_THRESHOLD,
+    CustomerKind,
+    ObservedPayment,
+    Party,
+)
 from tallystick.wallet.tabular.amount_parser import infer_decimal_separator, normalize_amount
 
 
@@ -37,7 +42,14 @@ class FeatureSettings:
             or self.thresholds.get(payment.asset, NO_THRESHOLD),
             payer_kind=self._resolve_kind(payment.payer, payment.payer_kind),
             payee_kind=self._resolve_kind(payment.payee, payment.payee_kind),
+            payer_party=self._resolve_party(payment.payer_party),
+            payee_party=self._resolve_party(payment.payee_party),
         )
+
+    def _resolve_party(self, party: Party | None) -> Party | None:
+        if party is None or party.kind is None:
+            return party
+        return replace(party, kind=self.kinds.get(party.key, party.kind))
 
     def _resolve_kind(self, account: bytes, stated_kind: CustomerKind) -> CustomerKind:
         return (

@@ -11,7 +11,7 @@ suspicious is left to `services.fraud.models`.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -28,6 +28,7 @@ from tallystick.services.fraud.account_profile import (
     Sent,
     count_active_counterparties,
     count_new_counterparties,
+    merge_activities,
     record_counterparty,
 )
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
@@ -238,18 +239,31 @@ class PaymentHistory:
             else activity
         )
 
-    def copy_payer_history(self, payment: ObservedPayment) -> "PaymentHistory":
-        """Return an independent copy of the payer's history, to which payments that are not on the
-        ledger yet can be added.
+    def copy_history(
+        self, account: bytes, payment: ObservedPayment, linked: Sequence[bytes] = ()
+    ) -> "PaymentHistory":
+        """Return an independent copy of an account's history, to which payments that are not on the
+        ledger yet can be added. With `linked`, it has the payments of all those accounts instead.
         """
         history = PaymentHistory()
         history.position, history.time_ms = self.position, self.time_ms
         history.started_ms = self.started_ms
-        activity = self.activity(payment.payer, payment)
-        if activity is not None:
-            history._activities[_activity_key(payment.payer, payment)] = activity.copy()
-        elif (last_ms := self._last_activity_ms(payment.payer, payment)) is not None:
-            history._expired[_activity_key(payment.payer, payment)] = last_ms
+        last_times_ms = {
+            key: last_ms
+            for key in linked or (account,)
+            if (last_ms := self._last_activity_ms(key, payment)) is not None
+        }
+        activities = [
+            activity for key in last_times_ms if (activity := self.activity(key, payment))
+        ]
+        if activities:
+            merged = merge_activities(activities)
+            history._activities[_activity_key(account, payment)] = merged
+            if len(last_times_ms) > 1:  # a customer is inactive only while all accounts are
+                merged.idle_ms = min(self._idle_ms(key, payment) for key in last_times_ms)
+                merged.woke_ms = payment.time_ms
+        elif last_times_ms:
+            history._expired[_activity_key(account, payment)] = max(last_times_ms.values())
         return history
 
     def compute_features_with_history(
@@ -258,7 +272,7 @@ class PaymentHistory:
         """Compute a payment's features from a separate copy of the payer's history and this
         object's history of the payee.
 
-        The copy comes from the method `payer_history`.
+        The copy comes from `copy_history`.
         """
         return _compute_features(
             payment,

@@ -1,11 +1,12 @@
 """The payment record from which features are computed: accounts, amount, time and outcome. It
-contains no names, references or other personal data.
+contains no names or references. A customer of a payment hub appears as a random id.
 """
 
 from enum import IntEnum
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 NO_LIMIT: Final = 0
 NO_THRESHOLD: Final = 0
@@ -45,6 +46,25 @@ class PaymentResult(IntEnum):
         return self in (PaymentResult.SETTLED, PaymentResult.LET_GO)
 
 
+class Party(Struct, frozen=True, array_like=True, gc=False):
+    """Whom monitoring rules count on one side of a payment, if not just its ledger account."""
+
+    key: bytes
+    """The ledger account or the person in whose history the payment is recorded."""
+    account: bytes | None
+    """The ledger account for an alert. None for a customer who has none."""
+    linked: tuple[bytes, ...] = ()
+    """All keys of the customer, if there are several. The first is the same in each payment."""
+    is_customer: bool = True
+    """False if a bank pays or receives for itself, or only another bank knows the customer."""
+    kind: CustomerKind | None = None
+    """None if it is that of the payment's ledger account."""
+    gateway_payment: tuple[bytes, bytes] | None = None
+    """The key of the `CustomerPayment` that names a customer of the payment hub."""
+    limit_reason: str | None = None
+    """The customer limit because of which the gateway wants the payment held."""
+
+
 class ObservedPayment(Struct, frozen=True, array_like=True, gc=False):
     """One payment outcome on the ledger, as input to the fraud features."""
 
@@ -75,6 +95,20 @@ class ObservedPayment(Struct, frozen=True, array_like=True, gc=False):
     payee_tier: int = UNSPECIFIED
     leg: int = 0
     """The index in an instruction's legs, which share one position."""
+    payer_party: Party | None = None
+    payee_party: Party | None = None
+    """The model ignores both parties, so that its scores depend only on the ledger."""
+
+    def between_parties(self) -> "ObservedPayment":
+        """Return the payment with the keys and kinds of its parties in place of the accounts'."""
+        payment, payer, payee = self, self.payer_party, self.payee_party
+        if payer is not None:
+            kind = self.payer_kind if payer.kind is None else payer.kind
+            payment = replace(payment, payer=payer.key, payer_kind=kind)
+        if payee is not None:
+            kind = self.payee_kind if payee.kind is None else payee.kind
+            payment = replace(payment, payee=payee.key, payee_kind=kind)
+        return payment
 
 
 class LabelledPayment(Struct, frozen=True, gc=False):

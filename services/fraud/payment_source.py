@@ -24,6 +24,7 @@ from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.queries.active_limits import make_limits_lookup
 from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.fraud.feature_settings import FeatureSettings
+from tallystick.services.fraud.payment_customers import CustomerLookup
 from tallystick.services.fraud.payment_record import (
     NO_LIMIT,
     UNSPECIFIED,
@@ -70,8 +71,10 @@ class PaymentBatch:
         return self.until >= last_block_position(self.as_of.height)
 
 
-def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch:
-    """Return up to `payments_max` payments after `position`.
+def fetch_payments_after(
+    snapshot: ReadSnapshot, position: int, payments_max: int, with_parties: bool = False
+) -> PaymentBatch:
+    """Return up to `payments_max` payments after `position`, optionally with their parties.
 
     Each leg is one payment. A batch is longer if it would otherwise end between two legs.
     """
@@ -86,14 +89,15 @@ def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: in
         )
         rows += snapshot.connection.execute(remaining_legs)
     get_caps = _make_payment_limit_lookup(make_limits_lookup(snapshot))
-    payments = []
+    payments, ids = [], []
     for row in rows:
         row_position, time_ms, payer_id, payee_id, code, amount, status, cause, *details = row
-        tier, bank, digest_end, payee_bank, payee_tier, leg = details
+        tier, bank, digest_end, payee_bank, payee_tier, leg, payment_id = details
         result = _classify_outcome(status, cause)
         if result is not None:
             height = row_position >> INDEX_BITS
             limit = get_caps(height).get((code, tier), NO_LIMIT)
+            ids.append(payment_id)
             payments.append(
                 ObservedPayment(
                     row_position,
@@ -112,6 +116,8 @@ def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: in
                     leg=leg,
                 )
             )
+    if with_parties and payments:
+        payments = _add_parties(snapshot, payments, ids)
     end_position = last_position if len(rows) < payments_max else rows[-1].position
     last_change_query = select(func.max(snapshot.tables.changes.c.position))
     last_change_position = snapshot.connection.scalar(last_change_query) or 0
@@ -119,6 +125,17 @@ def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: in
     return PaymentBatch(
         payments, end_position, snapshot.as_of, next_block_caps, last_change_position
     )
+
+
+def _add_parties(
+    snapshot: ReadSnapshot, payments: Sequence[ObservedPayment], ids: Sequence[bytes]
+) -> list[ObservedPayment]:
+    accounts = {account for payment in payments for account in (payment.payer, payment.payee)}
+    lookup = CustomerLookup(snapshot, set(ids), accounts)
+    return [
+        lookup.add_parties(payment, payment_id, payment.position)
+        for payment, payment_id in zip(payments, ids, strict=True)
+    ]
 
 
 def _select_payments(
@@ -147,6 +164,7 @@ def _select_payments(
             func.coalesce(payee.c.participant, UNSPECIFIED),
             func.coalesce(_tier_at_payment(snapshot, payee.c.number, payee.c.tier), UNSPECIFIED),
             columns.leg,
+            columns.id,
         )
         .join_from(payments, blocks, blocks.c.height == height_expression(columns.position))
         .join(payer, payer.c.number == columns.payer)
@@ -172,18 +190,23 @@ def poll_payments(snapshot: ReadSnapshot, position: int, payments_max: int) -> P
     Finding no new block costs a tenth as much as a call to `fetch_payments_after`.
     """
     is_caught_up = position >= last_block_position(snapshot.as_of.height)
-    return None if is_caught_up else fetch_payments_after(snapshot, position, payments_max)
+    if is_caught_up:
+        return None
+    return fetch_payments_after(snapshot, position, payments_max, with_parties=True)
 
 
 async def iter_payment_batches(
-    books: Books, payments_max: int, settings: FeatureSettings | None = None
+    books: Books,
+    payments_max: int,
+    settings: FeatureSettings | None = None,
+    with_parties: bool = False,
 ) -> AsyncIterator[Sequence[ObservedPayment]]:
     """Yield all payments in the books database, in batches of up to `payments_max`, with the
     thresholds and kinds of customer in `settings`.
     """
     until = BEFORE_ALL
     while True:
-        batch = await books.run_query(fetch_payments_after, until, payments_max)
+        batch = await books.run_query(fetch_payments_after, until, payments_max, with_parties)
         yield batch.payments if settings is None else list(map(settings.apply, batch.payments))
         if batch.is_caught_up:
             return

@@ -39,7 +39,7 @@ class InFlightPayments:
         """Create an empty tracker. `lifetime_ms` is how long a score is valid; a payment that is
         not ordered within that time is dropped.
         """
-        self._history = history
+        self.history = history
         self._lifetime_ms = lifetime_ms
         self._payers: BoundedCache[tuple[bytes, str], _PayerInFlight] = BoundedCache(
             limit=PAYERS_MAX
@@ -68,18 +68,19 @@ class InFlightPayments:
             in_flight.history = None
         if in_flight.payments:
             if in_flight.history is None:
-                in_flight.history = self._history.copy_payer_history(payment)
+                linked = payment.payer_party.linked if payment.payer_party else ()
+                in_flight.history = self.history.copy_history(payment.payer, payment, linked)
                 for earlier_payment in in_flight.payments:
                     _record_as_settled(in_flight.history, earlier_payment)
             payment = replace(payment, time_ms=max(payment.time_ms, in_flight.history.time_ms))
-            features = self._history.compute_features_with_history(in_flight.history, payment)
+            features = self.history.compute_features_with_history(in_flight.history, payment)
             if inspect is not None:
                 inspect(in_flight.history, payment)
             _record_as_settled(in_flight.history, payment)
         else:
-            features = self._history.compute_features(payment)
+            features = self.history.compute_features(payment)
             if inspect is not None:
-                inspect(self._history, payment)
+                inspect(self.history, payment)
         in_flight.payments = [*in_flight.payments, payment][-RECENT_PAYMENTS_MAX:]
         return features
 

@@ -27,6 +27,7 @@ from tallystick.services.fraud.features import feature_values
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.payment_source import BEFORE_ALL
 from tallystick.services.fraud.scorer import ScoredPayment
+from tallystick.services.personal_data.vault import Vault
 
 SCORED_RANGE_MAX: Final = 100_000
 """Maximum number of payments covered by one digest. This lets a replay narrow a mismatch down to a
@@ -89,13 +90,15 @@ class ScoreDigest:
 class ResultBuffer:
     """Alerts and score digests that have not yet been written to the database."""
 
-    def __init__(self, until: int, high_threshold: int) -> None:
+    def __init__(self, until: int, high_threshold: int, vault: Vault | None = None) -> None:
         """Create an empty buffer of scoring results.
 
         Args:
             until: The ledger position up to which payments are already scored.
             high_threshold: The alert threshold, in basis points.
+            vault: Encrypts the alerts that name a customer of the payment hub.
         """
+        self.vault = vault
         self.until = self.written_until = until
         self.fraud_alerts: list[dict[str, Any]] = []
         self.rule_alerts: list[NewAlert] = []
@@ -183,7 +186,7 @@ def write_results(
             del batch[position]
         if batch:
             connection.execute(insert(NOTICES), list(batch.values()))
-    raise_alerts(connection, buffer.rule_alerts)
+    raise_alerts(connection, buffer.rule_alerts, buffer.vault)
     for scored_range in buffer.scored_ranges.values():
         connection.execute(delete(SCORED_RANGES).where(SCORED_RANGES.c.after == scored_range.after))
         connection.execute(insert(SCORED_RANGES), msgspec.structs.asdict(scored_range))

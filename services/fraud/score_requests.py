@@ -13,6 +13,7 @@ import structlog
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.proofs.payment_events import own_legs, signed_legs
+from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.transactions import Instruction, Payment, Transfer
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_ids
@@ -23,7 +24,8 @@ from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.fraud.attestations import PaymentResults, ScoreAttester
 from tallystick.services.fraud.features import Features
-from tallystick.services.fraud.monitoring.monitor import RuleMonitor
+from tallystick.services.fraud.monitoring.monitor import RuleMonitor, group_by_customer
+from tallystick.services.fraud.payment_customers import LATEST, CustomerLookup
 from tallystick.services.fraud.payment_record import (
     NO_LIMIT,
     UNSPECIFIED,
@@ -80,6 +82,7 @@ class ScoreRequestHandler:
         self._attester = attester
         self._checker = BodyChecker(books.genesis)
         self._in_flight = InFlightPayments(scorer.history, attester.validity_ms)
+        self._in_flight_by_party = InFlightPayments(scorer.rule_history, attester.validity_ms)
         self._payers: dict[bytes, Payer] = {}
         self._new_payers: BoundedCache[bytes, int] = BoundedCache(limit=NEW_PAYERS_MAX)
         """The node's time at which a payer that the books lack was first seen."""
@@ -104,6 +107,7 @@ class ScoreRequestHandler:
         any.
         """
         self._in_flight.mark_ordered(payment)
+        self._in_flight_by_party.mark_ordered(group_by_customer(payment).between_parties())
         return self._attester.get_signed_score(payment) if payment.went.is_new else None
 
     def was_screened_without_hit(self, payment: ObservedPayment) -> bool:
@@ -154,17 +158,25 @@ class ScoreRequestHandler:
         slice_size = choose_slice_size(budget_s)
         for start in range(0, len(local_payments), slice_size):
             verified_payments = self._verify_payments(local_payments[start : start + slice_size])
-            screening_results = None
+            screening_results = customers = None
             if assess:
                 verified_payments, screening_results = await self._screen_or_defer(
                     verified_payments, credential_by_raw, account_info, now_ms, deadline_s, deferred
+                )
+                customers, screening_results = await self._load_customers(
+                    verified_payments, screening_results
                 )
             payments_by_digest = {body.digest: payment for body, payment in verified_payments}
             required_digests = {
                 body.digest for body, _ in verified_payments if body.raw in required_payments
             }
             drafts = self._attest_payments(
-                payments_by_digest, account_info, now_ms, screening_results, required_digests
+                payments_by_digest,
+                account_info,
+                now_ms,
+                screening_results,
+                required_digests,
+                customers,
             )
             attestations += await self._attester.add_external_signatures(drafts)
             if time.monotonic() > deadline_s:
@@ -250,6 +262,26 @@ class ScoreRequestHandler:
             ]
         return verified_payments, results
 
+    async def _load_customers(
+        self, verified_payments: list[_Verified], screening_results: Mapping[bytes, ScreeningResult]
+    ) -> tuple[CustomerLookup | None, Mapping[bytes, ScreeningResult]]:
+        """Return the payments' customers, and the screening results that may be attested.
+
+        If the customers cannot be read, a limit's hold may be missed. No payment is then attested
+        as clear, so that the ledger's rule for a missing result stops it.
+        """
+        payments = [payment for _, payment in verified_payments]
+        ids = {payment.id for payment in payments}
+        accounts = {account for payment in payments for account in _collect_accounts(payment, True)}
+        # Unlike a replica, the screener's database has what the gateway has just recorded.
+        books = self._books if self._screener is None else self._screener.books
+        try:
+            return await books.run_query(CustomerLookup, ids, accounts), screening_results
+        except (OperationalError, Refused):
+            return None, {
+                digest: result for digest, result in screening_results.items() if result.is_hit
+            }
+
     def _ledger_time_ms(self, now_ms: int) -> int:
         return max(now_ms, self._time_ms, self._scorer.history.time_ms)
 
@@ -282,6 +314,7 @@ class ScoreRequestHandler:
         now_ms: int,
         screening_results: Mapping[bytes, ScreeningResult] | None,
         required_digests: Container[TxDigest],
+        customers: CustomerLookup | None,
     ) -> list[bytes]:
         """Score the payments and sign their assessments, or only scores without screening results.
 
@@ -296,12 +329,12 @@ class ScoreRequestHandler:
         self._scorer.settings.advance(history.position)
         attestations: list[bytes] = []
         digests: list[TxDigest] = []
-        held_digests: set[TxDigest] = set()
+        held_digests = _select_limit_holds(payments, customers)
         legs_with_features: list[tuple[ObservedPayment, Features]] = []
         for digest, payment in payments.items():
             screening = None if screening_results is None else screening_results.get(digest)
             attestation = self._attester.get_rescreened_attestation(
-                payment.account, digest, screening, now_ms
+                payment.account, digest, screening, now_ms, digest in held_digests
             )
             if attestation is not None:
                 attestations.append(attestation)
@@ -311,13 +344,12 @@ class ScoreRequestHandler:
                 leg_payment = self._build_observed_payment(
                     len(digests), digest, leg, account_info, now_ms
                 )
-                if screening_results is None:
-                    features = self._in_flight.compute_features(leg_payment)
-                else:
-                    features, is_held = self._monitor.assess_payment(leg_payment, self._in_flight)
-                    if is_held:
-                        held_digests.add(digest)
+                features = self._in_flight.compute_features(leg_payment)
                 legs_with_features.append((leg_payment, features))
+                if screening_results is not None and self._should_hold(
+                    leg_payment, payment.id, customers
+                ):
+                    held_digests.add(digest)
             digests.append(digest)
 
         # Sort by score, so that each payment keeps its highest-scoring leg.
@@ -330,7 +362,7 @@ class ScoreRequestHandler:
             scored_payment = scores.get(digest)
             if screening_results is not None:
                 is_monitored = account_info[payer].bank in self._monitor.active
-                monitoring_result = (digest in held_digests) if is_monitored else None
+                monitoring_result = digest in held_digests or (False if is_monitored else None)
                 until_ms = payments[digest].valid_until_ms
                 screening = screening_results.get(digest)
                 if digest in required_digests:
@@ -350,6 +382,15 @@ class ScoreRequestHandler:
                     after=history.position,
                 )
         return attestations
+
+    def _should_hold(
+        self, payment: ObservedPayment, payment_id: bytes, customers: CustomerLookup | None
+    ) -> bool:
+        if customers is not None and payment.bank in self._monitor.active:
+            payment = customers.add_parties(payment, payment_id, LATEST)
+            payment = self._scorer.settings.current.apply(payment)
+        self._in_flight_by_party.history = self._scorer.rule_history
+        return self._monitor.should_hold(payment, self._in_flight_by_party)
 
     def _build_observed_payment(
         self,
@@ -383,6 +424,17 @@ class ScoreRequestHandler:
 def choose_slice_size(budget_s: float) -> int:
     """Return how many payments to handle between two deadline checks, at about 1 ms each."""
     return int(max(SLICE_SIZE_MIN, min(SLICE_SIZE_MAX, budget_s * 500)))
+
+
+def _select_limit_holds(
+    payments: Mapping[TxDigest, _Outgoing], customers: CustomerLookup | None
+) -> set[TxDigest]:
+    """Return the payments that the gateway wants held because of a customer limit."""
+    return {
+        digest
+        for digest, payment in payments.items()
+        if customers is not None and customers.exceeds_limit(payment.id, payment.account)
+    }
 
 
 def _decode_payments(raws: Sequence[bytes], assess: bool) -> list[tuple[bytes, _Outgoing]]:

@@ -8,6 +8,7 @@ This module uses no clock or database, so a replay to the same position gives th
 
 from collections import defaultdict, deque
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -38,6 +39,12 @@ class ScoredPayment(Struct, frozen=True, gc=False):
         return explain_score(self.features, self.model.feature_contributions(self.features))
 
 
+class _SavedState(NamedTuple):
+    history: bytes
+    trees: dict[int, bytes]
+    party_history: bytes | None = None
+
+
 class PaymentScorer:
     """The scoring state for one stream of payments: account history, models and drift
     statistics.
@@ -45,6 +52,8 @@ class PaymentScorer:
 
     def __init__(self, model: TrainedTrees | None = None) -> None:
         self.history = PaymentHistory()
+        self._party_history: PaymentHistory | None = None
+        """The history by `Party`. None while it would equal the history by account."""
         self.settings = SettingsLog()
         """The thresholds and kinds of customer, which callers apply to each payment first."""
         self.trees: defaultdict[int, OnlineTrees] = defaultdict(OnlineTrees)
@@ -58,6 +67,11 @@ class PaymentScorer:
         self.anomaly_rate = AnomalyRate()
         self.shadow_anomaly_rate = AnomalyRate()
         self._recent_features: deque[Features] = deque(maxlen=DRIFT_SAMPLE_SIZE)
+
+    @property
+    def rule_history(self) -> PaymentHistory:
+        """The history that monitoring rules read, in which each customer of a hub is separate."""
+        return self.history if self._party_history is None else self._party_history
 
     @property
     def digest(self) -> bytes:
@@ -114,8 +128,8 @@ class PaymentScorer:
                     scored_payments += self.score_batch([(payment, features)])
                 self.trees[payment.bank].learn(features, payment.time_ms)
             if inspect is not None:
-                inspect(self.history, payment)
-            self.history.record_payment(payment)
+                inspect(self.rule_history, payment)
+            self._record_payment(payment)
         if self.model is not None:
             scored_payments = self.score_batch(batch)
         feature_rows = [features for _, features in batch]
@@ -140,6 +154,15 @@ class PaymentScorer:
             payment.time_ms
         ):
             trees.learn(self.history.compute_features(payment), payment.time_ms)
+        self._record_payment(payment)
+
+    def _record_payment(self, payment: ObservedPayment) -> None:
+        by_party = payment.between_parties()
+        has_other_keys = by_party.payer != payment.payer or by_party.payee != payment.payee
+        if has_other_keys and self._party_history is None:
+            self._party_history = PaymentHistory.from_dump(self.history.dump())
+        if self._party_history is not None:
+            self._party_history.record_payment(by_party)
         self.history.record_payment(payment)
 
     def list_drifted_features(self) -> tuple[DriftedFeature, ...]:
@@ -157,7 +180,8 @@ class PaymentScorer:
         restart.
         """
         trees = {bank: model.dump() for bank, model in sorted(self.trees.items())}
-        return msgspec.msgpack.encode((self.history.dump(), trees))
+        by_party = () if self._party_history is None else (self._party_history.dump(),)
+        return msgspec.msgpack.encode((self.history.dump(), trees, *by_party))
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "PaymentScorer":
@@ -167,11 +191,13 @@ class PaymentScorer:
             OperationalError: The data is invalid or has another feature version.
         """
         try:
-            history, trees = msgspec.msgpack.decode(data, type=tuple[bytes, dict[int, bytes]])
+            history, trees, party_history = msgspec.msgpack.decode(data, type=_SavedState)
         except msgspec.DecodeError as error:
             raise OperationalError(f"cannot decode the saved payment history ({error})") from None
         scorer = cls()
         scorer.history = PaymentHistory.from_dump(history)
+        if party_history is not None:
+            scorer._party_history = PaymentHistory.from_dump(party_history)
         scorer.trees.update(
             {bank: OnlineTrees.from_bytes(saved_model) for bank, saved_model in trees.items()}
         )

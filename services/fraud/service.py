@@ -126,7 +126,8 @@ async def _resume_service(
         books.database, _initialize_database, books.genesis
     )
     scorer = load_state(config.state, network_hash, recorded_position, version_min)
-    results = ResultBuffer(recorded_position, config.notice_from * 100)
+    vault = None if screener is None else screener.vault
+    results = ResultBuffer(recorded_position, config.notice_from * 100, vault)
     settings = SettingsSource(config, books, results)
     scorer.settings = settings.log
     monitor = start_monitor(config, books.genesis, await books.load_banks())

@@ -14,6 +14,11 @@ from tallystick.common.key_source import KeySource
 from tallystick.network.iso20022.identifier_codes import find_bic_error
 from tallystick.server.config import load_settings
 from tallystick.services.iso.messages.bank_codes import BANK_CODE
+from tallystick.services.iso.messages.customer_limits import (
+    CustomerLimit,
+    LimitTable,
+    normalize_customer_limits,
+)
 from tallystick.services.iso.messages.queue_terms import WAIT_MS_MAX
 
 
@@ -107,6 +112,17 @@ class IsoConfig:
     """
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """Minimum level to log."""
+    customer_limit: tuple[CustomerLimit, ...] = ()
+    """The limits of each debtor in one currency. The gateway enforces them, and the ledger does
+    not.
+    """
+
+    @property
+    def limits(self) -> LimitTable:
+        """The parsed customer limits."""
+        return LimitTable(
+            self.customer_limit, self.bic or f"{self.clearing_system}/{self.member_id}"
+        )
 
 
 _BIC: Final = re.compile(r"[A-Z0-9]{4}[A-Z]{2}[A-Z0-9]{2}([A-Z0-9]{3})?")
@@ -115,7 +131,7 @@ _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
 
 def load_config(path: Path) -> IsoConfig:
     """Load a gateway's configuration file, raising an `OperationalError` that lists all errors."""
-    return load_settings(path, IsoConfig, _find_config_errors)
+    return load_settings(path, IsoConfig, _find_config_errors, normalize=normalize_customer_limits)
 
 
 def _find_config_errors(config: IsoConfig) -> list[str]:
@@ -151,6 +167,9 @@ def _find_config_errors(config: IsoConfig) -> list[str]:
         errors.append("hold_for_s must not be negative")
     if config.hold_for_s and not config.may_wait:
         errors.append("hold_for_s has no effect without may_wait = true")
+    errors += [f"{setting}: {message}" for setting, message in config.limits.errors]
+    if not config.may_wait and any(limit.action == "hold" for limit in config.customer_limit):
+        errors.append('a customer_limit with action = "hold" requires may_wait = true')
     if config.listen:
         errors += find_address_errors("listen", config.listen)
     return errors

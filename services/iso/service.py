@@ -62,6 +62,7 @@ from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.monitor import Monitor
+from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.file_claims import FileClaims
@@ -361,6 +362,7 @@ def _build_ledger_components(
         FileClaims(duplicate_check, refusals, books.database, vault),
         rules,
         CustomerRestrictions(wallet, books, reporter.bank),
+        CustomerCheck(books, vault, reporter.bank, reporter.by.agent, config.limits, wallet.now_ms),
     )
 
 

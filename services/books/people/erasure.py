@@ -199,7 +199,7 @@ async def fetch_all_payments(books: Books, account: bytes) -> list[Line]:
     query: PaymentQuery | None = PaymentQuery(newest_first=False, limit=200)
     while query is not None:
         page = await books.run_query(history, EVERYTHING, account, query)
-        lines += page.lines
+        lines += [line for line in page.lines if not line.is_marker]
         query = query.next(page)
     return lines
 

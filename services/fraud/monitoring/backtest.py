@@ -105,7 +105,7 @@ class Backtest:
             self.first_ms = self.first_ms or payment.time_ms
             self.last_ms = payment.time_ms
             for rule in self.draft.rules:
-                if any(map(rule.scope.includes, observations)):
+                if any(map(rule.applies_to, observations)):
                     self.rules[rule.name].in_scope += 1
             draft_hits: list[Hit] = []
             active_hits: list[Hit] = []
@@ -114,7 +114,7 @@ class Backtest:
                 if self.active:
                     active_hits.extend(self.active.find_hits(observation))
             self._record_finding(Finding(record, draft_hits, active_hits))
-        self._history.record_payment(payment)
+        self._history.record_payment(payment.between_parties())
 
     def _record_finding(self, finding: Finding) -> None:
         """Count a payment in the overall, per-rule and per-pattern tallies that apply to it."""
@@ -157,7 +157,7 @@ async def replay_ledger(backtest: Backtest, books: Books, settings: FeatureSetti
         for disposition in await books.database.read(list_dispositions)
         if disposition.house == backtest.draft.bank
     }
-    async for payments in iter_payment_batches(books, _BATCH_SIZE, settings):
+    async for payments in iter_payment_batches(books, _BATCH_SIZE, settings, with_parties=True):
         for payment in payments:
             label = labels.get(payment.position)
             payment_id = str(decode_position(payment.position))

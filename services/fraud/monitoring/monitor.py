@@ -1,6 +1,6 @@
 """Applies every bank's active rules to live payments, before and after they are ordered.
 
-Before ordering, `assess_payment` decides whether the payer's bank holds a payment. After ordering,
+Before ordering, `should_hold` decides whether the payer's bank holds a payment. After ordering,
 `queue_alerts` queues the alerts, which `score_recorder` writes together with the stream's position.
 Nothing here logs a rule's name or thresholds, because one service can serve several banks.
 """
@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 import structlog
+from msgspec.structs import replace
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.time_units import HOUR_MS
@@ -23,7 +24,7 @@ from tallystick.services.books.compliance.alerts.store import (
     NewAlert,
 )
 from tallystick.services.fraud.config import FraudConfig
-from tallystick.services.fraud.features import Features, PaymentHistory
+from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.monitoring.rule_store import (
     RuleStore,
     check_bank_exists,
@@ -31,7 +32,7 @@ from tallystick.services.fraud.monitoring.rule_store import (
 )
 from tallystick.services.fraud.monitoring.rules import Hit, RuleSet, iter_observations
 from tallystick.services.fraud.monitoring.variables import Observation
-from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
+from tallystick.services.fraud.payment_record import ObservedPayment, Party, PaymentResult
 from tallystick.services.fraud.prescored_payments import InFlightPayments
 
 FEATURE_VERSION: Final = 2
@@ -40,6 +41,7 @@ HOURLY_MAX: Final = 20
 """Maximum number of alerts per rule and customer in one clock hour, not counting held payments."""
 HELD_MAX: Final = 50_000
 """Maximum number of hold decisions that are remembered until their payments are ordered."""
+LIMIT_TITLE: Final = "Customer limit exceeded"
 
 log = structlog.get_logger("fraud")
 
@@ -75,28 +77,27 @@ class RuleMonitor:
                     log.error("cannot load monitoring rules", bank=store.bank, why=str(error))
                 self.errors[store.bank] = str(error)
 
-    def assess_payment(
-        self, payment: ObservedPayment, in_flight: InFlightPayments
-    ) -> tuple[Features, bool]:
-        """Return the features of a payment that is not ordered yet, and whether the rules of the
-        payer's bank hold it.
+    def should_hold(self, payment: ObservedPayment, in_flight: InFlightPayments) -> bool:
+        """Return whether the rules of the payer's bank hold a payment that is not ordered yet.
 
-        This replaces a call to `in_flight.features`. The payer's earlier in-flight payments count
-        as settled, so simultaneous payments cannot evade a rule.
+        The customer's earlier in-flight payments count as settled, so simultaneous payments cannot
+        evade a rule. `in_flight` must be kept by party, and serve no other purpose.
         """
         rule_set = self.active.get(payment.bank)
         hits: list[Hit] = []
         if rule_set is None or not any(rule.action == "hold" for rule in rule_set.rules):
-            return in_flight.compute_features(payment), False
+            return False
+        grouped = group_by_customer(payment)
 
         def collect_hold_hits(history: PaymentHistory, timed_payment: ObservedPayment) -> None:
-            observation = Observation(history, timed_payment, "outgoing")
+            timed = replace(grouped, time_ms=timed_payment.time_ms)
+            observation = Observation(history, timed, "outgoing")
             hits.extend(hit for hit in rule_set.find_hits(observation) if hit.rule.action == "hold")
 
-        features = in_flight.compute_features(payment, collect_hold_hits)
+        in_flight.compute_features(grouped.between_parties(), collect_hold_hits)
         if hits:
             self._hold_hits.put((payment.payer, payment.digest_end), hits)
-        return features, bool(hits)
+        return bool(hits)
 
     def queue_alerts(self, history: PaymentHistory, payment: ObservedPayment) -> None:
         """Queue the alerts for an ordered payment. `history` must not contain the payment yet."""
@@ -111,6 +112,8 @@ class RuleMonitor:
             # The reviewer needs the values that caused the hold, even if they have changed since.
             hold_hits = self._hold_hits.get((payment.payer, payment.digest_end)) or ()
             hits |= {(hit.bank, hit.rule.name): hit for hit in hold_hits}
+            if (party := payment.payer_party) is not None and party.limit_reason:
+                self._alerts.append(_build_limit_alert(party, party.limit_reason, payment))
         for hit in hits.values():
             if payment.went is PaymentResult.WAITS or self._consume_hourly_quota(hit, payment):
                 self._alerts.append(_build_alert(hit, payment))
@@ -146,6 +149,29 @@ def start_monitor(config: FraudConfig, genesis: Genesis, banks: Banks | None = N
     return monitor
 
 
+def group_by_customer(payment: ObservedPayment) -> ObservedPayment:
+    """Return the payment with the key that all of its payer's in-flight payments share."""
+    party = payment.payer_party
+    if party is None or not party.linked:
+        return payment
+    return replace(payment, payer_party=replace(party, key=party.linked[0]))
+
+
+def _build_limit_alert(party: Party, reason: str, payment: ObservedPayment) -> NewAlert:
+    return NewAlert(
+        AlertSource.RULE,
+        payment.bank,
+        key=f"limit {payment.position}",
+        title=LIMIT_TITLE,
+        raised_ms=payment.time_ms,
+        account=party.account,
+        side=AlertSide.OUTGOING,
+        position=payment.position,
+        details=AlertDetails((reason,)),
+        gateway_payment=party.gateway_payment,
+    )
+
+
 def _build_alert(hit: Hit, payment: ObservedPayment) -> NewAlert:
     rule = hit.rule
     facts = (
@@ -161,8 +187,9 @@ def _build_alert(hit: Hit, payment: ObservedPayment) -> NewAlert:
         key=f"{payment.position}{leg_suffix} {rule.name}",
         title=rule.name,
         raised_ms=payment.time_ms,
-        account=hit.customer,
+        account=hit.customer if hit.party is None else hit.party.account,
         side=AlertSide(rule.scope.direction),
         position=payment.position,
         details=AlertDetails(hit.format_reasons(), facts),
+        gateway_payment=None if hit.party is None else hit.party.gateway_payment,
     )

@@ -12,7 +12,7 @@ from typing import Final, Literal
 from tallystick.services.fraud.features import UNKNOWN, PaymentHistory
 from tallystick.services.fraud.monitoring.quantities import Asset, format_quantity
 from tallystick.services.fraud.monitoring.variables import VARIABLES, Direction, Observation
-from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment
+from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment, Party
 
 Action = Literal["alert", "hold"]
 
@@ -25,6 +25,7 @@ COMPARISONS: Final[Mapping[str, tuple[Callable[[int, int], bool], str]]] = {
     "=": (operator.eq, "exactly"),
 }
 """Each operator's function, and its wording in an alert."""
+_AMOUNT_VARIABLES: Final = frozenset({"amount", "amount_of_threshold", "amount_of_limit"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +73,7 @@ class Scope:
             and (not self.customers or customer_kind in self.customers)
             and (not self.counterparties or counterparty_kind in self.counterparties)
             and (not self.tiers or tier in self.tiers)
-            and self.exempt.isdisjoint((payment.payer, payment.payee))
+            and self.exempt.isdisjoint((payment.payer, payment.payee, *observation.accounts))
         )
 
 
@@ -87,6 +88,16 @@ class Rule:
     description: str = ""
     asset: Asset = Asset("", 0)  # noqa: RUF009  # a named tuple is immutable
     """The asset of the rule's amounts, if it has any."""
+
+    def applies_to(self, observation: Observation) -> bool:
+        """Return whether the payment is in scope. A payment without a customer is subject only to
+        holds that depend on nothing but its amount.
+        """
+        if observation.party is not None and not observation.party.is_customer:
+            variables = {condition.variable for condition in self.conditions}
+            if self.action != "hold" or not variables <= _AMOUNT_VARIABLES:
+                return False
+        return self.scope.includes(observation)
 
     def evaluate(self, observation: Observation) -> tuple[int, ...] | None:
         """Return the observed value for each condition, or None if a condition is false."""
@@ -119,11 +130,9 @@ class RuleSet:
     def find_hits(self, observation: Observation) -> Iterator["Hit"]:
         """Yield a hit for each rule that matches."""
         for rule in self.rules:
-            if (
-                rule.scope.includes(observation)
-                and (values := rule.evaluate(observation)) is not None
-            ):
-                yield Hit(self.bank, self.version, rule, observation.customer, values)
+            if rule.applies_to(observation) and (values := rule.evaluate(observation)) is not None:
+                customer = observation.customer_keys[0]
+                yield Hit(self.bank, self.version, rule, customer, values, observation.party)
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +143,9 @@ class Hit:
     version: str
     rule: Rule
     customer: bytes
+    """The customer's first ledger account, or else their id as a person."""
     values: tuple[int, ...]
+    party: Party | None = None
 
     def format_reasons(self) -> tuple[str, ...]:
         """Return one sentence per variable, with its observed value and the rule's thresholds."""

@@ -41,21 +41,31 @@ class Observation:
 
     __slots__ = (
         "_features",
+        "accounts",
         "activity",
         "counterparty",
         "customer",
         "direction",
+        "full_history",
         "history",
+        "party",
         "payment",
     )
 
     def __init__(
         self, history: PaymentHistory, payment: ObservedPayment, direction: Direction
     ) -> None:
-        """`history` must not contain the payment yet."""
-        self.history, self.payment, self.direction = history, payment, direction
+        """`history` is kept by party, and must not contain the payment yet."""
+        self.direction = direction
+        self.accounts = payment.payer, payment.payee
+        self.party = payment.payer_party if self.is_outgoing else payment.payee_party
+        self.payment = payment = payment.between_parties()
         parties = payment.payer, payment.payee
         self.customer, self.counterparty = parties if self.is_outgoing else parties[::-1]
+        self.full_history = history
+        if self.party is not None and self.party.linked:
+            history = history.copy_history(self.customer, payment, self.party.linked)
+        self.history = history
         self.activity = history.activity(self.customer, payment) or AccountActivity(
             payment.time_ms, payment.time_ms
         )
@@ -64,6 +74,11 @@ class Observation:
     @property
     def is_outgoing(self) -> bool:
         return self.direction == "outgoing"
+
+    @property
+    def customer_keys(self) -> tuple[bytes, ...]:
+        """The keys of all the customer's histories."""
+        return self.party.linked if self.party and self.party.linked else (self.customer,)
 
     @property
     def features(self) -> Features:
@@ -184,7 +199,10 @@ def _read_dormancy(observation: Observation, _: BandPredicate) -> int:
         observation.payment.time_ms - activity.first_ms < WEEK_MS
         and days * DAY_MS < HISTORY_EXPIRY_MS
     )
-    if observation.is_outgoing and is_recent and started_ms and not activity.last_got_ms:
+    # A customer of the payment hub has a balance that the ledger does not see.
+    is_on_ledger = observation.party is None or observation.party.gateway_payment is None
+    has_only_paid = observation.is_outgoing and is_on_ledger and not activity.last_got_ms
+    if has_only_paid and is_recent and started_ms:
         # An account that pays without ever having received is spending an older balance. It has
         # been inactive at least since the history began.
         days = max(days, (activity.first_ms - started_ms) // DAY_MS)
@@ -194,11 +212,15 @@ def _read_dormancy(observation: Observation, _: BandPredicate) -> int:
 def _make_pair_total_reader(days: int) -> Reader:
     def read(observation: Observation, _: BandPredicate) -> int:
         payment = observation.payment
-        payer = observation.history.activity(payment.payer, payment)
-        earlier_minor = (
-            payer.totals_paid_to(payment.payee, payment.time_ms, days + 1).sum_minor if payer else 0
-        )
-        return earlier_minor + payment.amount_minor
+        payer: AccountActivity | None = observation.activity
+        payees: tuple[bytes, ...] = (payment.payee,)
+        if not observation.is_outgoing:
+            payer = observation.full_history.activity(payment.payer, payment)
+            payees = observation.customer_keys
+        if payer is None:
+            return payment.amount_minor
+        totals = (payer.totals_paid_to(payee, payment.time_ms, days + 1) for payee in payees)
+        return sum(total.sum_minor for total in totals) + payment.amount_minor
 
     return read
 

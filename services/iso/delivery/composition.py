@@ -109,7 +109,14 @@ async def open_interbank(
             screening=screening,
         )
         receiver = EnvelopeReceiver(
-            local_gateway, descriptors, books, vault, directory, sender, on_stored=delivery.wake
+            local_gateway,
+            descriptors,
+            books,
+            vault,
+            directory,
+            sender,
+            on_stored=delivery.wake,
+            own_agent=writer.agent,
         )
         handovers = TimeLimitedSender(sender)
         lost_messages = LostMessages(books, sender, local_gateway.card.bank)

@@ -17,11 +17,16 @@ from sqlalchemy import Connection
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import Agent
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused, fail_invariant
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem
 from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store.customer_payments import (
+    CustomerPayment,
+    add_customer_payments,
+)
 from tallystick.services.iso.delivery.account_check import Directory, find_account_mismatches
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.local_identity import LocalGateway
@@ -47,6 +52,7 @@ from tallystick.services.iso.interbank.message_validation import (
     validate_notice,
 )
 from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.customers import identify_customers
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.personal_data.vault import Vault
@@ -82,6 +88,7 @@ class EnvelopeReceiver:
         sender: InterbankSender,
         clock_ms: Callable[[], int] = unix_ms,
         on_stored: Callable[[], None] = lambda: None,
+        own_agent: Agent | None = None,
     ) -> None:
         self._on_stored = on_stored
         self._own = local
@@ -90,6 +97,7 @@ class EnvelopeReceiver:
         self._vault = vault
         self._directory = directory
         self._sender = sender
+        self._own_agent = own_agent
         self._clock_ms = clock_ms
         self._exponents = {asset.code: asset.exponent for asset in books.genesis.assets}
         self._read_slots = asyncio.Semaphore(CONCURRENT_READS_MAX)
@@ -222,7 +230,8 @@ class EnvelopeReceiver:
         rows = await asyncio.to_thread(
             interbank_store.encrypt_messages, self._vault, new_messages, originals
         )
-        stored_rows = await self._books.database.write_durably(_insert_messages, rows)
+        customers = await self._identify_creditors(sender.bank, own_descriptor.bank, valid, now_ms)
+        stored_rows = await self._books.database.write_durably(_insert_messages, rows, customers)
         self._on_stored()
         earlier_rows = [
             stored_rows[row.key] for row in rows if stored_rows[row.key].sealed != row.sealed
@@ -253,6 +262,24 @@ class EnvelopeReceiver:
             )
         return accepted, rejections
 
+    async def _identify_creditors(
+        self, sender: int, bank: int, valid: Sequence[ValidatedMessage], now_ms: int
+    ) -> list[CustomerPayment]:
+        drafts = [
+            (
+                CustomerPayment(
+                    item.payment, item.payer, bank, sender, item.asset, item.amount_minor, now_ms
+                ),
+                message,
+            )
+            for item, message in valid
+            if isinstance(item, AnnouncedPayment)
+        ]
+        identified = await self._books.run_query(
+            identify_customers, self._vault, self._own_agent, drafts
+        )
+        return [payment for payment, _ in identified]
+
     def _decrypt_rows(self, rows: Sequence[Row]) -> dict[Key, AnnouncedPayment | Notice | None]:
         """Decrypt stored messages. A value is None if one of its data subjects has been erased."""
         return dict(
@@ -264,13 +291,17 @@ class EnvelopeReceiver:
         )
 
 
-def _insert_messages(connection: Connection, rows: Sequence[Row]) -> dict[Key, Row]:
+def _insert_messages(
+    connection: Connection, rows: Sequence[Row], customers: Sequence[CustomerPayment]
+) -> dict[Key, Row]:
     """Insert the received messages that are not stored yet, and return the stored row of every
     message.
 
     Existing rows take on the later deadline, because their payments may be submitted again.
     """
     earlier_rows = interbank_store.insert_rows(connection, rows)
+    earlier_ids = {key.id for key in earlier_rows}
+    add_customer_payments(connection, [row for row in customers if row.id not in earlier_ids])
     interbank_store.extend_deadlines(connection, [row for row in rows if row.key in earlier_rows])
     return {row.key: row for row in rows} | earlier_rows
 

@@ -7,9 +7,11 @@ even in free text, so it inherits that payment's data subjects (`store.original_
 
 import re
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from html import unescape
 from typing import Final
 
+from tallystick.network.iso20022.identifier_codes import find_iban_error
 from tallystick.network.iso20022.values import (
     Account,
     Agent,
@@ -32,11 +34,13 @@ from tallystick.services.personal_data.identifiers import (
     iban_identifier,
     name_identifier,
 )
+from tallystick.services.personal_data.payee_entry import compact_iban
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 SubjectsByUetr = Mapping[str, Sequence[PersonId]]
 """The data subjects of earlier payments, by UETR."""
 
+_IBAN: Final = re.compile(r"[A-Z]{2}[0-9]{2}[A-Z0-9]{11,30}")
 _QUOTED_PARTY: Final = re.compile(
     rb"<(Dbtr|Cdtr)><Pty><Nm>([^<]*)</Nm>.*?</\1>(?:<\1Acct><Id><IBAN>([^<]*))?", re.DOTALL
 )
@@ -100,6 +104,15 @@ def bank_identifier(agent: Agent | None) -> str:
     return agent.bic or (member if agent.clearing_system and agent.member_id else "")
 
 
+def normalize_account(account: Account | None) -> Account | None:
+    """Return the account with an IBAN if its other identification is one, however it is spaced."""
+    if account is None or account.iban or not account.number:
+        return account
+    iban = compact_iban(account.number)
+    is_iban = _IBAN.fullmatch(iban) is not None and find_iban_error(iban) is None
+    return replace(account, iban=iban, number=None) if is_iban else account
+
+
 def _extract_party_identifiers(content: Content) -> list[list[str]]:
     """Return the identifiers, such as name and IBAN, of a message's payer and payee. Where there is
     no customer, a bank's name is used instead.
@@ -154,6 +167,7 @@ def _party_identifiers(
     party: Party | None, account: Account | None, agent: Agent | None
 ) -> list[str]:
     marks = [name_identifier(party.name)] if party is not None and party.name else []
+    account = normalize_account(account)
     if account is not None and account.iban:
         marks.append(iban_identifier(account.iban))
     elif account is not None and account.number and (code := bank_identifier(agent)):

@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, tzinfo
+from itertools import chain
 from typing import Protocol
 
 from tallystick.network.iso20022.header_writer import RespondingBank
@@ -43,6 +44,7 @@ from tallystick.services.iso.messages.payment_status import (
 )
 from tallystick.services.iso.messages.queue_terms import NOT_DUE
 from tallystick.services.iso.payment.amounts import get_currency
+from tallystick.services.iso.payment.customer_check import CustomerCheck, OutgoingPayment
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.duplicate_check import (
     CONCURRENT_LOOKUPS_MAX,
@@ -104,6 +106,7 @@ class Ledger:
     claims: FileClaims
     rules: NetworkRules
     restrictions: CustomerRestrictions
+    customers: CustomerCheck
 
 
 class PaymentProcessor:
@@ -303,7 +306,34 @@ class PaymentProcessor:
                     continue
                 verdict = terms
             unpayable.append(((row, message), verdict))
-        return by_bank, unpayable
+        return await self._apply_customer_limits(by_bank, unpayable)
+
+    async def _apply_customer_limits(
+        self,
+        by_bank: dict[int, list[RoutedPayment]],
+        unpayable: list[tuple[PaymentWithRow, Verdict]],
+    ) -> tuple[dict[int, list[RoutedPayment]], list[tuple[PaymentWithRow, Verdict]]]:
+        """Move the payments that a customer limit rejects, in order of arrival, to `unpayable`."""
+        routed = sorted(chain(*by_bank.values()), key=lambda payment: payment.row.number)
+        exponents = self._wallet.terms.exponents
+        payments = [
+            OutgoingPayment(
+                item.row.key,
+                item.message,
+                item.amount,
+                exponents[item.amount.currency],
+                item.terms.may_hold,
+            )
+            for item in routed
+        ]
+        rejections = await self._ledger.customers.find_rejections(self._wallet.account, payments)
+        accepted: dict[int, list[RoutedPayment]] = defaultdict(list)
+        for payment in routed:
+            if (rejection := rejections.get(payment.row.key)) is None:
+                accepted[payment.route.bank].append(payment)
+            else:
+                unpayable.append(((payment.row, payment.message), rejection))
+        return accepted, unpayable
 
     async def _report_unpaid(
         self, stopped: Sequence[tuple[PaymentWithRow, Verdict]], lookup_ms: int, report: Report

@@ -25,7 +25,7 @@ from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.queries.name_lookup import bank_name, load_parties_by_account
 from tallystick.services.iso.messages.bank_codes import BankCodes, is_same_bank
-from tallystick.services.iso.messages.data_subjects import bank_identifier
+from tallystick.services.iso.messages.data_subjects import bank_identifier, normalize_account
 from tallystick.services.iso.messages.payment_status import (
     PENDING,
     Verdict,
@@ -131,7 +131,7 @@ class DirectoryRouter:
         if (debit := _get_debit_side(message)) is None:
             return []
         agents = debit.debtor_agent, self._own_agent
-        targets = (Target(debit.debtor_account, agent) for agent in agents)
+        targets = (Target(normalize_account(debit.debtor_account), agent) for agent in agents)
         return [mark for target in targets for mark in _account_identifiers(target)]
 
     def _resolve_return_route(

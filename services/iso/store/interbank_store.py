@@ -16,6 +16,7 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Content
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import ZERO
+from tallystick.services.books.database.store.customer_payments import delete_incoming_payments
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.interbank.envelope import (
     AnnouncedPayment,
@@ -323,6 +324,8 @@ def delete_expired(connection: Connection, before_ms: int) -> int:
         connection.scalars(select(PASSED.c.key).where(*is_expired).limit(KEYS_PER_QUERY_MAX))
     )
     delete_rows(connection, keys)
+    received = [key for key in map(decode_key, keys) if key.side is Side.GOT]
+    delete_incoming_payments(connection, [(key.id, key.bank) for key in received])
     return len(keys)
 
 

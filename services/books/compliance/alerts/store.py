@@ -6,7 +6,7 @@ The books service then files each alert in its customer's case (`cases.filing`).
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from hashlib import sha256
 from typing import Any, Final
@@ -17,6 +17,10 @@ from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.network.wire.errors import require_present
 from tallystick.services.books.compliance.alerts.tables import ALERTS, TITLE_MAX
+from tallystick.services.books.database.store.customer_payments import (
+    decrypt_customer_name,
+    load_customer_payments,
+)
 from tallystick.services.personal_data.identifiers import name_identifier
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import PersonId, Vault
@@ -48,6 +52,8 @@ class AlertDetails(msgspec.Struct, frozen=True, omit_defaults=True):
     """The name that matched a sanctions list. If it is set, all details are encrypted."""
     hit: str = ""
     """The id under which sanctions screening clears or confirms the hit."""
+    customer_name: str = ""
+    """The name of a customer of the payment hub. If it is set, all details are encrypted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +70,7 @@ class NewAlert:
     raised_ms: int
     """The payment's block time, or the time of the screening."""
     account: bytes | None = None
-    """The account of the bank's own customer. An alert without one gets a separate case."""
+    """The account of the bank's own customer. Alerts without one are grouped by person."""
     side: AlertSide | None = None
     position: int | None = None
     """The payment's ledger position, if it has been ordered."""
@@ -73,6 +79,8 @@ class NewAlert:
     details: AlertDetails = field(default_factory=AlertDetails)
     subject_marks: tuple[str, ...] = ()
     """Identifiers of the one person who was screened. The default is `screened_name` alone."""
+    gateway_payment: tuple[bytes, bytes] | None = None
+    """The key of the `CustomerPayment` whose customer the alert is about."""
 
 
 _DETAILS: Final = msgspec.json.Decoder(AlertDetails)
@@ -84,7 +92,7 @@ def raise_alerts(
     """Store the alerts whose idempotency keys are new, and return their number.
 
     An existing alert is never changed, because an officer may have read it. `vault` is required
-    if an alert has a screened name or `subject_marks`.
+    if an alert has a screened name, `subject_marks` or a `gateway_payment`.
     """
     dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
     # A concurrent writer may insert the same key between the check and the insert.
@@ -97,8 +105,11 @@ def raise_alerts(
         query = select(ALERTS.c.key).where(ALERTS.c.key.in_(list(alerts_by_key)))
         existing_keys = set(connection.scalars(query))
         new_keys = [key for key in alerts_by_key if key not in existing_keys]
-        if new_keys:
-            rows = [_build_alert_row(key, alerts_by_key[key], vault) for key in new_keys]
+        named = ((key, *_name_customer(connection, vault, alerts_by_key[key])) for key in new_keys)
+        rows = [
+            _build_alert_row(key, alert, person, vault) for key, alert, person in named if alert
+        ]
+        if rows:
             stored_count += len(connection.execute(insert.returning(ALERTS.c.number), rows).all())
     return stored_count
 
@@ -133,15 +144,37 @@ def _derive_storage_key(alert: NewAlert) -> bytes:
     return sha256(msgspec.json.encode((alert.bank, alert.source, alert.key))).digest()
 
 
-def _build_alert_row(key: bytes, alert: NewAlert, vault: Vault | None) -> dict[str, object]:
+def _name_customer(
+    connection: Connection, vault: Vault | None, alert: NewAlert
+) -> tuple[NewAlert | None, PersonId | None]:
+    """Return an alert with its customer of the payment hub, if it has one, and that person. There
+    is no alert about a customer who has been erased.
+    """
+    if (key := alert.gateway_payment) is None:
+        return alert, None
+    payment = load_customer_payments(connection, key[:1]).get(key)
+    vault = require_present(vault, "an alert about a customer of the hub requires the vault")
+    if payment is None or (customer := decrypt_customer_name(vault, payment)) is None:
+        return None, None
+    facts = ("Customer", customer.name), ("Customer's account", customer.account)
+    details = msgspec.structs.replace(
+        alert.details,
+        facts=(*(fact for fact in facts if fact[1]), *alert.details.facts),
+        customer_name=customer.name or customer.account,
+    )
+    return replace(alert, details=details), payment.person
+
+
+def _build_alert_row(
+    key: bytes, alert: NewAlert, person: PersonId | None, vault: Vault | None
+) -> dict[str, object]:
     """Return an alert's row, with its details encrypted if they identify a person."""
     details = msgspec.json.encode(alert.details)
-    person = None
     screened_name = alert.details.screened_name
-    if screened_name or alert.subject_marks:
+    if person or screened_name or alert.subject_marks:
         required_vault = require_present(vault, "an alert with a screened name requires the vault")
         identifiers = alert.subject_marks or (name_identifier(screened_name),)
-        person = required_vault.get_or_create_person(*identifiers)
+        person = person or required_vault.get_or_create_person(*identifiers)
         details = required_vault.encrypt([person], details, alert_associated_data(key))
     return {
         "key": key,

@@ -2,7 +2,7 @@
 
 from typing import Annotated, TypeAlias
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from tallystick.network.proofs.history_entries import Hex, Minor, openapi_enum
 from tallystick.services.books.api.documents import Payment
@@ -39,6 +39,10 @@ class CaseSummary(Struct, frozen=True, kw_only=True):
     counts: list[CaseAlertCount]
     screened_name: str | None
     """The name in the first hit of a case without an account."""
+    customer_name: str | UnsetType = UNSET
+    """The name of a customer of the payment hub who has no account. An export also has that of
+    any other customer, if the bank knows it.
+    """
 
 
 class PageOfCaseSummaries(Struct, frozen=True, kw_only=True):

@@ -47,6 +47,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, IndexedPayment
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.queries.name_lookup import bank_name
+from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.queries.receipt_redaction import redact_receipt
 from tallystick.services.books.queries.rejection_advice import format_money
 
@@ -77,6 +78,7 @@ class CaseExport:
 
 def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: int) -> CaseExport:
     """Return the export of one of the bank's cases. The caller must log it before releasing it."""
+    snapshot = with_payee_names(snapshot)
     case = load_case_file(snapshot, officer, number)
     payments = _load_case_payments(snapshot, officer, case)
     files = {}
@@ -143,6 +145,8 @@ def _iter_summary_lines(
     yield f"Case {summary.number} of {bank}"
     yield "Confidential. Do not disclose this case to the customer."
     yield ""
+    if summary.name:
+        yield f"{'Party:   ' if summary.screened_name else 'Customer:'} {summary.name}"
     yield f"Status:   {OUTCOME_NAMES[summary.outcome] if summary.outcome else 'Open'}"
     yield f"Owner:    {summary.owner or 'Unassigned'}"
     yield f"Deadline: {_format_timestamp(summary.deadline_ms)}"
@@ -195,7 +199,8 @@ def _iter_alert_details(alert: AlertView) -> Iterator[str]:
 def _iter_payment_lines(alert: AlertView) -> Iterator[str]:
     if (payment := alert.payment) and payment.asset and payment.asked_minor is not None:
         amount = _format_amount(payment.asked_minor, payment.asset)
-        yield f"    Payment of {amount}: {receipt_path(str(payment.place))}"
+        note = " (as instructed; the receipt proves its rejection)" if payment.is_marker else ""
+        yield f"    Payment of {amount}{note}: {receipt_path(str(payment.place))}"
 
 
 def _format_amount(amount_minor: int, asset: Asset) -> str:

@@ -16,6 +16,7 @@ import msgspec
 
 from tallystick.network.proofs.json_format import receipt_from_bytes
 from tallystick.network.proofs.payment_events import decode_payment_event
+from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.proofs.receipts import Receipt, Status
 from tallystick.network.proofs.verification_result import Check
 from tallystick.network.proofs.verifier import Verifier
@@ -55,6 +56,7 @@ class _Payment(msgspec.Struct, frozen=True):
     payee: _Party | None
     asset: str | None
     amount_minor: str | None
+    is_marker: bool = False
 
 
 class _Alert(msgspec.Struct):
@@ -214,7 +216,14 @@ def _find_payment_error(
 
 
 def _differing_fields(proven: _Payment, stated: _Payment) -> list[str]:
-    """Return the fields that the case states differently. It may omit a payee or an amount."""
+    """Return the fields that the case states differently. It may omit a payee or an amount.
+
+    For a marker, it states the amount of the rejected message, which no receipt proves.
+    """
+    if proven.is_marker and stated.is_marker:
+        stated = msgspec.structs.replace(stated, asset=None, amount_minor=None)
+    elif proven.is_marker:  # an export of an earlier release may lack the field
+        stated = msgspec.structs.replace(stated, is_marker=True)
     return [
         name
         for name in _Payment.__struct_fields__
@@ -235,6 +244,7 @@ def _iter_proven_payments(receipt: Receipt) -> Iterator[_Payment]:
         payee=None,
         asset=None,
         amount_minor=None,
+        is_marker=is_marker(transaction),
     )
     for leg in decode_payment_event(transaction, outcome).legs:
         if leg.payee is not None:

@@ -38,6 +38,7 @@ from tallystick.services.books.database.cursor import decode_position, last_bloc
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.store.case_tables import CASES, HEADS, OPERATOR
+from tallystick.services.books.database.store.customer_payments import load_customer_payments
 from tallystick.services.books.database.store.encryption import (
     BANK_PERSON_MARK,
     lookup_account_owners,
@@ -134,6 +135,10 @@ def _read_new_fraud_score_alerts(snapshot: ReadSnapshot) -> tuple[list[NewAlert]
         alerts_by_position = load_fraud_alerts_at(
             snapshot, Viewer("cases", participant=bank), positions
         )
+        # The score of a gateway's payment compares it with those of all the hub's customers.
+        gateway_payments = load_customer_payments(
+            snapshot.connection, {alert.payment.id for alert in alerts_by_position.values()}
+        )
         alerts += [
             NewAlert(
                 source=AlertSource.MODEL,
@@ -150,6 +155,7 @@ def _read_new_fraud_score_alerts(snapshot: ReadSnapshot) -> tuple[list[NewAlert]
             )
             for ledger_position, alert in sorted(alerts_by_position.items())
             if alert.verdict is None
+            and (alert.payment.id, alert.payment.payer.account) not in gateway_payments
         ]
     return alerts, rows[-1].position if rows else None
 
@@ -224,7 +230,7 @@ def _file_alert_batch(
 def _find_case_with_capacity(
     connection: Connection, alert: Row[Any], accounts: Sequence[bytes]
 ) -> Row[Any] | None:
-    """Return the open case for an alert. Alerts without an account are grouped by screened name."""
+    """Return the open case for an alert. Alerts without an account are grouped by person."""
     case = None
     if accounts:
         case = find_open_case(connection, alert.bank, accounts)

@@ -1,15 +1,18 @@
 """Sums a customer's settled payments by counterparty, for the picture on the case page."""
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
-from sqlalchemy import select
+from sqlalchemy import ColumnElement, or_, select
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.compliance.cases.views import AssetFlow, Counterparty, MoneyFlow
 from tallystick.services.books.database.cursor import first_block_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store.customer_payments import CUSTOMER_PAYMENTS
+from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.index_ranges import (
@@ -19,11 +22,25 @@ from tallystick.services.books.queries.index_ranges import (
 from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.personal_data.person_keys import batched
 
 ENTRIES_MAX: Final = 5_000
 """Maximum number of entries summed per case. The newest are used."""
 COUNTERPARTIES_MAX: Final = 7
 """Maximum number of rows per asset and direction. The last row groups the remaining accounts."""
+PENDING_MS_MAX: Final = 14 * DAY_MS
+"""The longest that a gateway's payment can wait for an approval, and then on the ledger."""
+
+
+class _GatewayEntry(NamedTuple):
+    """One side of a gateway's payment, with the fields of a row of `entries`."""
+
+    account: int
+    other: int
+    side: int
+    asset: int
+    position: int
+    asked_minor: int
 
 
 def compute_money_flow(
@@ -32,10 +49,12 @@ def compute_money_flow(
     accounts: Collection[bytes],
     period_ms: tuple[int, int],
     alerted_positions: Collection[int],
+    person: bytes = b"",
 ) -> MoneyFlow:
     """Return the money flow of some of the viewer's accounts in a period, including both ends.
 
-    `alerted_positions` holds the ledger positions of the payments that raised an alert.
+    `alerted_positions` holds the ledger positions of the payments that raised an alert. The flow
+    includes the gateway's payments for the holder of the accounts, and for `person`.
     """
     accounts_table = snapshot.tables.accounts.c
     own_accounts = set(
@@ -47,6 +66,14 @@ def compute_money_flow(
         )
     )
     rows = _load_settled_entries(snapshot, own_accounts, period_ms)
+    is_customer = or_(
+        CUSTOMER_PAYMENTS.c.person == person, CUSTOMER_PAYMENTS.c.account.in_(accounts)
+    )
+    gateway_rows = _load_gateway_entries(
+        snapshot, is_customer & (CUSTOMER_PAYMENTS.c.bank == viewer.bank), period_ms
+    )
+    rows += [row for row in gateway_rows if row.account not in own_accounts]
+    rows.sort(key=lambda row: -row.position)
     is_partial = len(rows) > ENTRIES_MAX
     rows = rows[:ENTRIES_MAX]
     sent, received = 0, 1
@@ -111,6 +138,34 @@ def _load_settled_entries(
             )
             rows = sorted(rows, key=lambda row: -row.position)[: ENTRIES_MAX + 1]
     return rows
+
+
+def _load_gateway_entries(
+    snapshot: ReadSnapshot, is_customer: ColumnElement[bool], period_ms: tuple[int, int]
+) -> Iterator[_GatewayEntry]:
+    """Yield a customer's side of the gateway's newest settled payments in a period."""
+    tables, columns = snapshot.tables, CUSTOMER_PAYMENTS.c
+    from_ms, to_ms = period_ms
+    accepted = select(columns.id, columns.payer, columns.sender).where(is_customer)
+    accepted = accepted.where(columns.time_ms.between(from_ms - PENDING_MS_MAX, to_ms))
+    newest = accepted.order_by(columns.time_ms.desc()).limit(ENTRIES_MAX + 1)
+    senders = {(row.id, row.payer): row.sender for row in snapshot.connection.execute(newest)}
+    payments = tables.payments.c
+    query = (
+        select(tables.payments, tables.accounts.c.account)
+        .join(tables.accounts, tables.accounts.c.number == payments.payer)
+        .where(payments.status == int(Status.SETTLED), payments.amount_minor.is_not(None))
+    )
+    for suffixes in batched({id_suffix(payment_id) for payment_id, _ in senders}):
+        first_position = first_block_position(find_height_at(snapshot, from_ms - 1) + 1)
+        last_position = last_block_position(find_height_at(snapshot, to_ms))
+        for row in snapshot.connection.execute(query.where(payments.id_end.in_(suffixes))):
+            if (row.id, row.account) in senders and first_position <= row.position <= last_position:
+                is_incoming = senders[row.id, row.account] is not None
+                own, other = (row.payee, row.payer) if is_incoming else (row.payer, row.payee)
+                yield _GatewayEntry(
+                    own, other, int(is_incoming), row.asset, row.position, row.amount_minor
+                )
 
 
 def _paid_amount(row: Any) -> int:

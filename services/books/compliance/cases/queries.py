@@ -52,6 +52,10 @@ from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import IndexedPayment, Party
 from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.message_details import (
+    attach_gateway_messages,
+    replace_placeholders,
+)
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.personal_data.authors import format_pseudonym, resolve_pseudonyms
@@ -192,7 +196,9 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
         other_cases=build_case_summaries(snapshot, officer, other_cases),
         earlier_alerts=build_alert_views(snapshot, officer, earlier_alert_rows),
         history=build_event_views(snapshot, events.all()),
-        flow=compute_money_flow(snapshot, officer.viewer, accounts, period_ms, alerted_positions),
+        flow=compute_money_flow(
+            snapshot, officer.viewer, accounts, period_ms, alerted_positions, case.person
+        ),
         as_of=snapshot.as_of,
         hits=hits,
         ledger_events=list_ledger_events(snapshot, key.bank, [hit.id for hit in hits]),
@@ -210,15 +216,17 @@ def _list_case_accounts(
     return list(dict.fromkeys(accounts))[:ACCOUNTS_MAX]
 
 
-def _load_screened_names(snapshot: ReadSnapshot, bank: int, numbers: list[int]) -> dict[int, str]:
-    """Return the screened name in the first alert of each of these cases."""
+def _load_first_alerts(
+    snapshot: ReadSnapshot, bank: int, numbers: list[int]
+) -> dict[int, AlertDetails]:
+    """Return the details of the first alert of each of these cases."""
     first_alerts = select(func.min(ALERTS.c.number)).group_by(ALERTS.c.case_number)
     first_alerts = first_alerts.where(ALERTS.c.bank == bank, ALERTS.c.case_number.in_(numbers))
     rows = snapshot.connection.execute(
         select(ALERTS).where(ALERTS.c.number.in_(first_alerts))
     ).all()
     return {
-        row.case_number: details.screened_name
+        row.case_number: details
         for row, details in zip(rows, decrypt_alert_details(snapshot.vault, rows), strict=True)
         if details is not None
     }
@@ -241,7 +249,7 @@ def build_case_summaries(
         counts[number].append(AlertCount(AlertSource(source), title, alert_count))
     parties_by_id = _load_parties(snapshot, officer, [row.account for row in rows if row.account])
     owner_names = resolve_pseudonyms(snapshot.vault, (row.owner for row in rows if row.owner))
-    screened_names = _load_screened_names(
+    first_alerts = _load_first_alerts(
         snapshot, officer.bank, [row.number for row in rows if row.account is None]
     )
     return tuple(
@@ -255,7 +263,8 @@ def build_case_summaries(
             outcome=None if row.outcome is None else CaseOutcome(row.outcome),
             closed_ms=row.closed_ms,
             counts=tuple(counts[row.number]),
-            screened_name=screened_names.get(row.number, ""),
+            screened_name=first_alerts.get(row.number, _ERASED_DETAILS).screened_name,
+            hub_customer_name=first_alerts.get(row.number, _ERASED_DETAILS).customer_name,
         )
         for row in rows
     )
@@ -269,6 +278,10 @@ def build_alert_views(
     payments = load_payments_at(
         snapshot, officer.viewer, {position for position in positions if position is not None}
     )
+    if not snapshot.includes_payee_names:
+        # An alert's payment can be a rejection marker, whose own amount is a placeholder.
+        detailed = attach_gateway_messages(snapshot, officer.viewer, list(payments.values()))
+        payments = dict(zip(payments, map(replace_placeholders, detailed), strict=True))
     end_positions = {
         position: payment.hold_outcome.ended.position
         for position, payment in payments.items()

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from tallystick.services.books.api.serializers import serialize_payment
 from tallystick.services.books.compliance.cases import documents
@@ -33,6 +33,7 @@ def serialize_case_summary(case: CaseSummary) -> documents.CaseSummary:
             for count in case.counts
         ],
         screened_name=case.screened_name or None,
+        customer_name=(case.hub_customer_name if case.customer is None else case.name) or UNSET,
     )
 
 

@@ -1,6 +1,6 @@
 """A bank's alerts and decisions as spreadsheet rows, oldest first, read one page at a time."""
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -19,6 +19,7 @@ from tallystick.services.books.api.table_export import Table
 from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.books.compliance.cases.queries import (
     build_alert_views,
+    build_case_summaries,
     build_event_views,
     select_events,
 )
@@ -33,6 +34,7 @@ from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.books.database.unknown_entries import STATUS_NAMES
 from tallystick.services.books.database.view_models import IndexedPayment
+from tallystick.services.books.queries.payee_names import with_payee_names
 
 PAGE_ROWS: Final = 200
 _END_MS: Final = 2**62
@@ -55,6 +57,7 @@ ALERT_COLUMNS: Final = (
     Column("asset", "Asset", 7),
     Column("amount", "Amount", 18),
     Column("status", "Payment status", 14),
+    Column("customer", "Customer", 28),
 )
 DECISION_COLUMNS: Final = (
     Column("decided", "Decided", 19),
@@ -65,6 +68,7 @@ DECISION_COLUMNS: Final = (
     Column("alert", "Alert", 18),
     Column("officer", "Officer", 22),
     Column("reason", "Reason", 60),
+    Column("customer", "Customer or party", 28),
 )
 
 
@@ -88,6 +92,7 @@ def _read_alert_page(
         .where(alerts.bank == officer.bank)
     )
     rows = _fetch_page(snapshot, query, (alerts.raised_ms, alerts.number), page)
+    names = _load_case_names(snapshot, officer, rows)
     sheet_rows: list[Row] = [
         (
             TimestampCell(alert.raised_ms),
@@ -102,6 +107,7 @@ def _read_alert_page(
             alert.hit_state,
             OUTCOME_NAMES.get(row.outcome, "Open"),
             *_build_payment_cells(alert.ended or alert.payment),
+            alert.details.customer_name or names.get(row.case_number),
         )
         for row, alert in zip(rows, build_alert_views(snapshot, officer, rows), strict=True)
     ]
@@ -116,6 +122,7 @@ def _read_decision_page(
     conditions = events.bank == officer.bank, events.kind.in_([kind.value for kind in DECISIONS])
     order = events.time_ms, events.case_number, events.number
     rows = _fetch_page(snapshot, select_events().where(*conditions), order, page)
+    names = _load_case_names(snapshot, officer, rows)
     sheet_rows: list[Row] = [
         (
             TimestampCell(event.time_ms),
@@ -126,6 +133,7 @@ def _read_decision_page(
             event.alert,
             event.author,
             event.text,
+            names.get(row.case_number),
         )
         for row, event in zip(rows, build_event_views(snapshot, rows), strict=True)
     ]
@@ -158,6 +166,17 @@ def build_sheet(
             yield sheet_rows
 
     return Table(name.capitalize(), columns, iter_pages())
+
+
+def _load_case_names(
+    snapshot: ReadSnapshot, officer: Officer, rows: Sequence[Any]
+) -> dict[int, str]:
+    """Return the name of the customer or party of each of these rows' cases, if it is known."""
+    numbers = {row.case_number for row in rows}
+    query = select(CASES).where(CASES.c.bank == officer.bank, CASES.c.number.in_(numbers))
+    cases = snapshot.connection.execute(query).all()
+    summaries = build_case_summaries(with_payee_names(snapshot), officer, cases)
+    return {summary.number: summary.name for summary in summaries if summary.name}
 
 
 def _fetch_page(

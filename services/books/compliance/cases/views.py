@@ -104,6 +104,15 @@ class CaseSummary:
     counts: tuple[AlertCount, ...]
     screened_name: str = ""
     """The name in its first hit, if the case has no account."""
+    hub_customer_name: str = ""
+    """The customer of the payment hub in its first alert, if the case has no account."""
+
+    @property
+    def name(self) -> str:
+        """The name of the customer or screened party, or "" if the bank does not know it."""
+        if self.customer is not None:
+            return self.customer.name
+        return self.hub_customer_name or self.screened_name
 
     @property
     def alerts(self) -> int:

@@ -211,7 +211,7 @@ def test_in_flight_payments_count_towards_hold_rule():
     )
     in_flight = InFlightPayments(harness.history, 60_000)
     payments = [harness.payment("ann", "Bob", 100_00, digest_end=n) for n in (1, 2, 3)]
-    assert [harness.monitor.assess_payment(payment, in_flight)[1] for payment in payments] == [
+    assert [harness.monitor.should_hold(payment, in_flight) for payment in payments] == [
         False,
         False,
         True,
@@ -227,7 +227,7 @@ def test_alert_rules_and_rules_of_other_banks_do_not_hold_payments():
         build_rule_file("amount > 0"), build_rule_file("amount > 0", fields=hold, bank=OTHER_BANK)
     )
     in_flight = InFlightPayments(harness.history, 60_000)
-    assert not harness.monitor.assess_payment(harness.payment("ann", "Bob", 1), in_flight)[1]
+    assert not harness.monitor.should_hold(harness.payment("ann", "Bob", 1), in_flight)
 
 
 @pytest.mark.parametrize(

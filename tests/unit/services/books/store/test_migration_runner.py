@@ -15,6 +15,7 @@ from sqlalchemy import insert, inspect, select, text
 import tallystick.services
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.store import migrations, notes
+from tallystick.services.books.database.store.customer_payments import CUSTOMER_PAYMENTS
 from tallystick.services.books.database.store.migration_runner import VERSION_TABLE, migrate
 from tallystick.services.books.database.store.tables import NOTES, STORE_METADATA
 from tallystick.services.books.database.visibility import Viewer
@@ -22,7 +23,7 @@ from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.tables import ANSWERS, MESSAGES
 from tallystick.services.personal_data.payee_directory import PAYEES
 
-KINDS = (NOTES, PASSED, PAYEES, MESSAGES, ANSWERS)
+KINDS = (NOTES, PASSED, PAYEES, MESSAGES, ANSWERS, CUSTOMER_PAYMENTS)
 """Tables from each package that adds some. Importing their modules registers them in `STORE`."""
 
 NOTE = {"account": bytes(20), "people": b"p", "sealed": b"asked twice", "written_ms": 1}

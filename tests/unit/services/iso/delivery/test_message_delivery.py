@@ -5,6 +5,10 @@ it settles.
 import pytest
 
 from tallystick.network.iso20022.message_commitment import message_root
+from tallystick.services.books.database.store.customer_payments import (
+    decrypt_customer_name,
+    load_customer_payments,
+)
 from tallystick.services.iso.delivery.message_proofs import prove
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
@@ -35,6 +39,19 @@ async def test_message_is_delivered_only_after_settlement(fake_ledger, tmp_path)
         assert parse_single_message(file).canonical == sample_message().canonical
         assert await birch.index_and_deliver() == 0
         assert birch.disputed == []
+
+
+async def test_creditor_is_recorded_with_the_message_and_expires_with_it(fake_ledger, tmp_path):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        payment = make_outbound_payment(fake_ledger, payer, payee)
+        await alder.sender.hand_over(BIRCH, [payment])
+        (row,) = (await birch.database.read(load_customer_payments, [payment.payment])).values()
+        assert decrypt_customer_name(birch.vault, row).name == "Boulangerie Petit"
+        fake_ledger.now_ms += 3 * 3_600_000
+        fake_ledger.seal()
+        await birch.index_and_deliver()
+        assert await birch.database.read(load_customer_payments, [payment.payment]) == {}
 
 
 async def test_delivery_works_with_postgresql_store(fake_ledger, tmp_path, server):

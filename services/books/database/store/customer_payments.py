@@ -1,0 +1,181 @@
+"""Records which of the bank's customers made or received each payment of its ISO 20022 gateway.
+
+The ledger shows only the account through which the gateway pays. The gateway writes a row before
+the payment can reach the ledger, so monitoring and backtests find the same customer for it.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+from sqlalchemy import (
+    Column,
+    Connection,
+    Index,
+    LargeBinary,
+    String,
+    Table,
+    Text,
+    bindparam,
+    delete,
+    insert,
+    select,
+    tuple_,
+    update,
+)
+
+from tallystick.services.books.database.store.tables import STORE_METADATA
+from tallystick.services.books.database.tables import Number
+from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.record_kinds import DataSubject, Record, RecordKind
+from tallystick.services.personal_data.vault import PersonId, Vault
+
+CUSTOMER_PAYMENTS: Final = Table(
+    "customer_payments",
+    STORE_METADATA,
+    Column("id", LargeBinary, primary_key=True),
+    Column("payer", LargeBinary, primary_key=True),
+    Column("bank", Number, nullable=False),
+    Column("sender", Number),
+    Column("asset", String(12), nullable=False),
+    Column("amount_minor", Number, nullable=False),
+    Column("time_ms", Number, nullable=False),
+    Column("person", LargeBinary),
+    Column("account", LargeBinary),
+    Column("customer_type", String(16)),
+    Column("counterparty", LargeBinary),
+    Column("sealed", LargeBinary),
+    Column("limit_action", String(8)),
+    Column("limit_reason", Text),
+)
+"""One row per payment, with the fields of `CustomerPayment`."""
+_COLUMNS: Final = CUSTOMER_PAYMENTS.c
+Index("customer_payments_person", _COLUMNS.person, _COLUMNS.time_ms)
+Index("customer_payments_account", _COLUMNS.account, _COLUMNS.time_ms)
+
+_BY_IDS: Final = select(CUSTOMER_PAYMENTS).where(_COLUMNS.id.in_(bindparam("ids", expanding=True)))
+
+
+class CustomerName(NamedTuple):
+    """A customer as a message names them. Absent parts are empty."""
+
+    name: str
+    account: str
+    """The IBAN or account number."""
+
+
+class CustomerPayment(NamedTuple):
+    """A payment of the gateway, and the bank's own customer in it."""
+
+    id: bytes
+    payer: bytes
+    bank: int
+    """The gateway's bank."""
+    sender: int | None
+    """The bank that sent an incoming payment. None for an outgoing one."""
+    asset: str
+    amount_minor: int
+    time_ms: int
+    """When the gateway accepted the payment."""
+    person: PersonId | None = None
+    """The customer. None for a transfer between banks or a return, and after an erasure."""
+    account: bytes | None = None
+    """The customer's own ledger account, if the payee directory listed one at the time."""
+    customer_type: str | None = None
+    """`person` or `organization`, if the directory stated it."""
+    counterparty: PersonId | None = None
+    sealed: bytes | None = None
+    """The `CustomerName`, encrypted with the key of `person`."""
+    limit_action: str | None = None
+    """`hold` or `reject` if the payment exceeds a customer limit."""
+    limit_reason: str | None = None
+    """The limit and the observed amount, for compliance officers."""
+
+    @property
+    def key(self) -> tuple[bytes, bytes]:
+        """The payment's id and payer."""
+        return self.id, self.payer
+
+
+def add_customer_payments(connection: Connection, payments: Sequence[CustomerPayment]) -> None:
+    """Store those of these payments that have no row yet."""
+    stored = load_customer_payments(connection, (payment.id for payment in payments))
+    rows = {payment.key: payment._asdict() for payment in payments if payment.key not in stored}
+    if rows:
+        connection.execute(insert(CUSTOMER_PAYMENTS), list(rows.values()))
+
+
+def load_customer_payments(
+    connection: Connection, ids: Iterable[bytes]
+) -> dict[tuple[bytes, bytes], CustomerPayment]:
+    """Return the payments that have these ids, by id and payer."""
+    return {
+        (row.id, row.payer): CustomerPayment(*row)
+        for batch in batched(ids)
+        for row in connection.execute(_BY_IDS, {"ids": batch})
+    }
+
+
+def delete_incoming_payments(connection: Connection, keys: Sequence[tuple[bytes, int]]) -> None:
+    """Delete the rows of announced payments that never settled, given their ids and senders."""
+    if keys:
+        has_id = _COLUMNS.id.in_([payment_id for payment_id, _ in keys])
+        has_key = tuple_(_COLUMNS.id, _COLUMNS.sender).in_(keys)
+        connection.execute(delete(CUSTOMER_PAYMENTS).where(has_id, has_key))
+
+
+def encrypt_customer_names(
+    vault: Vault, names: Iterable[tuple[PersonId, bytes, CustomerName]]
+) -> list[bytes]:
+    """Return the `sealed` field for each person, payment id and name."""
+    return vault.encrypt_many(
+        ([person], msgspec.msgpack.encode(name), _associated_data(payment_id))
+        for person, payment_id, name in names
+    )
+
+
+def decrypt_customer_name(vault: Vault, payment: CustomerPayment) -> CustomerName | None:
+    """Return a payment's customer, or None if it has none or they have been erased."""
+    if payment.person is None or payment.sealed is None:
+        return None
+    content = vault.open([payment.person], payment.sealed, _associated_data(payment.id))
+    return None if content is None else msgspec.msgpack.decode(content, type=CustomerName)
+
+
+def _associated_data(payment_id: bytes) -> str:
+    return f"customer payment {payment_id.hex()}"
+
+
+def _iter_subject_records(
+    connection: Connection, vault: Vault, subject: DataSubject
+) -> Iterator[Record]:
+    """Yield a customer's payments. The results of limits are omitted, like all AML findings."""
+    query = select(CUSTOMER_PAYMENTS).where(_COLUMNS.person.in_(subject.ids))
+    for row in connection.execute(query.order_by(_COLUMNS.time_ms, _COLUMNS.id)).all():
+        payment = CustomerPayment(*row)
+        if (customer := decrypt_customer_name(vault, payment)) is not None:
+            fields = {
+                "payment": payment.id.hex(),
+                "direction": "outgoing" if payment.sender is None else "incoming",
+                "asset": payment.asset,
+                "amount_minor": str(payment.amount_minor),
+            }
+            yield Record(payment.time_ms, fields | customer._asdict())
+
+
+def _erase_subject(connection: Connection, subject: DataSubject) -> int:
+    """Remove a person from their payments. The rest of a row stays, because monitoring would
+    otherwise count the payment for the account through which the gateway pays.
+    """
+    statement = update(CUSTOMER_PAYMENTS)
+    personal_fields = CustomerPayment._field_defaults
+    is_customer = _COLUMNS.person.in_(subject.ids)
+    count = connection.execute(statement.where(is_customer).values(personal_fields)).rowcount
+    for name, values in (("counterparty", subject.ids), ("account", subject.accounts)):
+        connection.execute(statement.where(_COLUMNS[name].in_(values)).values({name: None}))
+    return count
+
+
+CUSTOMER_PAYMENT_RECORDS: Final = RecordKind(
+    "customer payments", _iter_subject_records, _erase_subject
+)

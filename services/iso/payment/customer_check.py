@@ -1,0 +1,262 @@
+"""Records the customer of each outgoing payment, and applies that customer's limits.
+
+A payment counts from this check until it has a final rejection, so payments in flight cannot evade
+a limit together. Each result is stored, and stays the same when the payment is processed again.
+
+The gateway rejects a payment itself. For a hold it only stores the result, which the fraud service
+attests like the match of a monitoring rule. The ledger then holds the payment for a reviewer.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import structlog
+from sqlalchemy import ColumnElement, Connection, func, or_, select
+
+from tallystick.common.time_units import DAY_MS
+from tallystick.contracts.aml.measures.assessments import MONITORING, SCREENING
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import Agent
+from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.compliance.restrictions.customers import find_customer
+from tallystick.services.books.database.cursor import first_block_position
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.customer_payments import (
+    CUSTOMER_PAYMENTS,
+    CustomerPayment,
+    add_customer_payments,
+    load_customer_payments,
+)
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.index_ranges import (
+    entry_join_condition,
+    payer_entry_condition,
+)
+from tallystick.services.books.queries.limit_rows import list_active_limit_sets
+from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.iso.messages.customer_limits import Limit, LimitTable
+from tallystick.services.iso.messages.payment_status import (
+    REJECTED,
+    Verdict,
+    gateway_rejection_status,
+)
+from tallystick.services.iso.store.customers import identify_customers
+from tallystick.services.iso.store.tables import ANSWERS, GATEWAY, MESSAGES
+from tallystick.services.personal_data.identifiers import ledger_account_identifier
+from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.vault import Vault
+
+OVER_LIMIT: Final = gateway_rejection_status(
+    "AM14", "The payment exceeds a limit that the bank has set for the debtor."
+)
+"""It states neither the limit nor the customer's total."""
+_HOLD_ACTION: Final = 2
+"""The weakest `LimitRow.action` that stops a payment."""
+_HALF: Final = 2**32
+
+log = structlog.get_logger("iso")
+
+
+class OutgoingPayment(NamedTuple):
+    """A payment that is about to be signed."""
+
+    id: bytes
+    message: Message
+    amount: Amount
+    exponent: int
+    """The asset's decimal places on the ledger."""
+    may_hold: bool
+
+
+class _Candidate(NamedTuple):
+    """A new payment, with what its check needs from the ledger's tables."""
+
+    payment: CustomerPayment
+    limit: Limit | None
+    exponent: int
+    accounts: tuple[bytes, ...]
+    """The customer's ledger accounts."""
+    ledger_minor: int
+    """What those accounts have paid in the last 24 hours."""
+
+
+@dataclass(frozen=True, slots=True)
+class CustomerCheck:
+    """Checks the payments of one bank's gateway."""
+
+    books: Books
+    vault: Vault
+    bank: int
+    own_agent: Agent | None
+    limits: LimitTable
+    now_ms: Callable[[], int]
+
+    @property
+    def _viewer(self) -> Viewer:
+        return Viewer("gateway", participant=self.bank)
+
+    async def find_rejections(
+        self, payer: bytes, payments: Sequence[OutgoingPayment]
+    ) -> dict[bytes, Verdict]:
+        """Record these payments, and return the status of each that a limit rejects, by id.
+
+        A payment is also rejected if its limit holds it and the ledger might not.
+        """
+        if not payments:
+            return {}
+        actions, candidates, holdable_ids = await self.books.run_query(self._read, payer, payments)
+        if candidates:
+            # The durable write of the signed payment follows, and includes this one.
+            actions |= await self.books.database.write(_apply_limits, candidates, holdable_ids)
+        return {
+            id_: OVER_LIMIT
+            for id_, action in actions.items()
+            if action == "reject" or (action == "hold" and id_ not in holdable_ids)
+        }
+
+    def _read(
+        self, snapshot: ReadSnapshot, payer: bytes, payments: Sequence[OutgoingPayment]
+    ) -> tuple[dict[bytes, str | None], list[_Candidate], set[bytes]]:
+        """Return the stored results by id, the new payments, and the ids that can be held."""
+        rows = load_customer_payments(snapshot.connection, (payment.id for payment in payments))
+        actions = {row.id: row.limit_action for row in rows.values() if row.payer == payer}
+        assets = {limit.asset for limit in self.limits.limits.values() if limit.action == "hold"}
+        assets |= {row.asset for row in rows.values() if row.limit_action == "hold"}
+        assets = {asset for asset in assets if self._does_ledger_hold(snapshot, payer, asset)}
+        holdable_ids = {
+            payment.id
+            for payment in payments
+            if payment.may_hold and payment.amount.currency in assets
+        }
+        new_payments = [payment for payment in payments if payment.id not in actions]
+        return actions, self._build_candidates(snapshot, payer, new_payments), holdable_ids
+
+    def _build_candidates(
+        self, snapshot: ReadSnapshot, payer: bytes, payments: Sequence[OutgoingPayment]
+    ) -> list[_Candidate]:
+        now_ms = self.now_ms()
+        drafts = [
+            (
+                CustomerPayment(id_, payer, self.bank, None, amount.currency, amount.minor, now_ms),
+                message,
+            )
+            for id_, message, amount, *_ in payments
+        ]
+        identified = identify_customers(snapshot, self.vault, self.own_agent, drafts)
+        linked: dict[bytes | None, tuple[bytes, ...]] = {None: ()}
+        ledger_totals: dict[tuple[tuple[bytes, ...], str], int] = {}
+        candidates = []
+        for payment, (row, identifiers) in zip(payments, identified, strict=True):
+            if row.account is not None and row.account not in linked and self.limits.limits:
+                customer = find_customer(snapshot, self._viewer, row.account)
+                linked[row.account] = customer.accounts if customer else (row.account,)
+            accounts = linked.get(row.account, ())
+            marks = (*identifiers, *map(ledger_account_identifier, accounts))
+            limit = None if row.person is None else self.limits.find(row.asset, marks)
+            key = accounts, row.asset
+            if accounts and limit and limit.per_day is not None and key not in ledger_totals:
+                ledger_totals[key] = _sum_ledger_payments(snapshot, *key, now_ms - DAY_MS)
+            ledger_minor = ledger_totals.get(key, 0)
+            candidates.append(_Candidate(row, limit, payment.exponent, accounts, ledger_minor))
+        return candidates
+
+    def _does_ledger_hold(self, snapshot: ReadSnapshot, payer: bytes, asset: str) -> bool:
+        """Return whether the bank's ledger rules stop a payment both if the fraud service asks for
+        a hold and if it does not answer.
+        """
+        sets = list_active_limit_sets(
+            snapshot, self._viewer, ControlQuery(payer, asset=asset)
+        ).lines
+        rows = [row for rules in sets if rules.participant == self.bank for row in rules.rows]
+        attested = MONITORING.number, SCREENING.number
+        return any(
+            row.measure == MONITORING.number and row.action >= _HOLD_ACTION for row in rows
+        ) and any(row.measure in attested and row.if_missing >= _HOLD_ACTION for row in rows)
+
+
+def _apply_limits(
+    connection: Connection, candidates: Sequence[_Candidate], holdable_ids: Collection[bytes]
+) -> dict[bytes, str | None]:
+    """Check and store the payments in order, and return the action for each, by id."""
+    counted = [item for item in candidates if item.limit and item.limit.per_day is not None]
+    totals = _sum_open_and_settled(connection, counted) if counted else Counter()
+    rows = []
+    for payment, limit, exponent, accounts, ledger_minor in candidates:
+        reason = action = None
+        if limit is not None:
+            earlier_minor = ledger_minor + sum(
+                total
+                for (person, account, asset), total in totals.items()
+                if asset == payment.asset and (person == payment.person or account in accounts)
+            )
+            if reason := limit.explain_excess(payment.amount_minor, earlier_minor, exponent):
+                action = limit.action if payment.id in holdable_ids else "reject"
+                if action != limit.action:
+                    log.warning("a customer limit rejects a payment that the ledger cannot hold")
+            if action != "reject":
+                totals[payment.person, payment.account, payment.asset] += payment.amount_minor
+        rows.append(payment._replace(limit_action=action, limit_reason=reason))
+    add_customer_payments(connection, rows)
+    return {row.id: row.limit_action for row in rows}
+
+
+def _sum_open_and_settled(
+    connection: Connection, candidates: Sequence[_Candidate]
+) -> Counter[tuple[bytes | None, bytes | None, str]]:
+    """Return these customers' totals in the last 24 hours, by person, ledger account and asset.
+
+    The lock makes a concurrent batch wait until this one is stored.
+    """
+    connection.execute(select(GATEWAY.c.number).with_for_update())
+    columns = CUSTOMER_PAYMENTS.c
+    is_rejected = select(ANSWERS.c.id).where(
+        ANSWERS.c.message == MESSAGES.c.number, ANSWERS.c.status == REJECTED
+    )
+    # A message that has moved on to another attempt no longer has the earlier attempt's id.
+    message = select(MESSAGES.c.key).where(MESSAGES.c.key == columns.id, ~is_rejected.exists())
+    groups = columns.person, columns.account, columns.asset
+    query = (
+        select(*groups, *_sum_in_halves(columns.amount_minor))
+        .where(message.exists())
+        .where(columns.sender.is_(None), func.coalesce(columns.limit_action, "") != "reject")
+        .where(columns.time_ms > candidates[0].payment.time_ms - DAY_MS)
+        .group_by(*groups)
+    )
+    totals = {}
+    for batch in batched(candidates):
+        people = {candidate.payment.person for candidate in batch}
+        accounts = {account for candidate in batch for account in candidate.accounts}
+        is_customer = or_(columns.person.in_(people), columns.account.in_(accounts))
+        for person, account, asset, high, low in connection.execute(query.where(is_customer)):
+            totals[person, account, asset] = int(high) * _HALF + int(low)
+    return Counter(totals)
+
+
+def _sum_ledger_payments(
+    snapshot: ReadSnapshot, accounts: Sequence[bytes], asset: str, since_ms: int
+) -> int:
+    """Return what a customer's ledger accounts have paid to others since a time."""
+    tables = snapshot.tables
+    entries, payments = tables.entries.c, tables.payments.c
+    own = select(tables.accounts.c.number).where(tables.accounts.c.account.in_(accounts))
+    numbers = snapshot.connection.scalars(own).all()
+    asset_number = select(tables.assets.c.number).where(tables.assets.c.code == asset)
+    query = (
+        select(*_sum_in_halves(payments.amount_minor))
+        .select_from(tables.entries.join(tables.payments, entry_join_condition(snapshot)))
+        .where(entries.account.in_(numbers), entries.asset == asset_number.scalar_subquery())
+        .where(entries.position >= first_block_position(find_height_at(snapshot, since_ms) + 1))
+        .where(payer_entry_condition(snapshot), payments.status == int(Status.SETTLED))
+        .where(payments.payee.not_in(numbers))
+    )
+    high, low = snapshot.connection.execute(query).one()
+    return int(high or 0) * _HALF + int(low or 0)
+
+
+def _sum_in_halves(amount: ColumnElement[int]) -> tuple[ColumnElement[int], ColumnElement[int]]:
+    """Return the sums of the high and the low 32 bits, because SQLite's sum fails at 2**63."""
+    return func.sum(amount // _HALF), func.sum(amount % _HALF)
