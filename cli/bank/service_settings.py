@@ -4,6 +4,7 @@ import os
 import re
 import tomllib
 from collections.abc import Mapping
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
@@ -100,6 +101,11 @@ def _build_gateway_settings(
         "password": password_file,
         "valid_for_s": min(_VALID_FOR_S, context.wallet.terms.max_validity_ms // 1_000),
         "may_wait": True,
+        "customer_limit": [
+            {name: value for name, value in asdict(limit).items() if value}
+            for limit in settings.customer_limit
+        ]
+        or None,
     }
 
 

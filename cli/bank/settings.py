@@ -23,6 +23,11 @@ from tallystick.network.wire.money import format_amount, parse_amount
 from tallystick.network.wire.text_checks import is_printable
 from tallystick.server.config import ConfigError, convert_settings
 from tallystick.services.iso.interbank.gateway_descriptor import check_url
+from tallystick.services.iso.messages.customer_limits import (
+    CustomerLimit,
+    LimitTable,
+    normalize_customer_limits,
+)
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_toml
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.tabular.amount_parser import infer_decimal_separator, normalize_amount
@@ -109,6 +114,10 @@ class BankSettings:
     """
     asset: tuple[AssetSettings, ...] = ()
     """An asset that the gateway pays in. At least one is required."""
+    customer_limit: tuple[CustomerLimit, ...] = ()
+    """What a customer of your payment hub may send. Your gateway enforces it, and the ledger does
+    not.
+    """
     screening: ScreeningSettings = ScreeningSettings()
     """How sanctions screening is enforced."""
 
@@ -125,7 +134,9 @@ class SettingsFile:
         self._problems: dict[str, tuple[int, str]] = {}
         document, text = _read_document(self.path)
         self._lines = dict(_iter_setting_lines(text))
-        settings, errors = convert_settings(_normalize(document), BankSettings, self.path.parent)
+        settings, errors = convert_settings(
+            _normalize(normalize_customer_limits(document)), BankSettings, self.path.parent
+        )
         for error in errors:
             setting, _, message = error.partition(": ")
             self.report(setting, message)
@@ -195,6 +206,19 @@ class SettingsFile:
             amounts = {name: format_amount(value, decimals[code]) for name, value in minor.items()}
             resolved[code] = replace(table, code=code, **amounts)
         self.settings = replace(self.settings, asset=tuple(resolved.values()))
+        self._check_customer_limits(decimals)
+
+    def _check_customer_limits(self, decimals: Mapping[str, int]) -> None:
+        settings = self.settings
+        for index, limit in enumerate(settings.customer_limit):
+            if (code := limit.asset.strip().upper()) not in decimals:
+                problem = f"{code!r} is not an asset of this network{suggest(code, decimals)}"
+                self.report(f"customer_limit[{index}].asset", problem)
+            if limit.action == "hold" and settings.screening.if_missing == "report":
+                problem = 'a hold requires if_missing = "hold" or "reject" under [screening]'
+                self.report(f"customer_limit[{index}].action", problem)
+        for setting, problem in LimitTable(settings.customer_limit, settings.bic).errors:
+            self.report(setting, problem)
 
     def _check_identity(self) -> None:
         settings = self.settings

@@ -32,7 +32,15 @@ exchange = {exchange}
 # hsm = "pkcs11:token=bank?module-path=/usr/lib/softhsm/libsofthsm2.so&pin-source=file:hsm.pin"
 
 # What the gateway may pay alone. A larger payment waits for an approver.
-{assets}# Each person runs `tallystick keys new FILE`, and gives you the public key that it prints.
+{assets}# What each customer of your payment hub may send. Your gateway enforces this, not the ledger. For
+# an exception, add a table with customer = "IBAN".
+# [[customer_limit]]
+# asset = "EUR"
+# per_payment = "15,000"
+# per_day = "25,000"
+# action = "hold"                     # or "reject"
+
+# Each person runs `tallystick keys new FILE`, and gives you the public key that it prints.
 # Approvers sign large payments, and changes of the limits above. Name two, in case one is away.
 [approvers]
 # "Anna Meier" = "02..."

@@ -58,6 +58,16 @@ def list_problems(folder, text):
     return raised.value.errors
 
 
+def test_customer_limits_are_checked_with_their_lines(tmp_path) -> None:
+    table = '[[customer_limit]]\nasset = "usd"\nper_day = 500\ncustomer = "0532013000"\n'
+    assert load(tmp_path, TEXT + table).customer_limit[0].per_day == "500"
+    invalid = table.replace("usd", "UDS").replace("0532013000", "DE00 3704 0044 0532 0130 00")
+    asset, customer = list_problems(tmp_path, TEXT + invalid)
+    line = TEXT.count("\n") + 2
+    assert asset.startswith(f"bank.toml: line {line}: customer_limit.asset: 'UDS' is not an asset")
+    assert customer.startswith(f"bank.toml: line {line + 2}: customer_limit.customer: the IBAN ")
+
+
 def test_amounts_are_normalized_and_defaults_are_safe(tmp_path) -> None:
     settings = load(tmp_path, TEXT)
     (asset,) = settings.asset
