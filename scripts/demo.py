@@ -13,11 +13,11 @@ from pathlib import Path
 from demos.audit import AuditDemo
 from demos.compliance import ComplianceDemo
 from demos.consortium import ConsortiumDemo
-from demos.custody import CustodyDemo
 from demos.display import DemoConsole
 from demos.fraud import FraudDemo
 from demos.iso import IsoDemo
 from demos.network import Demo
+from demos.production import ProductionDemo
 from demos.recovery import RecoveryDemo
 from demos.services import ServicesDemo
 from demos.settlement import SettlementDemo
@@ -28,11 +28,11 @@ from tallystick.wallet.errors import WalletError
 
 DEMOS: dict[str, type[Demo]] = {
     "settlement": SettlementDemo,
+    "production": ProductionDemo,
     "treasury": TreasuryDemo,
     "iso": IsoDemo,
     "compliance": ComplianceDemo,
     "fraud": FraudDemo,
-    "custody": CustodyDemo,
     "consortium": ConsortiumDemo,
     "recovery": RecoveryDemo,
     "upgrade": UpgradeDemo,
@@ -42,6 +42,7 @@ DEMOS: dict[str, type[Demo]] = {
 ALIASES = {
     "confidential": "iso",
     "controls": "compliance",
+    "custody": "production",
     "disaster": "recovery",
     "dvp": "treasury",
     "ledger": "recovery",

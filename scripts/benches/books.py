@@ -26,7 +26,8 @@ from benches.measurement import (
     run_network,
 )
 from benches.runner import BenchParser, Result, build_figure_table, log_progress, run_and_report
-from localnet.network import BOOKS, TICKS_PER_S, LocalNetwork, query_tallystick, wait_until
+from localnet.network import BOOKS, LocalNetwork, query_tallystick, wait_until
+from localnet.process_usage import TICKS_PER_S
 from tallystick.services.books.index.rebuild import READER_GRACE_S
 
 RATE = 1_000

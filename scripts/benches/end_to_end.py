@@ -6,17 +6,15 @@ delivered its message. The plain rate is that of signed payments, one per reques
 network of the same kind without the banks' services. It is the mean of one measurement before the
 banks run and one after, because a shared machine's speed drifts.
 
+With --production, the banks are those of the production network: set up with `bank setup`, the
+payee on PostgreSQL and SoftHSM, and on validators that have pruned, which takes three minutes.
+
 The run fails if a payment is lost, declined, reported twice or paid twice.
 """
 
 import argparse
 import asyncio
 import time
-from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
-from decimal import Decimal
-from functools import partial
-from itertools import permutations
 from pathlib import Path
 from statistics import fmean
 from typing import Any
@@ -25,17 +23,18 @@ import uvloop
 from rich.table import Table
 
 from benches import screened_network
+from benches.bank_pair import BankPair, run_minimal_banks, run_production_banks
 from benches.measurement import percentile, run_concurrently, run_load
 from benches.payment_hubs import PaymentHubs, open_session
 from benches.runner import BenchParser, build_run_table, log_progress, run_and_report
-from benches.screened_network import BANKS, BenchBank
+from benches.screened_network import BANKS
 from benches.settlement import SINGLE_CONNECTIONS, throughput
-from localnet.gateway import get_root_account, open_root_wallet
-from localnet.network import BUSY_S, LocalNetwork, ScriptError
-from tallystick.cli.controls.reports import STARTER_TEMPLATE
+from localnet.network import ScriptError
+from localnet.process_usage import read_memory_mb
+from localnet.production import OPERATORS
 
 CHANNELS = ("folder", "http")
-AMOUNT = Decimal("1.25")
+AMOUNT_MINOR = 125
 """The amount of each message that `build_transfer_xml` returns."""
 MEMORY_STEPS = 10
 
@@ -59,15 +58,13 @@ async def measure_latencies(
 
 
 async def measure_channels(
-    hubs: PaymentHubs, banks: Sequence[BenchBank], options: argparse.Namespace
+    hubs: PaymentHubs, banks: BankPair, options: argparse.Namespace
 ) -> dict[str, Any]:
     """Measure the rate, the CPU cost and the latency of each channel."""
-    network = banks[0].gateway.network
 
     async def wait_until_idle() -> None:
         await hubs.wait_for_all_files()
-        for bank in banks:
-            await asyncio.to_thread(bank.wait_for_fraud_service)
+        await asyncio.to_thread(banks.wait_for_fraud_services)
 
     results: dict[str, Any] = {}
     for channel in CHANNELS:
@@ -76,10 +73,10 @@ async def measure_channels(
             await hubs.open_connections()
         await measure_rate(hubs, channel, options.creditors, options.in_flight)  # warm-up
         await wait_until_idle()
-        cpu_before_s = screened_network.read_cpu_s(network)
+        cpu_before_s = screened_network.read_cpu_s(banks.pids)
         per_s = await measure_rate(hubs, channel, options.payments, options.in_flight)
         await wait_until_idle()
-        cpu_ms = screened_network.compute_cpu_ms(network, cpu_before_s, options.payments)
+        cpu_ms = screened_network.compute_cpu_ms(banks.pids, cpu_before_s, options.payments)
         latencies_ms = await measure_latencies(hubs, channel, per_s / 2, options.seconds)
         results[channel] = {
             "per_s": round(per_s, 1),
@@ -93,30 +90,26 @@ async def measure_channels(
 
 
 async def measure_memory(
-    hubs: PaymentHubs, banks: Sequence[BenchBank], options: argparse.Namespace
+    hubs: PaymentHubs, banks: BankPair, options: argparse.Namespace
 ) -> dict[str, Any]:
     """Return each gateway's private memory in MB after every round. The channels take turns."""
-    network = banks[0].gateway.network
-    memory_mb: dict[str, list[int]] = {f"{bank.gateway.bank} gateway": [] for bank in banks}
+    memory_mb: dict[str, list[int]] = {f"{bank} gateway": [] for bank in BANKS}
     await hubs.open_connections()
     for step in range(1, MEMORY_STEPS + 1):
         for channel in CHANNELS:
             await measure_rate(hubs, channel, options.payments // 2, options.in_flight)
         await hubs.wait_for_all_files()
         for name, readings in memory_mb.items():
-            readings.append(network.memory_mb(name))
+            readings.append(read_memory_mb(banks.pids[name]))
         log_progress(f"round {step} of {MEMORY_STEPS}: {memory_mb}")
     return memory_mb
 
 
-async def drive_hubs(
-    banks: Sequence[BenchBank], creditors: Sequence[str], options: argparse.Namespace
-) -> tuple[dict[str, Any], int]:
+async def drive_hubs(banks: BankPair, options: argparse.Namespace) -> tuple[dict[str, Any], int]:
     """Run the measurement that the options select. Return it and the number of payments."""
-    payer, payee = (bank.gateway for bank in banks)
     measure = measure_memory if options.memory else measure_channels
-    async with open_session(payer) as session:
-        hubs = PaymentHubs(payer, payee, session, creditors)
+    async with open_session(banks.payer) as session:
+        hubs = PaymentHubs(banks.payer, banks.payee, session, banks.creditors)
         consumer = asyncio.create_task(hubs.consume_folders(options.timeout))
         measurement = asyncio.create_task(measure(hubs, banks, options))
         finished, unfinished = await asyncio.wait(
@@ -127,31 +120,6 @@ async def drive_hubs(
         for task in finished:
             task.result()
         return measurement.result(), hubs.sent
-
-
-def read_payee_balance(network: LocalNetwork) -> Decimal:
-    with open_root_wallet(network, BANKS[1]) as wallet:
-        return wallet.balance(confirmed=True).amounts["EUR"]
-
-
-def start_banks(network: LocalNetwork) -> list[BenchBank]:
-    """Apply the starter limits, fund the payer, and start both banks' services."""
-    with open_root_wallet(network, "central-bank") as governor:
-        funding = governor.issue(get_root_account(network, BANKS[0]), "1000000.00", "EUR")
-        if not (funding and governor.apply_change(STARTER_TEMPLATE)):
-            raise ScriptError("the ledger rejected the funding or the starter limits")
-    banks = [BenchBank.create(network, name) for name in BANKS]
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(BenchBank.start_screening, banks))
-    for bank, peer in permutations(banks, 2):
-        bank.gateway.trust_gateway(peer.gateway)
-    for bank in banks:
-        bank.launch("gateway", "iso", bank.gateway.config)
-    for bank in banks:
-        process = network.running[f"{bank.gateway.bank} gateway"]
-        process.wait_ready(partial(bank.gateway.call, "GET", "/readyz"), BUSY_S)
-        bank.wait_for_fraud_service()
-    return banks
 
 
 def measure_plain_rate(folder: Path, options: argparse.Namespace) -> float:
@@ -166,18 +134,17 @@ def measure_plain_rate(folder: Path, options: argparse.Namespace) -> float:
 
 def measure_banks(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     """Run both banks, and check that the ledger has credited each payment exactly once."""
-    with screened_network.run_validators(folder, options.members, options.confidential) as network:
-        creditors = screened_network.write_sanctions_list(network, options.names, options.creditors)
-        banks = start_banks(network)
-        opening = read_payee_balance(network)
-        result, sent = uvloop.run(drive_hubs(banks, creditors, options))
-        if (credited := read_payee_balance(network) - opening) != sent * AMOUNT:
-            raise ScriptError(f"{sent} payments of {AMOUNT} EUR credited {credited} EUR")
+    run_banks = run_production_banks if options.production else run_minimal_banks
+    with run_banks(folder, options) as banks:
+        opening_minor = banks.fetch_payee_balance_minor()
+        result, sent = uvloop.run(drive_hubs(banks, options))
+        if (credited := banks.fetch_payee_balance_minor() - opening_minor) != sent * AMOUNT_MINOR:
+            raise ScriptError(f"{sent} payments of {AMOUNT_MINOR} cents credited {credited} cents")
         return result
 
 
 def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    result = {"confidential": options.confidential}
+    result = {"confidential": options.confidential, "production": options.production}
     if options.memory:
         memory_mb = measure_banks(folder / "banks", options)
         return result | {"payments_per_round": options.payments, "memory_mb": memory_mb}
@@ -208,6 +175,7 @@ def build_table(result: dict[str, Any]) -> Table:
     }
     runs = {"by folder": result["channels"]["folder"], "over HTTP": result["channels"]["http"]}
     rows |= screened_network.list_cpu_rows(runs["by folder"])
+    kind += " production" * result["production"]
     return build_run_table(f"Single pacs.008 on {kind} network", runs, rows)
 
 
@@ -221,8 +189,12 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     parser.add_number("--members", 4, "validators", 1)
     parser.add_number("--timeout", 120, "seconds without progress after which a payment is lost")
     parser.add_flag("--confidential", "use operators and feed books")
+    parser.add_flag("--production", "run the banks as the reference deployment")
     parser.add_flag("--memory", "measure the gateways' memory over ten rounds instead")
-    return parser.parse_args(words)
+    options = parser.parse_args(words)
+    if options.production and options.members != len(OPERATORS):
+        parser.error(f"the production network has {len(OPERATORS)} validators; omit --members")
+    return options
 
 
 def main(words: list[str]) -> int:

@@ -5,11 +5,13 @@ import re
 import time
 from collections.abc import Sequence
 from itertools import cycle
+from pathlib import Path
+from typing import NamedTuple
 
 import aiohttp
 
 from benches.iso import build_transfer_xml, is_settled, take_files
-from localnet.gateway import LocalGateway
+from localnet.gateway import hand_in
 from localnet.network import ScriptError
 from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.server.bounds import IDLE_CONNECTION_S, REQUESTS_PER_PRINCIPAL_MAX
@@ -24,12 +26,20 @@ DEBIT, CREDIT = "payer's camt.054", "payee's camt.054"
 _UETR = re.compile(rb"UETR>([0-9a-f-]{36})<")
 
 
-def open_session(gateway: LocalGateway) -> aiohttp.ClientSession:
-    """Return a session with the gateway's bank's token."""
+class GatewayAddress(NamedTuple):
+    """How a hub reaches its gateway."""
+
+    folder: Path
+    port: int
+    certificate: Path
+    token: str
+
+
+def open_session(gateway: GatewayAddress) -> aiohttp.ClientSession:
     context = pinned_tls_context(gateway.certificate)
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(limit=0, ssl=context, keepalive_timeout=KEEP_ALIVE_S),
-        headers={"Authorization": f"Bearer {gateway.network.token(gateway.bank)}"},
+        headers={"Authorization": f"Bearer {gateway.token}"},
     )
 
 
@@ -38,8 +48,8 @@ class PaymentHubs:
 
     def __init__(
         self,
-        payer: LocalGateway,
-        payee: LocalGateway,
+        payer: GatewayAddress,
+        payee: GatewayAddress,
         session: aiohttp.ClientSession,
         creditors: Sequence[str],
     ) -> None:
@@ -47,10 +57,10 @@ class PaymentHubs:
         self._url = f"https://127.0.0.1:{payer.port}"
         self._creditors = cycle(enumerate(creditors))
         self._folders = {
-            STATUS: payer.place("out"),
-            MESSAGE: payee.place("received"),
-            DEBIT: payer.place("booked"),
-            CREDIT: payee.place("booked"),
+            STATUS: payer.folder / "out",
+            MESSAGE: payee.folder / "received",
+            DEBIT: payer.folder / "booked",
+            CREDIT: payee.folder / "booked",
         }
         self._expected: dict[tuple[str, str], asyncio.Future[None]] = {}
         """The files that have not appeared yet, by kind and UETR."""
@@ -77,7 +87,7 @@ class PaymentHubs:
         self.sent += 1
         started_s = time.monotonic()
         if channel == "folder":
-            self._payer.hand_in(f"{uetr}.xml", message)
+            hand_in(self._payer.folder, f"{uetr}.xml", message)
             await files[STATUS]
         else:
             async with self._request_slots:

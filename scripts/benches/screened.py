@@ -61,7 +61,7 @@ def start_screening(
 ) -> None:
     """Name the bank's payers, give `listed` a name from the list, and start the fraud service."""
     network = bank.gateway.network
-    names = screened_network.write_sanctions_list(network, names_count, len(payers))
+    names = screened_network.write_sanctions_list(network.folder, names_count, len(payers))
     with (network.folder / LIST_FILE).open() as file:
         names.append(next(csv.DictReader(file))["name"])
     accounts = [*(payer.account for payer in payers), listed]
@@ -75,11 +75,11 @@ def start_screening(
 async def measure_round(bank: BenchBank, payers: Sequence[Wallet], count: int) -> dict[str, Any]:
     """Measure one round. Its CPU time includes the work that follows the last payment."""
     network = bank.gateway.network
-    cpu_before_s, payers_before_s = screened_network.read_cpu_s(network), time.process_time()
+    cpu_before_s, payers_before_s = screened_network.read_cpu_s(network.pids), time.process_time()
     per_s, declined = await make_payments(payers, count)
     payers_ms = round(1_000 * (time.process_time() - payers_before_s) / count, 2)
     await asyncio.to_thread(bank.wait_for_fraud_service)
-    cpu_ms = screened_network.compute_cpu_ms(network, cpu_before_s, count)
+    cpu_ms = screened_network.compute_cpu_ms(network.pids, cpu_before_s, count)
     return {"per_s": per_s, "declined": declined, "cpu_ms": {"payers": payers_ms, **cpu_ms}}
 
 

@@ -3,7 +3,7 @@
 import json
 import random
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +12,7 @@ from urllib.request import urlopen
 from benches.measurement import run_network
 from benches.runner import Result
 from benches.screening import generate_names
+from localnet import process_usage
 from localnet.gateway import LocalGateway
 from localnet.network import (
     BUSY_S,
@@ -65,12 +66,12 @@ def run_validators(folder: Path, members: int, confidential: bool) -> Iterator[L
         yield network
 
 
-def write_sanctions_list(network: LocalNetwork, listed: int, unlisted: int) -> list[str]:
+def write_sanctions_list(folder: Path, listed: int, unlisted: int) -> list[str]:
     """Write a list of invented names, and return up to `unlisted` similar ones that are no hits."""
     names = generate_names(listed + 2 * unlisted, random.Random(1))
     entries = [ListEntry(str(id_), "person", name) for id_, name in enumerate(names[:listed])]
     rows = (f"{entry.id},Person,{entry.name},\n" for entry in entries)
-    (network.folder / LIST_FILE).write_text("id,schema,name,aliases\n" + "".join(rows))
+    (folder / LIST_FILE).write_text("id,schema,name,aliases\n" + "".join(rows))
     index = NameIndex({"invented": entries})
     return [name for name in names[listed:] if not index.search(name, DEFAULT_THRESHOLD)][:unlisted]
 
@@ -121,35 +122,38 @@ class BenchBank:
         self.launch("fraud", "fraud", config)
 
     def wait_for_fraud_service(self) -> None:
-        """Wait until the service reaches every validator and has scored all payments so far."""
-        network = self.gateway.network
-        height = network.status(network.members[0], BUSY_S)["height"]
-
-        def is_ready() -> bool:
-            url = f"http://127.0.0.1:{self.fraud_port}"
-            with suppress(OSError), urlopen(f"{url}/readyz") as ready:  # noqa: S310
-                if json.load(ready)["validators"]["connected"] < len(network.members):
-                    return False
-                with urlopen(f"{url}/metrics") as metrics:  # noqa: S310
-                    _, _, rest = metrics.read().partition(b"\ntallystick_fraud_height ")
-                return bool(float(rest.split()[0]) >= height)
-            return False
-
-        wait_until(is_ready, f"the fraud service of {self.gateway.bank} is not ready", BUSY_S)
+        wait_for_fraud_service(self.gateway.network, self.fraud_port)
 
 
-def read_cpu_s(network: LocalNetwork) -> dict[str, float]:
+def wait_for_fraud_service(network: LocalNetwork, port: int) -> None:
+    """Wait until the service reaches every validator and has scored all payments so far."""
+    height = network.status(network.members[0], BUSY_S)["height"]
+
+    def is_ready() -> bool:
+        url = f"http://127.0.0.1:{port}"
+        with suppress(OSError), urlopen(f"{url}/readyz") as ready:  # noqa: S310
+            if json.load(ready)["validators"]["connected"] < len(network.members):
+                return False
+            with urlopen(f"{url}/metrics") as metrics:  # noqa: S310
+                _, _, rest = metrics.read().partition(b"\ntallystick_fraud_height ")
+            return bool(float(rest.split()[0]) >= height)
+        return False
+
+    wait_until(is_ready, f"the fraud service on port {port} is not ready", BUSY_S)
+
+
+def read_cpu_s(pids: Mapping[str, int]) -> dict[str, float]:
     """Return the CPU seconds of every process so far."""
-    return {name: network.cpu_s(name) for name in network.running}
+    return {name: process_usage.read_cpu_s(pid) for name, pid in pids.items()}
 
 
 def compute_cpu_ms(
-    network: LocalNetwork, before_s: dict[str, float], payments: int
+    pids: Mapping[str, int], before_s: dict[str, float], payments: int
 ) -> dict[str, float]:
     """Return each process's CPU milliseconds per payment since `read_cpu_s`."""
     return {
         name: round(1_000 * (cpu_s - before_s[name]) / payments, 2)
-        for name, cpu_s in read_cpu_s(network).items()
+        for name, cpu_s in read_cpu_s(pids).items()
     }
 
 

@@ -134,20 +134,19 @@ class DemoBank(Terminal):
 
     # -- ISO 20022 --
 
-    def configure_gateway(self, key: Mapping[str, str] | None = None, options: str = "") -> None:
-        """Write the gateway's configuration and descriptor. `key` has the settings of its signing
-        key, if that is not the root key. `options` are added to `iso descriptor`.
-        """
+    def configure_gateway(self) -> None:
+        """Write the gateway's configuration and descriptor."""
         address, wallet = f"127.0.0.1:{self._port + 2}", f"wallets/{self.name}"
         settings = {
             "books": f"{BOOKS}/books.toml",
             "token": f"tokens/{self.name}.jwt",
             "bic": self.bic,
             "listen": address,
-            **(key or {"keystore": f"{wallet}.keystore.json", "password": f"{wallet}.password"}),
+            "keystore": f"{wallet}.keystore.json",
+            "password": f"{wallet}.password",
         }
         self.write_file("iso.toml", format_toml(settings))
-        self.execute(f"iso descriptor --config iso.toml --address https://{address} {options}")
+        self.execute(f"iso descriptor --config iso.toml --address https://{address}")
 
     def start_gateway(self, partner: "DemoBank") -> None:
         """Trust another bank's gateway descriptor, and start the gateway."""

@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 
 import demos.day
 from demos.expected_balances import Row
-from demos.iso_day import format_amount
 from demos.network import require_settled
 from localnet.bulk_client import NodeClient, find_highest_tier_limits, load_root_wallet
+from localnet.hub_messages import format_amount
 from localnet.network import BOOKS, LocalNetwork, ScriptError
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.json_format import receipt_to_bytes

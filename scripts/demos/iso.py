@@ -19,18 +19,20 @@ from decimal import Decimal
 from functools import partial
 from pathlib import Path
 from textwrap import fill
-from typing import Any, Final
+from typing import Final
 
 from lxml import etree
 from rich.table import Table
 
 from demos.bank import DemoBank
 from demos.iso_cross_check import MessageValidator
-from demos.iso_day import BICS, DayGenerator, format_amount
+from demos.iso_day import BICS, DayGenerator
 from demos.network import Demo, format_money, map_concurrently, require_settled, wait_until_final
 from demos.terminal import FAILURE
 from localnet.bulk_client import load_root_wallet
+from localnet.hub_messages import format_amount
 from localnet.network import OBSERVER, LocalNetwork
+from localnet.payment_hub import read_signed_amount
 from tallystick import Deal, Wallet
 from tallystick.cli.doctor.confidentiality import diagnose_bank_access
 from tallystick.cli.doctor.findings import Verdict
@@ -309,21 +311,13 @@ def read_closing_balances(bank: DemoBank, account: str) -> list[int]:
         (bank.folder / name).unlink()  # as if the bank's accounting system had collected it
         if root.findtext(".//{*}Acct/{*}Ccy") == "EUR":
             for balance in root.iter("{*}Bal"):
-                balances[balance.findtext("{*}Tp/{*}CdOrPrtry/{*}Cd")] = signed_amount_minor(
-                    balance
-                )
-            entries_minor += sum(map(signed_amount_minor, root.iter("{*}Ntry")))
+                balances[balance.findtext("{*}Tp/{*}CdOrPrtry/{*}Cd")] = read_signed_amount(balance)
+            entries_minor += sum(map(read_signed_amount, root.iter("{*}Ntry")))
     opening_minor, closing_minor = (
         next(value for code, value in balances.items() if code.startswith(codes))
         for codes in (("OP", "PRCD"), ("CL", "ITBD", "ITAV"))
     )
     return [closing_minor, opening_minor + entries_minor]
-
-
-def signed_amount_minor(element: Any) -> int:
-    """Return the amount of a balance or entry in cents, negative for a debit."""
-    minor = int(Decimal(element.findtext("{*}Amt")) * 100)
-    return minor if element.findtext("{*}CdtDbtInd") == "CRDT" else -minor
 
 
 def decrypt_backup_messages(config: Path, backup: Path) -> list[bytes]:

@@ -8,7 +8,8 @@ only its own tokens. The parties share nothing but an exchange folder of public 
 import json
 import shutil
 import signal
-from collections.abc import Callable, Iterable, Sequence
+import time
+from collections.abc import Callable, Container, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -26,7 +27,8 @@ from localnet.network import (
 )
 
 HOST = "127.0.0.1"
-PORTS_PER_PARTY = 3
+PORTS_PER_PARTY = 6
+"""A node takes two, and the books service one. The others are free for further services."""
 PARTIES_MAX = 8
 JOINT_GOVERNOR = "governor"
 SPARE_ID_MIN = 500
@@ -35,16 +37,37 @@ CommandListener = Callable[[str, Sequence[str], str], None]
 """Receives the party, arguments and standard output of each command that has finished."""
 
 
+@dataclass(frozen=True, slots=True)
+class RootKeys:
+    """Root keys that exist before `network describe`, which otherwise generates one."""
+
+    sources: Sequence[str] = ()
+    """Keystores or `pkcs11:` URIs. The account needs a signature from each."""
+    password: str = ""
+    variables: dict[str, str] = field(default_factory=dict)
+    """The environment in which a token is found."""
+
+
 @dataclass(slots=True, kw_only=True)
 class Party(LocalNetwork):
-    """One institution's private folder, and its view of the network: one node and its books."""
+    """One institution's private folder, and its view of the network: one node and its books.
+
+    A bank on a confidential network has no node, and uses the operators'.
+    """
 
     name: str
     consortium: "Consortium"
+    first_port: int
+    root_keys: RootKeys = field(default_factory=RootKeys)
+
+    @property
+    def has_node(self) -> bool:
+        return self.node_folder(self.name).is_dir()
 
     @property
     def members(self) -> list[str]:
-        return [self.name]
+        """The nodes that the party uses."""
+        return [entry["name"] for entry in self.document["endpoints"]]
 
     @property
     def bank_ids(self) -> dict[str, int]:
@@ -54,9 +77,13 @@ class Party(LocalNetwork):
         return self.folder / (BOOKS if name == BOOKS else "node")
 
     def entry(self, name: str) -> dict[str, Any]:
-        return dict(self.document["books" if name == BOOKS else "endpoints"][0])
+        document = self.document
+        books = *document["books"], *document.get("book_shards", ())
+        return dict((books if name == BOOKS else document["endpoints"])[0])
 
     def get_endpoint(self, name: str) -> tuple[str, Path]:
+        if name != BOOKS and not self.has_node:
+            return self.consortium.parties[name].get_endpoint(name)
         entry = self.entry(name)
         return entry["url"], self.folder / entry["certificate"]
 
@@ -69,14 +96,22 @@ class Party(LocalNetwork):
 
     def fetch_status(self) -> dict[str, Any]:
         """Return the status of the party's node."""
-        return self.status(self.name, BUSY_S)
+        return self.status(self.members[0], BUSY_S)
 
-    def run(self, *args: str, exit_code: int = 0) -> str:
+    def run(
+        self, *args: str, exit_code: int | Container[int] = 0, with_root_keys: bool = False
+    ) -> str:
         """Run `tallystick` in the party's folder and return its standard output. Raise
-        `ScriptError` if it exits with another code.
+        `ScriptError` if it exits with another code. Only `with_root_keys` passes their password.
         """
         self.folder.mkdir(mode=0o700, exist_ok=True)
-        result = run_tallystick(self.folder, *args, exit_codes=(exit_code,))
+        result = run_tallystick(
+            self.folder,
+            *args,
+            exit_codes=(exit_code,) if isinstance(exit_code, int) else exit_code,
+            variables=self.root_keys.variables,
+            password=self.root_keys.password if with_root_keys else "",
+        )
         self.consortium.on_command(self.name, args, result.stdout)
         return result.stdout
 
@@ -93,7 +128,13 @@ class Consortium:
     bank_ids: dict[str, int] = field(default_factory=dict)
     governors: Sequence[str] = ()
     """The governor, or enough holders of a joint governor's keys to reach its threshold."""
+    root_keys: dict[str, RootKeys] = field(default_factory=dict)
+    """The keys of the parties that bring their own."""
     _base_port: int = 0
+
+    @property
+    def node_owners(self) -> dict[str, Party]:
+        return {name: party for name, party in self.parties.items() if party.has_node}
 
     def found(
         self,
@@ -101,17 +142,22 @@ class Consortium:
         governors: Sequence[str],
         threshold: int = 1,
         charter_options: Sequence[str] = (),
+        confidential_banks: Sequence[str] = (),
     ) -> None:
         """Found a network in which each of `banks` runs a validator. Return once it is at the
         latest protocol level. Several `governors` each hold one key of a joint governor.
+
+        With `confidential_banks`, the network is confidential, and `banks` are its operators.
         """
         (self.folder / "exchange").mkdir(parents=True)
         self._base_port = find_free_ports(PORTS_PER_PARTY * PARTIES_MAX)
         self.governors = governors[:threshold] if len(governors) > 1 else governors
-        founders = [self._add_party(name) for name in banks]
+        founders = [self._add_party(name) for name in (*banks, *confidential_banks)]
+        role = "operator" if confidential_banks else "validator"
         founders[0].run(
             *("network", "charter", "../exchange"),
-            *(f"--validator={name}" for name in banks),
+            *(f"--{role}={name}" for name in banks),
+            *(f"--bank={name}" for name in confidential_banks),
             *(f"--governor={name}" for name in governors),
             *([f"--threshold={threshold}"] if len(governors) > 1 else []),
             *charter_options,
@@ -124,13 +170,17 @@ class Consortium:
 
         def launch(party: Party) -> None:
             # `launch` would detach the node. It is started here so that it stops with the network.
-            party.run("network", "launch", "../exchange", "--folder", ".", "--configure-only")
-            party.start(party.name)
-            party.run("network", "launch", "../exchange", "--folder", ".", "--no-start")
+            command = "network", "launch", "../exchange", "--folder", "."
+            if party.has_node:
+                party.run(*command, "--configure-only")
+                party.start(party.name)
+            party.run(*command, "--no-start", with_root_keys=True)
 
         countersign = ("network", "countersign", "../exchange", "--folder", ".")
         fingerprint = ("--fingerprint", assembled["fingerprint"])
-        run_concurrently(founders, lambda party: party.run(*countersign, *fingerprint))
+        run_concurrently(
+            founders, lambda party: party.run(*countersign, *fingerprint, with_root_keys=True)
+        )
         run_concurrently(founders, launch)
 
     def admit(self, name: str) -> Party:
@@ -164,7 +214,7 @@ class Consortium:
         node_id = party.fetch_status()["node"]
         spare = f"{SPARE_ID_MIN + node_id}:{self.bank_ids[party.name]}"
         self.govern("members", "change", "--joining", card, "--approve", spare)
-        party.run("network", "launch", "--folder", ".", "--no-start")
+        party.run("network", "launch", "--folder", ".", "--no-start", with_root_keys=True)
 
     def govern(self, *args: str) -> str:
         """Run a command as the governor and return its output. A joint governor's key holders each
@@ -189,21 +239,28 @@ class Consortium:
             party.enable_pruning()
             party.start(party.name)
 
-        run_concurrently(self.parties.values(), restart)
-        for party in self.parties.values():
+        run_concurrently(self.node_owners.values(), restart)
+        for party in self.node_owners.values():
             party.wait_ready(party.name)
 
     def wait_until_pruned(self, height: int, timeout_s: float) -> None:
         """Wait until no node has block `height` any more."""
+
+        def has_pruned(party: Party) -> bool:
+            if party.fetch_status()["first"] > height:
+                return True
+            time.sleep(1)  # The wait takes minutes, and each request costs a TLS handshake.
+            return False
+
         wait_until(
-            lambda: all(party.fetch_status()["first"] > height for party in self.parties.values()),
+            lambda: all(map(has_pruned, self.node_owners.values())),
             f"not every node pruned block {height}",
             timeout_s,
         )
 
     def wait_for_same_state(self) -> dict[str, str]:
         """Wait until all nodes have the same state root, and return the roots by party."""
-        return wait_for_same_state(self.parties, BUSY_S)
+        return wait_for_same_state(self.node_owners, BUSY_S)
 
     def stop(self) -> None:
         """Stop every party's processes."""
@@ -216,15 +273,27 @@ class Consortium:
         (self.folder / "pids").write_text("".join(f"{child.pid}\n" for child in children))
 
     def _add_party(self, name: str) -> Party:
-        self.parties[name] = Party(self.folder / name, self.keep, name=name, consortium=self)
+        root_keys = self.root_keys.get(name, RootKeys())
+        self.parties[name] = Party(
+            self.folder / name,
+            self.keep,
+            variables=dict(root_keys.variables),
+            name=name,
+            consortium=self,
+            first_port=self._base_port + PORTS_PER_PARTY * len(self.parties),
+            root_keys=root_keys,
+        )
         return self.parties[name]
 
     def _describe(self, party: Party, source: str, *options: str) -> None:
-        port = self._base_port + PORTS_PER_PARTY * list(self.parties).index(party.name)
+        port, keys = party.first_port, party.root_keys.sources
         party.run(
             *("network", "describe", source, "--as", party.name, "--folder", ".", "--host", HOST),
             *(f"--peer-port={port}", f"--api-port={port + 1}", f"--books-port={port + 2}"),
+            *(f"--keystore={key}" for key in keys),
+            *[f"--threshold={len(keys)}"] * (len(keys) > 1),
             *options,
+            with_root_keys=True,
         )
 
 

@@ -170,10 +170,7 @@ class LocalGateway:
                 process.stop()
 
     def hand_in(self, name: str, content: bytes) -> None:
-        """Atomically write a file to the gateway's `in` directory."""
-        temporary_path = self.place("in") / f".{name}"
-        temporary_path.write_bytes(content)
-        temporary_path.rename(self.place("in") / name)
+        hand_in(self.folder / "messages", name, content)
 
     def answers(self) -> list[Path]:
         return list(self.place("out").glob("*.xml"))
@@ -183,6 +180,13 @@ class LocalGateway:
         context = pinned_tls_context(self.certificate)
         client = HttpsClient("127.0.0.1", self.port, context, 30, self.network.token(self.bank))
         return client.request(method, path, body)
+
+
+def hand_in(message_folder: Path, name: str, content: bytes) -> None:
+    """Atomically write a file to a gateway's `in` directory."""
+    temporary_path = message_folder / "in" / f".{name}"
+    temporary_path.write_bytes(content)
+    temporary_path.rename(temporary_path.with_name(name))
 
 
 def format_toml(values: Mapping[str, object]) -> str:

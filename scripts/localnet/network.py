@@ -19,9 +19,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import mode
+from tempfile import TemporaryFile
 from typing import Any, Self, TypeVar
 from urllib.parse import urlsplit
 
+from localnet.process_usage import read_cpu_s, read_memory_mb
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
@@ -29,7 +31,6 @@ OBSERVER = "regulator"
 BOOKS = "books"
 FIRST_PORT = "TALLYSTICK_FIRST_PORT"
 """The environment variable that sets the port at which `find_free_ports` starts searching."""
-TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 START_S = 60.0
 COMMAND_TIMEOUT_S = 1_800
 BUSY_S = 120.0
@@ -60,16 +61,19 @@ class ChildProcess:
         cwd: Path | None = None,
         detached: bool = False,
         announces: bool = False,
+        variables: Mapping[str, str] | None = None,
     ) -> Self:
         """Start `command` and append its output to `log`.
 
         A `detached` process keeps running after this one exits. With `announces`, standard output
-        goes to a pipe for `wait_for_announcement` instead of the log.
+        goes to a pipe for `wait_for_announcement` instead of the log. `variables` are added to the
+        environment.
         """
         with log.open("ab") as output:
             process = subprocess.Popen(
                 command,
                 cwd=cwd,
+                env={**os.environ, **variables} if variables else None,
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE if announces else output,
                 stderr=output,
@@ -123,26 +127,12 @@ class ChildProcess:
         return self.process.wait(timeout_s)
 
     def cpu_s(self) -> float:
-        """Return the user and system CPU seconds so far, including the process's threads and its
-        children, such as signature verifiers.
-        """
-        ticks = 0
-        for path in Path("/proc").glob("[0-9]*/stat"):
-            with suppress(OSError):  # the process has exited
-                fields = path.read_bytes().rpartition(b")")[2].split()
-                if self.pid in (int(path.parent.name), int(fields[1])):
-                    ticks += sum(int(fields[index]) for index in (11, 12, 13, 14))
-        return ticks / TICKS_PER_S
+        """Return the CPU seconds so far, including those of the process's children."""
+        return read_cpu_s(self.pid)
 
     def memory_mb(self, kind: str = "RssAnon") -> int:
-        """Return the process's memory use in MB.
-
-        `RssAnon` is its current anonymous memory. `VmHWM` is its peak resident size, including
-        mapped database pages that the kernel can reclaim.
-        """
-        status = Path(f"/proc/{self.pid}/status").read_text()
-        line = next(line for line in status.splitlines() if line.startswith(f"{kind}:"))
-        return int(line.split()[1]) // 1024
+        """Return the process's memory use in MB. See `read_memory_mb`."""
+        return read_memory_mb(self.pid, kind)
 
 
 @dataclass(slots=True)
@@ -153,6 +143,8 @@ class LocalNetwork:
     keep: bool = False
     """Whether the child processes keep running after this process exits."""
     running: dict[str, ChildProcess] = field(default_factory=dict)
+    variables: dict[str, str] = field(default_factory=dict)
+    """Further environment variables of the child processes."""
 
     @classmethod
     def init(
@@ -191,6 +183,11 @@ class LocalNetwork:
     @property
     def members(self) -> list[str]:
         return sorted(path.name for path in (self.folder / "nodes").iterdir())
+
+    @property
+    def pids(self) -> dict[str, int]:
+        """The id of each running process, by name."""
+        return {name: child.pid for name, child in self.running.items()}
 
     @property
     def bank_ids(self) -> dict[str, int]:
@@ -268,7 +265,13 @@ class LocalNetwork:
     ) -> ChildProcess:
         """Start any command as a process that stops with the network. See `ChildProcess.start`."""
         self.running[name] = ChildProcess.start(
-            name, command, log, cwd=cwd, detached=self.keep, announces=announces
+            name,
+            command,
+            log,
+            cwd=cwd,
+            detached=self.keep,
+            announces=announces,
+            variables=self.variables,
         )
         self.write_pids()
         return self.running[name]
@@ -449,20 +452,30 @@ def tallystick_command(*arguments: str) -> list[str]:
 
 
 def run_tallystick(
-    folder: Path, *args: str, exit_codes: Container[int] = (0,), program: Sequence[str] = ()
+    folder: Path,
+    *args: str,
+    exit_codes: Container[int] = (0,),
+    program: Sequence[str] = (),
+    variables: Mapping[str, str] | None = None,
+    password: str = "",
 ) -> subprocess.CompletedProcess[str]:
     """Run a command in `folder`. Raise `ScriptError` with its output if it exits with another code
-    than `exit_codes`. `program` selects another release's `tallystick`.
+    than `exit_codes`. `program` selects another release's `tallystick`, and `variables` are added
+    to the environment. A `password` is passed in a file that has no name.
     """
-    result = subprocess.run(
-        [*(program or tallystick_command()), *args],
-        cwd=folder,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=COMMAND_TIMEOUT_S,
-    )
+    with TemporaryFile("w") as password_file:
+        print(password, file=password_file, flush=True)
+        password_option = ["--password-file", "/dev/stdin"] if password else []
+        result = subprocess.run(
+            [*(program or tallystick_command()), *args, *password_option],
+            cwd=folder,
+            env={**os.environ, **variables} if variables else None,
+            stdin=password_file if password else subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=COMMAND_TIMEOUT_S,
+        )
     if result.returncode not in exit_codes:
         raise ScriptError(
             f"`tallystick {shlex.join(args)}` in {folder} exited with status {result.returncode}:\n"

@@ -30,8 +30,8 @@ hot_standby = on
 hot_standby_feedback = on
 """
 _HBA_RULES = """\
-local all         postgres             peer
-local replication postgres             peer
+local all         all                  peer
+local replication all                  peer
 host  all         all      127.0.0.1/32 scram-sha-256
 """
 
@@ -101,7 +101,7 @@ def start(directory: ServerDirectory, port: int = 0, _network: Path | None = Non
 
     `port` is the primary's port; 0 reuses the previous one.
     """
-    if _find_bin_folder() is None:
+    if not is_installed():
         install_packages("postgresql")
     if (directory.folder / "machine1").exists():
         raise ScriptError(
@@ -134,15 +134,29 @@ def start(directory: ServerDirectory, port: int = 0, _network: Path | None = Non
             "fast",
         )
     replica.start()
-    url = "postgresql://{user}@127.0.0.1:{port}/books?passfile=" + str(passwords)
     return [
         "PostgreSQL is running. Add to books.toml:",
-        f'  database = "{url.format(user="tallystick", port=port)}"',
-        f'  replica = "{url.format(user="tallystick", port=port + 1)}"',
+        f'  database = "{_build_url(port, passwords)}"',
+        f'  replica = "{_build_url(port + 1, passwords)}"',
         "To connect as a read-only analyst:",
         f"  PGPASSFILE={passwords} psql -h 127.0.0.1 -p {port + 1} -U analyst books",
         f"To stop it: ./scripts/services stop postgres --folder {directory.folder.parent}",
     ]
+
+
+def start_primary(directory: ServerDirectory, port: int) -> str:
+    """Start a new server without a replica, and return the URL of its database."""
+    passwords = directory.create(USER) / "pgpass"
+    _initialize_cluster(Cluster(directory, "primary", port), passwords)
+    return _build_url(port, passwords)
+
+
+def is_installed() -> bool:
+    return _find_bin_folder() is not None
+
+
+def _build_url(port: int, passwords: Path) -> str:
+    return f"postgresql://tallystick@127.0.0.1:{port}/books?passfile={passwords}"
 
 
 def _initialize_cluster(primary: Cluster, passwords: Path) -> None:

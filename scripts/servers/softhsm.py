@@ -75,6 +75,10 @@ class SoftHsm:
         """Take a token out, so that running and new processes can no longer use it."""
         (self.folder / "tokens" / token).rename(self.folder / "removed" / token)
 
+    def move_token(self, token: str, other: "SoftHsm") -> None:
+        """Take a token out, and put it into another HSM."""
+        (self.folder / "tokens" / token).rename(other.folder / "tokens" / token)
+
     def insert_token(self, token: str) -> None:
         """Put a removed token back."""
         (self.folder / "removed" / token).rename(self.folder / "tokens" / token)

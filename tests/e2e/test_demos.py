@@ -33,11 +33,13 @@ SUMMARIES = {
         "listed party got": "0.00",
     },
     "fraud": {"patterns with one case": 5, "without the service": "held, settled, settled"},
-    "custody": {
-        "root key": "offline",
-        "customer": "Corner Shop, paid",
-        "gateway": "ACSC, ACSC, RJCT",
-        "paid after approval": "250,000.00 EUR",
+    "production": {
+        "payments": {"ACSC": 10},
+        "return": "ACSC",
+        "recall": "CNCL",
+        "rejection": ["RJCT", "RC04"],
+        "customer": "12.50 EUR",
+        "reconciled": ["bank-a", "bank-b"],
     },
     "consortium": {
         "validators": 5,
@@ -53,7 +55,7 @@ SUMMARIES = {
     },
 }
 """Part of each demo's summary. tests/services/test_service_outages.py runs the services demo."""
-RAFT_DEMOS = ("settlement", "treasury", "iso", "compliance", "custody", "consortium", "recovery")
+RAFT_DEMOS = ("settlement", "treasury", "iso", "compliance", "production", "consortium", "recovery")
 """The histories of `fraud` and `audit` are certified as under PBFT. test_releases.py covers an
 upgrade under Raft.
 """
@@ -93,11 +95,9 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
     if name == "iso":
         assert summary["views"]["deal, bank-b to bank-c"] == ["bank-b", "bank-c", "regulator"]
         assert summary["views"]["netted, bank-c to bank-a"] == ["bank-a", "bank-c", "regulator"]
-    if name == "custody":
-        assert not list(folder.rglob("wallets/bank-b.*"))
     if name != "audit":  # it starts no validators
         roots = summary["state_roots"]
-        assert (len(roots), len(set(roots.values()))) == (5, 1)
+        assert (len(roots), len(set(roots.values()))) == (4 if name == "production" else 5, 1)
         assert (folder / "pids").read_text() == ""
 
 

@@ -29,7 +29,7 @@ def perform_action(
             _restrict(harness, payer, RestrictionFlag.BLOCK_AMOUNT, **blocked)
             _restrict(harness, payment.payees[0], RestrictionFlag.NO_DEBITS)
         case "appoint settlement account":
-            _appoint_settlement_account(harness, payer)
+            harness.sites[payer.bank].appoint_settlement_account(payer.id)
         case _:
             _end_pending(harness, action, sender, payment)
 
@@ -38,7 +38,7 @@ def lift_restrictions(harness: "LifecycleHarness", payment: Payment) -> None:
     """Let the payee receive money again."""
     if "restrict payee" in payment.history.before:
         payee = payment.payees[0]
-        assert harness.get_wallet(harness.get_root_account(payee.bank)).lift(payee.id)
+        assert harness.get_role_wallet(payee.bank, "officer").lift(payee.id)
 
 
 def _end_pending(
@@ -61,10 +61,10 @@ def _end_pending(
         case "match":
             assert harness.get_wallet(payee).commit(drafts.get_deal(harness, payment))
         case "fund":
-            issuer = harness.get_wallet(harness.get_root_account("central-bank"))
+            issuer = harness.get_role_wallet("central-bank", "issuer")
             assert issuer.issue(payment.payer.id, format_decimal(*order.amounts), ASSET)
         case "offset":
-            _appoint_settlement_account(harness, payee)
+            harness.sites[payee.bank].appoint_settlement_account(payee.id)
             harness.get_wallet(payee).queue_payment(
                 payment.payer.id, format_decimal(order.in_return), ASSET
             )
@@ -75,12 +75,4 @@ def _end_pending(
 def _restrict(
     harness: "LifecycleHarness", account: Account, flags: RestrictionFlag, **options: str
 ) -> None:
-    assert harness.get_wallet(harness.get_root_account(account.bank)).restrict(
-        account.id, flags, **options
-    )
-
-
-def _appoint_settlement_account(harness: "LifecycleHarness", account: Account) -> None:
-    """A bank has one settlement account. Its queued payments stay when the role passes on."""
-    bank = harness.get_wallet(harness.get_root_account(account.bank))
-    assert bank.assign_bank_role("settlement-account", account.id)
+    assert harness.get_role_wallet(account.bank, "officer").restrict(account.id, flags, **options)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import ssl
 import subprocess
@@ -41,7 +42,9 @@ class JavaScriptDriver:
             "node",
             Path(__file__).with_name("driver.mjs"),
             module,
-            json.dumps({bank: str(site.folder) for bank, site in harness.sites.items()}),
+            json.dumps(
+                {bank: [str(site.folder), site.client_name] for bank, site in harness.sites.items()}
+            ),
         ]
         node = subprocess.Popen(args, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self._node = harness.stack.enter_context(node)
@@ -57,9 +60,9 @@ class JavaScriptDriver:
 
 def connect_erc20(harness: LifecycleHarness, bank: str, payer: AccountId | None = None) -> Any:
     """Return the asset's web3.py contract. It can pay if a `payer` is given."""
-    signer = harness.signer if payer else None
+    signer = harness.sites[bank].signer if payer else None
     provider = tallystick.web3.Provider(
-        harness.sites[bank].net.file, signer, harness.get_token(bank), account=payer
+        harness.sites[bank].file, signer, harness.get_token(bank), account=payer
     )
     w3 = Web3(harness.stack.enter_context(provider))
     return w3.eth.contract(provider.assets[ASSET], abi=tallystick.web3.ERC20)
@@ -83,6 +86,10 @@ class WebhookReceiver(ThreadingHTTPServer):
         self.socket = context.wrap_socket(self.socket, server_side=True)
         self.address = f"127.0.0.1:{self.server_port}"
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+    def add_to_allowlist(self, books_config: Path) -> None:
+        settings = re.sub(r"(?m)^webhooks\b.*", "", books_config.read_text())
+        books_config.write_text(f'webhooks = ["{self.address}"]\n{settings}')
 
     def __exit__(self, *_: object) -> None:
         self.shutdown()

@@ -1,6 +1,5 @@
 """Plays a table of histories on a new network, and checks what senders and readers report."""
 
-import re
 import ssl
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -22,7 +21,9 @@ from tests.lifecycle.gateway import PacsSender
 from tests.lifecycle.harness import ISSUER, PAYEE_BANK, PAYER_BANK, LifecycleHarness, Site
 from tests.lifecycle.histories import History
 from tests.lifecycle.readers import READERS, http_books_balance
-from tests.lifecycle.senders import CliSender, Erc20Sender, HttpSender, NpmSender, SdkSender
+from tests.lifecycle.senders import CliSender, Erc20Sender, HttpSender, NpmSender, SdkSender, Sender
+
+Senders = Mapping[str, type[Sender]]
 
 SENDERS = {
     "sdk": SdkSender,
@@ -37,25 +38,23 @@ READER_SENDER = "sdk"
 
 
 @contextmanager
-def run_histories(
-    folder: Path, histories: Sequence[History], operators: int = 0
-) -> Iterator[LifecycleHarness]:
-    """Start a network in `folder`, and play every history through every sender that supports it.
-
-    With `operators`, the network is confidential, and each bank has books on its own feed.
-    """
+def run_histories(folder: Path, histories: Sequence[History]) -> Iterator[LifecycleHarness]:
+    """Start a network in `folder`, and play every history through every sender that supports it."""
     with ExitStack() as stack:
         parameters = Parameters(window_ms=1_000)
-        net = stack.enter_context(
-            running_network(folder, 1, "pbft", parameters, latest_level=True, operators=operators)
-        )
-        banks, files = (PAYER_BANK, PAYEE_BANK, ISSUER), LocalNetwork(folder)
-        if operators:
-            extend_timeouts(stack)
-            sites = {bank: Site(net, files, bank) for bank in banks}
-        else:
-            sites = dict.fromkeys(banks, Site(net, files))
-        yield play_histories(stack, sites, histories)
+        net = stack.enter_context(running_network(folder, 1, "pbft", parameters, latest_level=True))
+        files, keys = LocalNetwork(folder), folder / "books" / "keys"
+        receiver = stack.enter_context(WebhookReceiver(keys))
+        patch = stack.enter_context(pytest.MonkeyPatch.context())
+        trust = ssl.create_default_context(cafile=keys / "tls.crt")
+        patch.setattr(delivery, "DEFAULT_TLS_VERIFICATION", trust)
+        receiver.add_to_allowlist(folder / "books" / "books.toml")
+        net.start_books()
+        sites = {bank: Site(files, bank) for bank in (PAYER_BANK, PAYEE_BANK, ISSUER)}
+        harness = LifecycleHarness(sites, stack, receiver)
+        harness.prepare_network()
+        harness.run_histories(histories, create_senders(harness, SENDERS), READER_SENDER)
+        yield harness
 
 
 def extend_timeouts(stack: ExitStack) -> None:
@@ -65,33 +64,14 @@ def extend_timeouts(stack: ExitStack) -> None:
         object.__setattr__(PATIENCE, name, BUSY_S)  # The default argument is a frozen instance.
 
 
-def play_histories(
-    stack: ExitStack,
-    sites: Mapping[str, Site],
-    histories: Sequence[History],
-    has_short_holds: bool = False,
-) -> LifecycleHarness:
-    """Start the sites' books services, and play the histories on their running network."""
-    keys = sites[PAYER_BANK].folder / "books" / "keys"
-    receiver = stack.enter_context(WebhookReceiver(keys))
-    patch = stack.enter_context(pytest.MonkeyPatch.context())
-    patch.setattr(
-        delivery, "DEFAULT_TLS_VERIFICATION", ssl.create_default_context(cafile=keys / "tls.crt")
-    )
-    for site in set(sites.values()):
-        settings = re.sub(r"(?m)^webhooks\b.*", "", site.books_config.read_text())
-        site.books_config.write_text(f'webhooks = ["{receiver.address}"]\n{settings}')
-        site.net.start_books(site.feed_bank)
-    harness = LifecycleHarness(sites, stack, receiver)
-    names = [name for name in SENDERS if not (name == "javascript" and _npm_unavailable_reason())]
-    senders = {name: SENDERS[name](harness) for name in names}
-    harness.run_histories(histories, senders, READER_SENDER, has_short_holds)
-    return harness
+def create_senders(harness: LifecycleHarness, classes: Senders) -> dict[str, Sender]:
+    names = [name for name in classes if not (name == "javascript" and _npm_unavailable_reason())]
+    return {name: classes[name](harness) for name in names}
 
 
-def sender_cases(histories: Sequence[History]) -> list[tuple[str, str]]:
+def sender_cases(histories: Sequence[History], classes: Senders = SENDERS) -> list[tuple[str, str]]:
     return [
-        (name, row.name) for name in SENDERS for row in histories if SENDERS[name].supports(row)
+        (name, row.name) for name in classes for row in histories if classes[name].supports(row)
     ]
 
 
@@ -115,13 +95,15 @@ def check_sender(harness: LifecycleHarness, interface: str, history: str) -> Non
     )
     assert payment.response == first
     assert sender.outcome(payment) == last
-    for account in payment.accounts:
+    for account in payment.payees if sender.has_shared_payer else payment.accounts:
         assert http_books_balance(harness, account) == account.balance
 
 
-def check_reader(harness: LifecycleHarness, interface: str, history: str) -> None:
+def check_reader(
+    harness: LifecycleHarness, interface: str, history: str, sender: str = READER_SENDER
+) -> None:
     _skip_without_npm(interface)
-    payment, reader = harness.payments[READER_SENDER, history], READERS[interface]
+    payment, reader = harness.payments[sender, history], READERS[interface]
     for subject in (
         [payment] if reader.view in ("outcome", "verdict", "answers") else payment.accounts
     ):

@@ -58,9 +58,8 @@ def create_request(harness: "LifecycleHarness", payment: Payment) -> str:
     terms = {"capture": "manual", "capture_within": pending_lifetime(payment)}
     if len(order.amounts) > 1:
         terms = {"split": split_shares(payment)}
-    badge = harness.get_wallet(harness.get_root_account(payee.bank)).sign_badge(
-        payee.id, "Corner Shop"
-    )
+    signer = harness.get_role_wallet(payee.bank, "credential-signer")
+    badge = harness.sites[payee.bank].sign_payee_credential(signer, payee.id)
     total = format_decimal(sum(order.amounts))
     return str(harness.get_wallet(payee).request(total, ASSET, "order-1", badge=badge, **terms))
 

@@ -21,6 +21,7 @@ from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.services.personal_data.vault import open_vault
 from tests.e2e.gateway import build_message, run_gateway
 from tests.lifecycle.harness import PAYER_BANK, LifecycleHarness
+from tests.lifecycle.histories import ASSET
 from tests.lifecycle.senders import Sender
 from tests.lifecycle.views import Outcome, Payment, format_decimal
 
@@ -51,6 +52,12 @@ OUTCOMES_BY_TEXT = {
 """The outcomes that share their codes with others, by a part of their explanation."""
 
 
+def parse_outcome(code: str, responses: str) -> Outcome:
+    """Return what a pacs.002 means, given its status and reason codes and its XML."""
+    matches = (outcome for text, outcome in OUTCOMES_BY_TEXT.items() if text in responses)
+    return Outcome(*(next(matches, None) or OUTCOMES[code]), None)
+
+
 class PacsSender(Sender):
     features: ClassVar = {"hold", "queue"}
     omitted_fields: ClassVar = ("amount",)
@@ -60,7 +67,7 @@ class PacsSender(Sender):
 
     def send(self, payment: Payment) -> Outcome:
         (code,) = self._exchange(payment, "pacs.008.001.08")
-        return self._to_outcome(code)
+        return parse_outcome(code, self._last_responses)
 
     def cancel(self, payment: Payment) -> None:
         assert "CNCL" in self._exchange(payment, "camt.056.001.08")
@@ -68,24 +75,17 @@ class PacsSender(Sender):
     def outcome(self, payment: Payment) -> Outcome:
         # The payment's own final response may appear as well, and must say the same.
         (code,) = set(self._exchange(payment, "pacs.028.001.03"))
-        return self._to_outcome(code)
-
-    def _to_outcome(self, code: str) -> Outcome:
-        matches = (
-            outcome for text, outcome in OUTCOMES_BY_TEXT.items() if text in self._last_responses
-        )
-        return Outcome(*(next(matches, None) or OUTCOMES[code]), None)
+        return parse_outcome(code, self._last_responses)
 
     def _exchange(self, payment: Payment, name: str) -> list[str]:
         """Submit a message about the payment, and return the codes of the responses."""
         order = payment.history.order
         gateway_dir = self.harness.get_or_create(_create_gateway_dir, payment.payees[0].id)
         text = build_message(self.harness.uetrs[payment.id], name, format_decimal(*order.amounts))
+        text = text.replace('Ccy="EUR"', f'Ccy="{ASSET}"')
         settings = {"may_wait": order.may_wait, "hold_for_s": order.valid_for_s or 0}
         if order.valid_for_s and not order.may_wait:  # the deadline of a queued payment
             settings |= {"hold_for_s": 0, "queue_for_s": order.valid_for_s}
-        validity_s = self.harness.reviewer.wallet.terms.max_validity_ms // 1_000
-        settings["valid_for_s"] = min(600, validity_s)
 
         async def submit_message() -> list[str]:
             async with run_gateway(
@@ -110,7 +110,7 @@ def _create_template_gateway(harness: LifecycleHarness) -> Path:
     async def catch_up() -> None:
         config = load_config(gateway.books)
         database, stopping = open_books(config, gateway.books), asyncio.Event()
-        books = Books(database, site.net.file.genesis)
+        books = Books(database, site.file.genesis)
         follow_task = asyncio.create_task(follow(config, database, stopping))
         await _wait_for_height(books, height)
         stopping.set()

@@ -7,15 +7,16 @@ import uuid
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import ExitStack
 from datetime import UTC, date, datetime
-from typing import TYPE_CHECKING, Any, TypeVar
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 from urllib.parse import urlsplit
 
 from typer.testing import CliRunner, Result
 
+from localnet.bulk_client import load_root_signer
 from localnet.network import BOOKS, LocalNetwork
 from tallystick import LocalSigner, Wallet
 from tallystick.__main__ import app
-from tallystick.cli.bootstrap.network_runner import NetworkRunner
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.ids import AccountId
@@ -24,7 +25,9 @@ from tallystick.services.books.config import load_config
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.keys.signers import Signer
 from tallystick.wallet.transport.connection import Connecting
+from tallystick.wallet.transport.network_file import NetworkFile
 from tests.lifecycle.actions import lift_restrictions, perform_action
 from tests.lifecycle.histories import ASSET, POLICY, History, received_steps
 from tests.lifecycle.views import Account, Payment, format_decimal
@@ -35,30 +38,71 @@ if TYPE_CHECKING:
     from tests.lifecycle.senders import Sender
 
 T = TypeVar("T")
+Role = Literal["account-opener", "credential-signer", "issuer", "officer"]
 
 PAYER_BANK, PAYEE_BANK, ISSUER = "bank-a", "bank-b", "central-bank"
-MARKER_ASSET = "USD"
+MARKER_ASSET = "EUR"
 """Each account that is read finally receives one cent of it. A stream is complete at that entry,
 and a reader that stops earlier never reaches it."""
 TIMEOUT_S = 90
 
 
 class Site:
-    """The folder, node and books service that a bank uses. Banks may share a site."""
+    """The folder, keys, node and books service of one bank, whose root key does everything.
 
-    def __init__(
-        self, runner: NetworkRunner, files: LocalNetwork, feed_bank: str | None = None
-    ) -> None:
-        """With `feed_bank`, the books service follows only that bank's feed."""
-        self.net, self.files, self.folder = runner, files, runner.folder
-        self.feed_bank = feed_bank
-        books = files.get_books_name(feed_bank) if feed_bank else BOOKS
-        self.books_config = files.node_folder(books) / "books.toml"
-        self.node, self.indexer = self._make_edge(files.members[0]), self._make_edge(books)
+    Banks may share a folder. `tests/production` has a subclass for banks with delegated roles.
+    """
+
+    def __init__(self, files: LocalNetwork, bank: str, follows_feed: bool = False) -> None:
+        self.files, self.folder, self.bank = files, files.folder, bank
+        self.feed_bank = bank if follows_feed else None
+        self.file, self.token = NetworkFile.load(files.folder), files.token(bank)
+        self.books_config = files.node_folder(BOOKS) / "books.toml"
+        self.node, self.indexer = self._make_edge(files.members[0]), self._make_edge(BOOKS)
+        self.client_name = bank
+        """The name under which the CLI and the npm package find `signer` and a token."""
 
     def _make_edge(self, name: str) -> RawHttpsClient:
         url, certificate = self.files.get_endpoint(name)
         return RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text(), TIMEOUT_S)
+
+    @cached_property
+    def signer(self) -> LocalSigner:
+        """The key of every account that the test opens at the bank."""
+        return load_root_signer(self.files, self.client_name)
+
+    def get_role_account(self, role: Role) -> AccountId:
+        """Return the account that acts for the bank in a role."""
+        return Terms.of(self.file.genesis).root_account(self.files.bank_ids[self.bank])
+
+    def get_signer(self, account: AccountId) -> Signer:
+        return self.signer
+
+    def connect(self, role: Role) -> "Connecting[Wallet]":
+        account = self.get_role_account(role)
+        return Wallet.connect(self.file, self.get_signer(account), account, self.token)
+
+    def open_wallet(self, account: AccountId) -> BlockingWallet:
+        return BlockingWallet.connect(self.file, self.get_signer(account), account, self.token)
+
+    def open_reviewer_wallet(self) -> BlockingWallet:
+        """Return the wallet of a reviewer who is not the `officer`."""
+        key = LocalSigner.generate()
+        with self.open_wallet(self.get_role_account("officer")) as bank:
+            account = bank.open_account([key.key], tier=1).opened
+            assert bank.appoint([account])
+        return BlockingWallet.connect(self.file, key, account, self.token)
+
+    def appoint_settlement_account(self, account: AccountId) -> None:
+        """A bank has one settlement account. Its queued payments stay when the role passes on."""
+        with self.open_wallet(self.get_role_account("officer")) as bank:
+            assert bank.assign_bank_role("settlement-account", account)
+
+    def sign_payee_credential(self, wallet: BlockingWallet, account: AccountId) -> object:
+        return wallet.sign_payee_credential(account, "Corner Shop")
+
+    def register_accounts(self, accounts: Sequence[Account]) -> None:
+        """Learn of new accounts, before they pay or are paid."""
 
 
 class LifecycleHarness:
@@ -72,8 +116,6 @@ class LifecycleHarness:
         self.is_pruned = False
         """Whether the nodes have pruned the blocks of all histories."""
         self.senders: dict[str, Sender] = {}
-        self.signer = sites[PAYER_BANK].net.signer(PAYER_BANK)
-        """The key of the payers' accounts. Every account has the key of its bank's root account."""
         self.opening_records: dict[bytes, ProvenRecord] = {}
         """The proof of each account before it was funded."""
         self.payments: dict[tuple[str, str], Payment] = {}
@@ -99,25 +141,32 @@ class LifecycleHarness:
         """Return a wallet for the account, with its bank's token."""
         return self.get_or_create(_open_wallet, account.bank, account.id)
 
-    def get_root_account(self, bank: str) -> Account:
-        terms = Terms.of(self.sites[bank].net.file.genesis)
-        return Account(terms.root_account(self.bank_ids[bank]), bank, ())
+    def get_role_account(self, bank: str, role: Role) -> Account:
+        return Account(self.sites[bank].get_role_account(role), bank, ())
+
+    def get_role_wallet(self, bank: str, role: Role) -> BlockingWallet:
+        return self.get_wallet(self.get_role_account(bank, role))
 
     def get_token(self, bank: str) -> str:
-        return self.sites[bank].net.token(bank)
+        return self.sites[bank].token
 
     def get_books(self, bank: str) -> Books:
         """Return the database of the bank's books, as the relay and the gateway open it."""
-        return self.get_or_create(open_site_books, self.sites[bank])
+        return self.get_or_create(open_site_books, self.get_books_site(bank))
+
+    def get_books_site(self, bank: str) -> Site:
+        """Return the first of the sites that share the bank's books service."""
+        config = self.sites[bank].books_config
+        return next(site for site in self.sites.values() if site.books_config == config)
 
     def connect(self, bank: str) -> "Connecting[Wallet]":
-        """Connect an asynchronous wallet for the bank's root account."""
-        return self.sites[bank].net.wallet(bank)
+        """Connect an asynchronous wallet for the issuer, or for a bank's account opener."""
+        return self.sites[bank].connect("issuer" if bank == ISSUER else "account-opener")
 
     def run_cli(self, account: Account, *args: object, as_json: bool = True) -> Result:
         """Run `tallystick WORDS` as the account's bank."""
-        folder = self.sites[account.bank].folder
-        common_args = "--network", folder, "--as", account.bank, *["--json"] * as_json
+        site = self.sites[account.bank]
+        common_args = "--network", site.folder, "--as", site.client_name, *["--json"] * as_json
         return CliRunner().invoke(app, [str(arg) for arg in (*args, *common_args)])
 
     def get_from_books(self, path: str, bank: str) -> bytes:
@@ -155,10 +204,9 @@ class LifecycleHarness:
         """Play each history through each sender that supports it. Readers use those of
         `reader_source`. With `has_short_holds`, a held payment is decided before the next is sent.
         """
-        self.senders = senders
+        self.senders |= senders
         bank_ids = self.bank_ids[PAYER_BANK], self.bank_ids[PAYEE_BANK]
         histories = [history.order_by_bank(*bank_ids) for history in histories]
-        self._prepare_network()
         plan = [
             (name, history)
             for history in sorted(
@@ -167,8 +215,8 @@ class LifecycleHarness:
             for name, sender in senders.items()
             if sender.supports(history)
         ]
-        payments = self.run(self._open_accounts([history for _, history in plan]))
-        self.payments = {
+        payments = self.prepare_payments([history for _, history in plan])
+        self.payments |= {
             (name, history.name): payment
             for (name, history), payment in zip(plan, payments, strict=True)
         }
@@ -211,22 +259,30 @@ class LifecycleHarness:
             for action in history.before:
                 perform_action(self, action, sender, payment)
             payment.response = sender.send(payment)
-        self.wait_for_books(self.reviewer.balance(confirmed=True).height)
+        self.wait_for_ledger()
         for name, history in reversed(plan):
             for action in history.actions:
                 perform_action(self, action, self.senders[name], self.payments[name, history.name])
 
-    def _prepare_network(self) -> None:
-        network, key = self.sites[PAYER_BANK].net, LocalSigner.generate()
-        bank = self.get_wallet(self.get_root_account(PAYER_BANK))
-        assert self.get_wallet(self.get_root_account(ISSUER)).change(POLICY)
-        reviewer_account = bank.open_account([key.key], tier=1).opened
-        assert bank.appoint([reviewer_account])
-        self.reviewer = self.stack.enter_context(
-            network.blocking_wallet(PAYER_BANK, reviewer_account, key)
-        )
+    def prepare_network(self) -> None:
+        """Set the limits that the table assumes."""
+        assert self.get_role_wallet(ISSUER, "issuer").change(POLICY)
+        self.reviewer = self.stack.enter_context(self.sites[PAYER_BANK].open_reviewer_wallet())
 
-    async def _open_accounts(self, histories: list[History]) -> list[Payment]:
+    def prepare_payments(
+        self, histories: Sequence[History], shared_payer: Account | None = None
+    ) -> list[Payment]:
+        """Open and fund the accounts of each history. A `shared_payer` is not funded."""
+        payments = self.run(self._open_accounts(histories, shared_payer))
+        self.wait_for_ledger()
+        accounts = {account for payment in payments for account in payment.accounts}
+        for site in self.sites.values():
+            site.register_accounts(list(accounts - {shared_payer}))
+        return payments
+
+    async def _open_accounts(
+        self, histories: Sequence[History], shared_payer: Account | None
+    ) -> list[Payment]:
         async with (
             self.connect(PAYER_BANK) as payer_bank,
             self.connect(PAYEE_BANK) as payee_bank,
@@ -246,7 +302,7 @@ class LifecycleHarness:
 
             async def open_account(bank: str, tier: int = 1) -> AccountId:
                 account_id = (
-                    await banks[bank].open_account([banks[bank].signer.key], tier=tier)
+                    await banks[bank].open_account([self.sites[bank].signer.key], tier=tier)
                 ).opened
                 self.opening_records[account_id] = await _fetch_account_record(
                     banks[bank], account_id
@@ -254,13 +310,15 @@ class LifecycleHarness:
                 return account_id
 
             async def prepare_payment(history: History) -> Payment:
-                is_seizure, payer = history.order.kind == "seizure", issuer_account
-                if history not in redemptions:
+                is_seizure, payer = history.order.kind == "seizure", shared_payer or issuer_account
+                if history not in redemptions and not shared_payer:
                     account_id = await open_account(PAYER_BANK, history.tier)
                     payer = Account(
                         account_id, PAYER_BANK, received_steps(history.funds) + history.payer
                     )
-                assert await issuer.issue(payer.id, format_decimal(history.funds), ASSET)
+                assert shared_payer or await issuer.issue(
+                    payer.id, format_decimal(history.funds), ASSET
+                )
                 bank, payees = PAYER_BANK if is_seizure else PAYEE_BANK, []
                 # Legs are in ascending order of account.
                 accounts = sorted([await open_account(bank) for _ in history.payees])
@@ -274,7 +332,7 @@ class LifecycleHarness:
                 uetr = str(uuid.uuid4())
                 id_ = derive_payment_id("pacs.008", uetr)
                 self.uetrs[id_] = uetr
-                sender = self.get_root_account(PAYER_BANK) if is_seizure else payer
+                sender = self.get_role_account(PAYER_BANK, "officer") if is_seizure else payer
                 return Payment(history, payer, tuple(payees), id_, sender)
 
             return await _gather_in_turns(map(prepare_payment, histories))
@@ -285,6 +343,11 @@ class LifecycleHarness:
             outcomes = await _gather_in_turns(issues)
         assert all(outcomes)
         return max(outcome.height for outcome in outcomes)
+
+    def wait_for_ledger(self) -> None:
+        """Wait until every bank's books have each block that any bank's node has now."""
+        statuses = (json.loads(self.get_from_node("/v1/status", bank)) for bank in self.sites)
+        self.wait_for_books(max(status["height"] for status in statuses))
 
     def wait_for_books(self, height: int) -> None:
         """Wait until every bank's books, and thus its node, have block `height`."""
@@ -310,18 +373,11 @@ async def _fetch_account_record(wallet: Wallet, account: AccountId) -> ProvenRec
 def open_site_books(harness: LifecycleHarness, site: Site) -> Books:
     database = open_books(load_config(site.books_config), site.books_config)
     harness.stack.callback(lambda: harness.run(database.close()))
-    return Books(database, site.net.file.genesis)
-
-
-def _load_signer(harness: LifecycleHarness, bank: str) -> LocalSigner:
-    return harness.sites[bank].net.signer(bank)
+    return Books(database, site.file.genesis)
 
 
 def _open_wallet(harness: LifecycleHarness, bank: str, account: AccountId) -> BlockingWallet:
-    signer = harness.get_or_create(_load_signer, bank)
-    return harness.stack.enter_context(
-        harness.sites[bank].net.blocking_wallet(bank, account, signer)
-    )
+    return harness.stack.enter_context(harness.sites[bank].open_wallet(account))
 
 
 async def _gather_in_turns(calls):

@@ -7,7 +7,7 @@ code under test.
 from dataclasses import dataclass, replace
 from typing import Literal, NamedTuple
 
-ASSET = "EUR"
+ASSET = "USD"
 LIMITS = {"one_payment": "100.00", "in_24_hours": "1000.00", "people_decide": "5000.00"}
 """A payment above `one_payment` is held if it may wait, up to `people_decide`."""
 

@@ -278,7 +278,7 @@ def webhook(harness: LifecycleHarness, account: Account) -> list[Entry]:
 @register_reader("entries")
 def kafka(harness: LifecycleHarness, account: Account) -> list[Entry]:
     return _entries_from_json(
-        harness.get_or_create(fetch_kafka_events, harness.sites[account.bank]), account
+        harness.get_or_create(fetch_kafka_events, harness.get_books_site(account.bank)), account
     )
 
 
@@ -294,7 +294,7 @@ def _get_receipt(harness: LifecycleHarness, payment: Payment) -> bytes:
 def python_verifier(harness: LifecycleHarness, payment: Payment) -> Verdict:
     verdict = verify_receipt(
         receipt_from_bytes(_get_receipt(harness, payment)),
-        harness.sites[payment.sender.bank].net.file.genesis,
+        harness.sites[payment.sender.bank].file.genesis,
     )
     assert verdict.ok, verdict.failed
     paid = [leg.amount_minor for leg in verdict.legs] if verdict.paid else []
@@ -320,7 +320,7 @@ def sdk_answers(harness: LifecycleHarness, payment: Payment) -> PaymentFlags:
 def python_verifier_answers(harness: LifecycleHarness, payment: Payment) -> PaymentFlags:
     verdict = verify_receipt(
         receipt_from_bytes(_get_receipt(harness, payment)),
-        harness.sites[payment.sender.bank].net.file.genesis,
+        harness.sites[payment.sender.bank].file.genesis,
     )
     return PaymentFlags(verdict.paid, verdict.reserved)
 
@@ -347,7 +347,7 @@ def cli_answers(harness: LifecycleHarness, payment: Payment) -> PaymentFlags:
     file = site.folder / f"{payment.id.hex()}.receipt.json"
     file.write_bytes(_get_receipt(harness, payment))
     show = "receipt", "show", payment.sender.id.hex(), payment.id.hex()
-    verify = ["receipt", "verify", str(file), "--genesis", str(site.net.genesis_file)]
+    verify = ["receipt", "verify", str(file), "--genesis", str(site.folder / "genesis.json")]
     answers = set()
     for result in (
         harness.run_cli(payment.sender, *show),
@@ -384,7 +384,7 @@ def proven_statement(harness: LifecycleHarness, account: Account) -> tuple[int, 
             )
 
     statement = harness.run(download())
-    assert verify_statement(statement, harness.sites[account.bank].net.file.genesis).ok
+    assert verify_statement(statement, harness.sites[account.bank].file.genesis).ok
     for totals in compute_asset_totals(statement):
         if totals.asset == ASSET:
             change = totals.in_minor - totals.out_minor - totals.reserved_change_minor

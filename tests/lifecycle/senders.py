@@ -30,6 +30,8 @@ class Sender:
     """Fields of `Outcome` that the interface does not report."""
     conceals: ClassVar[dict[str, str]] = {}
     """Reasons that the interface must not reveal, and those that it reports instead."""
+    has_shared_payer: ClassVar = False
+    """Whether all of its payments leave from one account."""
 
     def __init__(self, harness: LifecycleHarness) -> None:
         self.harness = harness

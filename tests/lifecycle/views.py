@@ -107,7 +107,7 @@ class Payment:
     payees: tuple[Account, ...]
     id: PaymentId
     sender: Account
-    """The account that signs: the payer or, for a seizure, its bank's root account."""
+    """The account that signs: the payer or, for a seizure, an officer's."""
     digest: bytes = b""
     response: Outcome | None = None
     """What the sender returned when the payment was ordered."""

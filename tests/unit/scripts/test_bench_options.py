@@ -23,7 +23,7 @@ RELEASED_FLAGS = {
     "finality": "engine validators round-trips payments json",
     "ids": "rounds json",
     "iso": "payments kind single between-banks json",
-    "end-to-end": "payments in-flight seconds names creditors members timeout confidential memory json",
+    "end-to-end": "payments in-flight seconds names creditors members timeout confidential production memory json",
     "screened": "payers payments rounds names members json",
     "signers": "payments rounds json",
     "iso20022": "orders rounds json",

@@ -1,13 +1,11 @@
 """Tests that the end-to-end benchmark runs, and that it fails unless each payment arrives once."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
 from benches import end_to_end
-from benches.payment_hubs import PaymentHubs
-from localnet.gateway import LocalGateway
+from benches.payment_hubs import GatewayAddress, PaymentHubs
 from localnet.network import ScriptError
 
 
@@ -20,16 +18,16 @@ from localnet.network import ScriptError
     ],
 )
 async def test_lost_declined_or_duplicated_payment_fails_the_run(tmp_path, statuses, error):
-    gateway = LocalGateway(SimpleNamespace(folder=tmp_path))
+    gateway = GatewayAddress(tmp_path, 0, tmp_path, "")
     for name in ("in", "out", "received", "booked"):
-        gateway.place(name).mkdir(parents=True)
+        (tmp_path / name).mkdir(parents=True)
     hubs = PaymentHubs(gateway, gateway, None, ["Creditor"])
     payment = asyncio.create_task(hubs.pay("folder"))
     await asyncio.sleep(0)
-    (message,) = gateway.place("in").iterdir()
+    (message,) = (tmp_path / "in").iterdir()
     for number, status in enumerate(statuses):
         response = f"<OrgnlUETR>{message.stem}</OrgnlUETR><TxSts>{status}</TxSts>"
-        (gateway.place("out") / f"{number}.xml").write_text(response)
+        (tmp_path / "out" / f"{number}.xml").write_text(response)
     with pytest.raises(ScriptError, match=error):
         await hubs.consume_folders(timeout_s=0.1)
     payment.cancel()

@@ -1,0 +1,180 @@
+"""Writes the ISO 20022 messages that a bank's payment hub sends, for invented customers."""
+
+import random
+import uuid
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from typing import Final
+from xml.sax.saxutils import escape
+
+NAMESPACE: Final = "urn:iso:std:iso:20022:tech:xsd:"
+TRANSFER, RETURN = "pacs.008.001.08", "pacs.004.001.09"
+
+_COUNTRIES: Final = {"DE": ("Bonn", 18), "FR": ("Lyon", 23), "AT": ("Graz", 16), "ES": ("Vigo", 20)}
+"""For each country, a town and the number of IBAN digits after the check digits."""
+
+
+@dataclass(frozen=True, slots=True)
+class Customer:
+    """A bank customer who sends or receives payments."""
+
+    name: str
+    town: str
+    country: str
+    iban: str
+    bic: str
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    """A customer's payment or, with the same UETR and the parties swapped, its return."""
+
+    uetr: str
+    debtor: Customer
+    creditor: Customer
+    amount_minor: int
+    text: str = "Invoice"
+    currency: str = "EUR"
+    message_type: str = TRANSFER
+    deadline: datetime | None = None
+    """When the payment is rejected if it is still queued or held."""
+
+    @property
+    def reference(self) -> str:
+        return self.uetr[:8].upper()
+
+    @property
+    def message_id(self) -> str:
+        return f"{'M' if self.message_type == TRANSFER else 'R'}{self.reference}"
+
+
+def generate_customer(name: str, bic: str, rng: random.Random) -> Customer:
+    """Return a customer with a new IBAN in the bank's country."""
+    country = bic[4:6]
+    town, digits = _COUNTRIES[country]
+    number = "".join(rng.choices("0123456789", k=digits))
+    return Customer(name, town, country, build_iban(country, number), bic)
+
+
+def build_iban(country: str, number: str) -> str:
+    """Return the IBAN for an account number, with its check digits (ISO 7064 MOD 97-10)."""
+    digits = "".join(str(int(char, 36)) for char in f"{number}{country}00")
+    return f"{country}{98 - int(digits) % 97:02}{number}"
+
+
+def format_amount(minor: int) -> str:
+    return f"{minor // 100}.{minor % 100:02}"
+
+
+def generate_message_id() -> str:
+    return f"Q{uuid.uuid4().hex[:16].upper()}"
+
+
+def render_transfer(order: Order, value_date: date) -> str:
+    """Return a pacs.008."""
+    debtor, creditor, deadline = order.debtor, order.creditor, ""
+    if order.deadline is not None:
+        deadline = f"<SttlmTmReq><RjctTm>{order.deadline:%H:%M:%SZ}</RjctTm></SttlmTmReq>"
+    return _render_document(
+        TRANSFER,
+        "FIToFICstmrCdtTrf",
+        f"{_render_payment_header(order)}<CdtTrfTxInf><PmtId><InstrId>I{order.reference}</InstrId>"
+        f"<EndToEndId>E{order.reference}</EndToEndId><UETR>{order.uetr}</UETR></PmtId>"
+        f"{_render_amount('IntrBkSttlmAmt', order)}<IntrBkSttlmDt>{value_date}</IntrBkSttlmDt>"
+        f"{deadline}<ChrgBr>SHAR</ChrgBr>{_render_agents(order)}"
+        f"{_render_party('Dbtr', debtor)}{_render_agent('DbtrAgt', debtor.bic)}"
+        f"{_render_agent('CdtrAgt', creditor.bic)}{_render_party('Cdtr', creditor)}"
+        f"<RmtInf><Ustrd>{escape(order.text)}</Ustrd></RmtInf></CdtTrfTxInf>",
+    )
+
+
+def render_return(order: Order, value_date: date, reason: str) -> str:
+    """Return a pacs.004. `order` is the return, not the original payment."""
+    return _render_document(
+        RETURN,
+        "PmtRtr",
+        f"{_render_payment_header(order)}<TxInf><RtrId>{order.message_id}</RtrId>"
+        f"{_render_original(order)}{_render_amount('RtrdIntrBkSttlmAmt', order)}"
+        f"<IntrBkSttlmDt>{value_date}</IntrBkSttlmDt>{_render_agents(order)}"
+        f"<RtrRsnInf><Rsn><Cd>{reason}</Cd></Rsn></RtrRsnInf></TxInf>",
+    )
+
+
+def render_recall(order: Order) -> str:
+    """Return a camt.056 for a payment that was sent twice by mistake."""
+    return _render_document(
+        "camt.056.001.08",
+        "FIToFIPmtCxlReq",
+        f"<Assgnmt><Id>{generate_message_id()}</Id>"
+        f"<Assgnr>{_render_agent('Agt', order.debtor.bic)}</Assgnr>"
+        f"<Assgne>{_render_agent('Agt', order.creditor.bic)}</Assgne>{_render_time()}</Assgnmt>"
+        f"<Undrlyg><TxInf>{_render_original(order)}"
+        "<CxlRsnInf><Rsn><Cd>DUPL</Cd></Rsn></CxlRsnInf></TxInf></Undrlyg>",
+    )
+
+
+def render_status_request(order: Order) -> str:
+    """Return a pacs.028."""
+    return _render_document(
+        "pacs.028.001.03",
+        "FIToFIPmtStsReq",
+        f"<GrpHdr><MsgId>{generate_message_id()}</MsgId>{_render_time()}</GrpHdr>"
+        f"<TxInf>{_render_original(order)}{_render_agents(order)}</TxInf>",
+    )
+
+
+def render_report_request(message_id: str, bic: str, account: str, kind: str, day: date) -> str:
+    """Return a camt.060 for a ledger account, which is given in hex."""
+    return _render_document(
+        "camt.060.001.05",
+        "AcctRptgReq",
+        f"<GrpHdr><MsgId>{message_id}</MsgId>{_render_time()}</GrpHdr>"
+        f"<RptgReq><ReqdMsgNmId>{kind}</ReqdMsgNmId>"
+        f"<Acct><Id><Othr><Id>settlement</Id></Othr></Id><Prxy><Id>{account}</Id></Prxy></Acct>"
+        f"<AcctOwnr>{_render_agent('Agt', bic)}</AcctOwnr>"
+        f"<RptgPrd><FrToDt><FrDt>{day}</FrDt><ToDt>{day}</ToDt></FrToDt><Tp>ALLL</Tp></RptgPrd>"
+        "</RptgReq>",
+    )
+
+
+def _render_document(message_type: str, tag: str, body: str) -> str:
+    return f'<Document xmlns="{NAMESPACE}{message_type}"><{tag}>{body}</{tag}></Document>\n'
+
+
+def _render_time() -> str:
+    return f"<CreDtTm>{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}</CreDtTm>"
+
+
+def _render_payment_header(order: Order) -> str:
+    return (
+        f"<GrpHdr><MsgId>{order.message_id}</MsgId>{_render_time()}<NbOfTxs>1</NbOfTxs>"
+        "<SttlmInf><SttlmMtd>INDA</SttlmMtd></SttlmInf></GrpHdr>"
+    )
+
+
+def _render_original(order: Order) -> str:
+    """Return the elements that refer to the pacs.008 with the order's UETR."""
+    return (
+        f"<OrgnlGrpInf><OrgnlMsgId>M{order.reference}</OrgnlMsgId>"
+        f"<OrgnlMsgNmId>{TRANSFER}</OrgnlMsgNmId></OrgnlGrpInf>"
+        f"<OrgnlEndToEndId>E{order.reference}</OrgnlEndToEndId><OrgnlUETR>{order.uetr}</OrgnlUETR>"
+    )
+
+
+def _render_amount(tag: str, order: Order) -> str:
+    return f'<{tag} Ccy="{order.currency}">{format_amount(order.amount_minor)}</{tag}>'
+
+
+def _render_agents(order: Order) -> str:
+    instructing = _render_agent("InstgAgt", order.debtor.bic)
+    return instructing + _render_agent("InstdAgt", order.creditor.bic)
+
+
+def _render_agent(tag: str, bic: str) -> str:
+    return f"<{tag}><FinInstnId><BICFI>{bic}</BICFI></FinInstnId></{tag}>"
+
+
+def _render_party(tag: str, customer: Customer) -> str:
+    address = f"<PstlAdr><TwnNm>{customer.town}</TwnNm><Ctry>{customer.country}</Ctry></PstlAdr>"
+    account = f"<{tag}Acct><Id><IBAN>{customer.iban}</IBAN></Id></{tag}Acct>"
+    return f"<{tag}><Nm>{escape(customer.name)}</Nm>{address}</{tag}>{account}"

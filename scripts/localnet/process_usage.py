@@ -1,0 +1,43 @@
+"""Reads a process's CPU time, memory use and children from /proc."""
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+TICKS_PER_S = os.sysconf("SC_CLK_TCK")
+
+
+def read_cpu_s(pid: int) -> float:
+    """Return the user and system CPU seconds so far, including the process's threads and its
+    children, such as signature verifiers.
+    """
+    ticks = sum(
+        int(fields[index])
+        for other_pid, fields in _read_statistics()
+        if pid in (other_pid, int(fields[1]))
+        for index in (11, 12, 13, 14)
+    )
+    return ticks / TICKS_PER_S
+
+
+def read_memory_mb(pid: int, kind: str = "RssAnon") -> int:
+    """Return the process's memory use in MB.
+
+    `RssAnon` is its current anonymous memory. `VmHWM` is its peak resident size, including mapped
+    database pages that the kernel can reclaim.
+    """
+    status = Path(f"/proc/{pid}/status").read_text()
+    line = next(line for line in status.splitlines() if line.startswith(f"{kind}:"))
+    return int(line.split()[1]) // 1024
+
+
+def list_children(pid: int) -> list[int]:
+    return [other_pid for other_pid, fields in _read_statistics() if int(fields[1]) == pid]
+
+
+def _read_statistics() -> Iterator[tuple[int, list[bytes]]]:
+    """Yield each process's id, and the fields of its `stat` file that follow its name."""
+    for path in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):  # the process has exited
+            yield int(path.parent.name), path.read_bytes().rpartition(b")")[2].split()

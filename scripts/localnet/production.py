@@ -1,0 +1,166 @@
+"""The production network: the reference deployment on one machine, for tests, demo and benchmark.
+
+Separate parties found it (`localnet.consortium`), and its four validators prune. Two banks are set
+up with `bank setup` and run with `bank run` (`localnet.production_bank`):
+
+- bank-a has SQLite, key files, and two root keys that must both sign. On the ordinary form, it is
+  admitted after the founding.
+- bank-b has PostgreSQL, and all of its account keys in SoftHSM.
+
+On the confidential form, four operators run the validators, and each bank follows its own feed.
+"""
+
+import shutil
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from importlib.util import find_spec
+from pathlib import Path
+from tempfile import mkdtemp
+from typing import Final
+
+from localnet.consortium import Consortium, Party
+from localnet.network import BOOKS, BUSY_S, ScriptError
+from localnet.production_bank import ASSETS, ProductionBank
+from localnet.root_key_safe import RootKeySafe
+from servers import postgres, softhsm
+from servers.server_folder import ServerDirectory, install_packages
+
+CENTRAL_BANK, BANK_A, BANK_B = "central-bank", "bank-a", "bank-b"
+OPERATORS: Final = (CENTRAL_BANK, "east", "south", "west")
+OPENING_BALANCE: Final = "1000000.00"
+"""What each settlement account receives in EUR."""
+PRUNING_VALIDITY_S: Final = 90
+"""A validity of transactions with which a block is pruned after three minutes. A hold or an
+approval then lasts 45 seconds.
+"""
+SERVICES_TOKEN: Final = "services"  # noqa: S105  # the label of a PKCS#11 token
+
+
+@dataclass(slots=True)
+class ProductionNetwork:
+    """Call `found` and then `start_banks`, and finally `stop`."""
+
+    consortium: Consortium
+    is_confidential: bool = False
+    engine: str = "pbft"
+    validity_s: int = 86_400
+    """The longest validity of a transaction. A block can be pruned after twice this time."""
+    may_install: bool = True
+    """Whether to install PostgreSQL and SoftHSM if they are missing."""
+    fallbacks: list[str] = field(default_factory=list)
+    """A sentence for each of the two that bank-b does without."""
+    banks: list[ProductionBank] = field(default_factory=list)
+    hsm: softhsm.SoftHsm | None = None
+    database_server: ServerDirectory | None = None
+    _cleanup: ExitStack = field(default_factory=ExitStack)
+
+    @property
+    def central_bank(self) -> Party:
+        """The governor, and the issuer of both assets."""
+        return self.consortium.parties[CENTRAL_BANK]
+
+    @property
+    def bank_a(self) -> ProductionBank:
+        return self.banks[0]
+
+    @property
+    def bank_b(self) -> ProductionBank:
+        return self.banks[1]
+
+    def found(self) -> None:
+        """Create the banks' root keys, and found the network."""
+        consortium, folder = self.consortium, self.consortium.folder
+        self.hsm = self._create_hsm()
+        safes = {}
+        for name, hsm, key_count in (BANK_A, None, 2), (BANK_B, self.hsm, 1):
+            safes[name] = RootKeySafe(folder / "ceremony" / name, folder / "offline" / name, hsm)
+            consortium.root_keys[name] = safes[name].create_keys(key_count)
+        charter = [
+            *("--name=production", f"--engine={self.engine}", "--window=1"),
+            f"--validity={self.validity_s}",
+            *(f"--asset={code}" for code in ASSETS),
+        ]
+        if self.is_confidential:
+            consortium.found(OPERATORS, [CENTRAL_BANK], 1, charter, (BANK_A, BANK_B))
+        else:
+            consortium.found((CENTRAL_BANK, BANK_B, "bank-c"), [CENTRAL_BANK], 1, charter)
+            consortium.make_validator(consortium.admit(BANK_A))
+        self.banks = [ProductionBank(consortium.parties[name], safes[name]) for name in safes]
+
+    def start_banks(
+        self, settings: Mapping[str, object] | None = None, lists: Mapping[str, Path] | None = None
+    ) -> None:
+        """Set up, start and fund both banks, and let the validators prune. `settings` are further
+        keys of `bank.toml`, and `lists` are further sanctions lists.
+        """
+        values = {bank.name: dict(settings or {}) for bank in self.banks}
+        if self.hsm is not None:
+            values[BANK_B]["hsm"] = self.hsm.uri(SERVICES_TOKEN, "KEY").replace(";object=KEY", "")
+        if url := self._start_database():
+            values[BANK_B]["database"] = url
+        self.central_bank.start(BOOKS)
+        self._for_each_bank(lambda bank: bank.set_up(values[bank.name], lists or {}))
+        self._for_each_bank(ProductionBank.start)
+        self._for_each_bank(ProductionBank.wait_until_ready)
+        self.central_bank.wait_ready(BOOKS)
+        # Pruning starts only now, because a new books database must index from block 1.
+        self.consortium.start_pruning()
+        for bank in self.banks:
+            self.fund(bank, OPENING_BALANCE)
+        self._for_each_bank(ProductionBank.wait_until_ready)
+
+    def fund(self, bank: ProductionBank, amount: str, asset: str = "EUR") -> None:
+        """Issue money to the settlement account that the bank's public file names."""
+        public_file = f"../exchange/{bank.name}.bank.json"
+        self.central_bank.run("issue", public_file, amount, asset, "--as", CENTRAL_BANK)
+
+    def wait_until_pruned(self, height: int = 1) -> None:
+        """Wait until no validator has block `height` any more."""
+        self.consortium.wait_until_pruned(height, 3 * self.validity_s + BUSY_S)
+
+    def stop(self) -> None:
+        """Stop every process, and delete PostgreSQL's data."""
+        with self._cleanup:
+            self.consortium.stop()
+
+    def _for_each_bank(self, step: Callable[[ProductionBank], object]) -> None:
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(step, self.banks))
+
+    def _create_hsm(self) -> softhsm.SoftHsm | None:
+        fallback = f"{BANK_B} keeps its keys in files, because"
+        if find_spec("pkcs11") is None:
+            self.fallbacks.append(f"{fallback} python-pkcs11 is not installed")
+            return None
+        if not (softhsm.is_installed() or self._install("softhsm2", fallback)):
+            return None
+        hsm = softhsm.SoftHsm.create(self.consortium.folder / "hsm")
+        hsm.create_token(SERVICES_TOKEN)
+        return hsm
+
+    def _start_database(self) -> str:
+        """Start bank-b's PostgreSQL server and return its URL, or "" if there is none."""
+        fallback = f"{BANK_B} uses SQLite, because"
+        if not (postgres.is_installed() or self._install("postgresql", fallback)):
+            return ""
+        # The server may run as another user, who cannot enter the network's folder.
+        parent = Path(mkdtemp(prefix="tallystick-postgres-"))
+        parent.chmod(0o755)
+        self._cleanup.callback(shutil.rmtree, parent)
+        self.database_server = ServerDirectory(parent / "postgres")
+        self._cleanup.callback(self.database_server.stop)
+        return postgres.start_primary(self.database_server, self.bank_b.party.first_port + 5)
+
+    def _install(self, package: str, fallback: str) -> bool:
+        """Install a Debian package, or record why the bank does without it."""
+        if not self.may_install:
+            self.fallbacks.append(f"{fallback} {package} is not installed")
+            return False
+        try:
+            install_packages(package)
+        except ScriptError as error:
+            self.fallbacks.append(f"{fallback} {error}")
+            return False
+        return True

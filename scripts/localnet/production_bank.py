@@ -1,0 +1,307 @@
+"""One bank of the production network: its `bank.toml`, its staff, its hub and its services."""
+
+import json
+import secrets
+import time
+from collections.abc import Callable, Container, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from localnet.consortium import Party
+from localnet.gateway import BICS, format_toml
+from localnet.network import BOOKS, BUSY_S, ScriptError, http_get, tallystick_command, wait_until
+from localnet.payment_hub import PaymentHub
+from localnet.root_key_safe import RootKeySafe, create_keystore
+from tallystick import BlockingWallet, LocalSigner
+from tallystick.cli.bank.layout import SETTINGS_FILE, BankFolder
+from tallystick.common.atomic_files import create_private_file
+
+ASSETS: Final = ("EUR", "USD")
+LISTED: Final = "Drovenhal Shipping"
+"""An invented name that both banks list."""
+LISTED_BY_BANK: Final = {"bank-a": "Korvexin Minerals", "bank-b": "Tazmerov Aviation"}
+"""For each bank, a name that only it lists."""
+LISTED_PERSON: Final = "Ignatz Velmarkt"
+"""A further name that both banks list. Its hit is confirmed, which the others' are not."""
+APPROVERS: Final = ("Anna Meier", "Ben Okafor")
+OFFICERS: Final = ("Olga Berg", "Omar Lindt")
+SERVICES: Final = "services"
+"""The name of the `bank run` process."""
+SIGNING_ROUNDS_MAX: Final = 5
+"""An approval file can expire on a busy machine, and `bank setup` then writes another."""
+START_S_MAX: Final = 3 * BUSY_S
+"""`bank run` starts three services in turn."""
+
+_EXIT_WAITING: Final = 3
+_READY_LINE: Final = "The bank is ready."
+_ASSET_TABLE: Final = """
+[[asset]]
+code = "{code}"
+per_payment = "10,000.00"
+per_day = "500,000.00"
+"""
+
+
+@dataclass(slots=True)
+class StaffMember:
+    """An approver or a compliance officer. Their key is outside the bank's folder."""
+
+    name: str
+    bank: "ProductionBank"
+    keystore: Path
+    password_file: Path
+    signer: LocalSigner
+
+    @property
+    def token_file(self) -> Path:
+        return self.bank.layout.token(_to_file_name(self.name))
+
+    @property
+    def token(self) -> str:
+        return self.token_file.read_text().strip()
+
+    @property
+    def account(self) -> str:
+        """An officer's reviewer account, or the settlement account, in hex."""
+        if self.name in APPROVERS:
+            return self.bank.settlement_account
+        return self.bank.accounts[f"reviewer {_to_file_name(self.name)}"]
+
+    @property
+    def key_options(self) -> tuple[str, ...]:
+        return "--keystore", str(self.keystore), "--password-file", str(self.password_file)
+
+    def run(self, *args: str, signs: bool = False, exit_code: int | Container[int] = 0) -> str:
+        """Run a command with the person's token and, if it `signs`, their key and account."""
+        key_options = (*self.key_options, "--account", self.account) if signs else ()
+        token_option = "--token-file", str(self.token_file)
+        return self.bank.run(*args, *token_option, *key_options, exit_code=exit_code)
+
+    def query(
+        self, *args: str, signs: bool = False, exit_code: int | Container[int] = 0
+    ) -> dict[str, Any]:
+        return dict(json.loads(self.run(*args, "--json", signs=signs, exit_code=exit_code)))
+
+    def open_wallet(self) -> BlockingWallet:
+        return BlockingWallet.connect(self.bank.folder, self.signer, self.account, self.token)
+
+
+@dataclass(slots=True)
+class ProductionBank:
+    """A member bank that is set up with `bank setup`, and runs with `bank run`."""
+
+    party: Party
+    safe: RootKeySafe
+    staff: dict[str, StaffMember] = field(default_factory=dict)
+    """By first name, in lower case."""
+    accounts: dict[str, str] = field(default_factory=dict)
+    """The accounts that `bank setup` opened, in hex, by purpose."""
+    hub: PaymentHub = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.hub = PaymentHub(self.bic, self.iso_config.with_name("messages"))
+        homes = self.folder.parent / "staff" / self.name
+        homes.mkdir(parents=True, mode=0o700)
+        for name in (*APPROVERS, *OFFICERS):
+            first_name, password = name.split()[0].lower(), secrets.token_urlsafe(18)
+            keystore, password_file = homes / f"{first_name}.json", homes / f"{first_name}.password"
+            create_private_file(password_file, password.encode())
+            signer = create_keystore(keystore, password)
+            self.staff[first_name] = StaffMember(name, self, keystore, password_file, signer)
+
+    @property
+    def name(self) -> str:
+        return self.party.name
+
+    @property
+    def bic(self) -> str:
+        return BICS[self.name]
+
+    @property
+    def listed_name(self) -> str:
+        return LISTED_BY_BANK[self.name]
+
+    @property
+    def folder(self) -> Path:
+        return self.party.folder
+
+    @property
+    def layout(self) -> BankFolder:
+        return BankFolder(self.folder)
+
+    @property
+    def books_config(self) -> Path:
+        return self.layout.books_config
+
+    @property
+    def fraud_config(self) -> Path:
+        return self.layout.fraud_config
+
+    @property
+    def iso_config(self) -> Path:
+        return self.layout.gateway_config
+
+    @property
+    def gateway_port(self) -> int:
+        return self.party.first_port + 3
+
+    @property
+    def fraud_port(self) -> int:
+        return self.party.first_port + 4
+
+    @property
+    def settlement_account(self) -> str:
+        return self.accounts["settlement-account"]
+
+    def run(self, *args: str, exit_code: int | Container[int] = 0) -> str:
+        """Run `tallystick` in the bank's folder, and return its standard output."""
+        return self.party.run(*args, exit_code=exit_code)
+
+    def query(self, *args: str, exit_code: int | Container[int] = 0) -> dict[str, Any]:
+        return dict(json.loads(self.run(*args, "--json", exit_code=exit_code)))
+
+    def render_settings(self, values: Mapping[str, object], lists: Mapping[str, Path]) -> str:
+        """Return `bank.toml`. `values` are further top-level keys, and `lists` further lists."""
+        settings = {
+            "name": self.name.replace("-", " ").title(),
+            "bic": self.bic,
+            "gateway": f"127.0.0.1:{self.gateway_port}",
+            "fraud_listen": f"127.0.0.1:{self.fraud_port}",
+            "exchange": "../exchange",
+            "banks": [name for name in LISTED_BY_BANK if name != self.name],
+            **values,
+        }
+        keys = {person.name: person.signer.key.hex() for person in self.staff.values()}
+        tables = {
+            "approvers": {json.dumps(name): keys[name] for name in APPROVERS},
+            "reviewers": {json.dumps(name): keys[name] for name in OFFICERS},
+            "lists": {"own": "own.csv"} | {name: str(path) for name, path in lists.items()},
+        }
+        return (
+            format_toml(settings)
+            + "".join(_ASSET_TABLE.format(code=code) for code in ASSETS)
+            + "".join(f"\n[{name}]\n{format_toml(table)}" for name, table in tables.items())
+            + '\n[screening]\nembargoes = ["KP"]\n'
+        )
+
+    def set_up(self, values: Mapping[str, object], lists: Mapping[str, Path]) -> None:
+        """Write `bank.toml` and apply it. Afterwards, the root keys are offline.
+
+        A single root key signs directly. Several sign an approval file, so they go offline first.
+        """
+        rows = (
+            f"NK-{n},Company,{name},\n"
+            for n, name in enumerate((LISTED, self.listed_name, LISTED_PERSON))
+        )
+        (self.folder / "own.csv").write_text("id,schema,name,aliases\n" + "".join(rows))
+        (self.folder / SETTINGS_FILE).write_text(self.render_settings(values, lists))
+        has_one_key = len(self.party.root_keys.sources) == 1
+        if not has_one_key:
+            self.safe.take_offline(self.party)
+        self._run_setup()
+        if has_one_key:
+            self.safe.take_offline(self.party)
+
+    def edit_settings(self, edit: Callable[[str], str]) -> None:
+        path = self.folder / SETTINGS_FILE
+        path.write_text(edit(path.read_text()))
+
+    def apply_settings(self, approver: StaffMember | None = None) -> int:
+        """Repeat `bank setup`, and wait until the running services use the result. Return the
+        number of approval files, which the offline root keys sign, or else `approver`.
+        """
+        configs = self.books_config, self.fraud_config, self.iso_config
+        old_contents, count = list(map(Path.read_bytes, configs)), self._count_announcements()
+        file_count = self._run_setup(approver)
+        self.wait_until_ready(count + (list(map(Path.read_bytes, configs)) != old_contents))
+        return file_count
+
+    def _run_setup(self, approver: StaffMember | None = None) -> int:
+        for file_count in range(SIGNING_ROUNDS_MAX):
+            command = "bank", "setup", "--yes", "--json", f"--timeout={BUSY_S}"
+            output = self.party.run(*command, exit_code=(0, _EXIT_WAITING), with_root_keys=True)
+            result = json.loads(output)
+            if result["status"] == "complete":
+                self.accounts = result["accounts"]
+                self.hub.account = self.settlement_account
+                return file_count
+            if result["status"] != "awaiting_signatures":
+                break
+            if approver is None:
+                self.safe.sign(self.layout.approval_file)
+            else:
+                self.run("approval", "sign", self.layout.approval_file.name, *approver.key_options)
+        raise ScriptError(f"`tallystick bank setup` did not complete in {self.folder}:\n{output}")
+
+    def sign_offline(self, *args: str) -> str:
+        """Run a command of the root account through an approval file, and return the outcome."""
+        file, as_bank = self.folder / "approval.json", ("--as", self.name)
+        self.run(*args, *as_bank, "--approvals", file.name)
+        try:
+            self.safe.sign(file)
+            return self.run("approval", "send", file.name, *as_bank)
+        finally:
+            file.unlink()
+
+    def start(self) -> None:
+        """Start `bank run`. The node is a separate process, so that a test can stop it."""
+        command = tallystick_command("bank", "run", str(self.folder), "--no-node")
+        self.party.launch(SERVICES, command, self.folder / "bank.log")
+
+    def wait_until_ready(self, announcements: int = 1) -> None:
+        """Wait until `bank run` has announced readiness this many times, and until the fraud
+        service reaches every validator that the bank uses.
+        """
+
+        def probe() -> tuple[int, bytes]:
+            if self._count_announcements() < announcements:
+                return 503, b"`bank run` has not announced that the bank is ready"
+            time.sleep(0.2)
+            code, body = http_get(self.fraud_port, "/readyz")
+            connected = json.loads(body).get("validators", {}).get("connected", 0)
+            return code if connected >= len(self.party.members) else 503, body
+
+        self.party.running[SERVICES].wait_ready(probe, START_S_MAX)
+
+    def _count_announcements(self) -> int:
+        return (self.folder / "bank.log").read_text().count(_READY_LINE)
+
+    def read_log(self, service: str = "*") -> str:
+        """Return the log of `books`, `fraud` or `gateway`, or those of all three."""
+        return "".join(map(Path.read_text, sorted(self.folder.glob(f"run/{service}.log"))))
+
+    def issue_token(self, subject: str, *scopes: str) -> str:
+        """Return a token for this bank, from its own issuer."""
+        options = "--subject", subject, "--participant", self.name
+        return self.run(
+            "network", "token", ".", *options, *(f"--scope={s}" for s in scopes)
+        ).strip()
+
+    def open_customer_account(self, name: str, iban: str = "") -> tuple[str, LocalSigner]:
+        """Open a tier 1 account as the account opener, and add it to the payee directory."""
+        signer = LocalSigner.generate()
+        options = "--key", signer.key.hex(), "--tier", "1", "--as", "account-opener"
+        account: str = self.query("account", "open", *options)["opened"]
+        self.wait_for_books()
+        self.run("payees", "add", name, account, f"--iban={iban}", "--additional", "--as=hub")
+        return account, signer
+
+    def wait_for_books(self) -> None:
+        """Wait until the books service has indexed every block that the bank's node has now."""
+        height = self.party.fetch_status()["height"]
+
+        def has_indexed() -> bool:
+            return bool(self.party.status(BOOKS, BUSY_S)["height"] >= height)
+
+        wait_until(has_indexed, f"the books of {self.name} lack block {height}", BUSY_S)
+
+    def fetch_balance_minor(self, asset: str = "EUR", account: str = "") -> int:
+        """Return the proven, available balance of the settlement account, or of `account`."""
+        with BlockingWallet.connect(self.folder, token=self.party.token(self.name)) as wallet:
+            balance = wallet.balance(account or self.settlement_account, confirmed=True)
+        return int(balance.minor.get(asset, 0))
+
+
+def _to_file_name(name: str) -> str:
+    return name.lower().replace(" ", "-")

@@ -1,0 +1,110 @@
+"""Founds the production network once in each form, for all tests of this folder.
+
+The lifecycle histories are played first, and are read last, when their blocks have been pruned. The
+other tests run in between. With TALLYSTICK_TEST_PRUNING=no, nothing waits for pruning.
+"""
+
+import os
+import subprocess
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+pytest.register_assert_rewrite(
+    *(f"tests.lifecycle.{name}" for name in ("actions", "conformance", "readers", "senders")),
+    *(f"tests.production.{name}" for name in ("hub_sender", "lifecycle_run")),
+)
+
+from localnet.consortium import Consortium  # noqa: E402
+from localnet.production import PRUNING_VALIDITY_S, ProductionNetwork  # noqa: E402
+from tests.fork_server import ForkServer  # noqa: E402
+from tests.lifecycle.conformance import extend_timeouts  # noqa: E402
+from tests.lifecycle.harness import LifecycleHarness  # noqa: E402
+from tests.production.lifecycle_run import play_histories, start_webhook_receiver  # noqa: E402
+
+FORMS = ("ordinary", "confidential")
+WAITS_FOR_PRUNING = os.environ.get("TALLYSTICK_TEST_PRUNING") != "no"
+TIMEOUT_S = 2_400
+"""The first test of each form also founds the network, and waits until it has pruned."""
+
+
+class Deployment(NamedTuple):
+    network: ProductionNetwork
+    harness: LifecycleHarness | None
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> Generator[None]:
+    """Run the tests form by form, whatever order other plugins have chosen."""
+    yield
+    positions = [
+        index for index, item in enumerate(items) if item.path.parent == Path(__file__).parent
+    ]
+    own_items = sorted(
+        (items[index] for index in positions),
+        key=lambda item: (FORMS.index(get_form(item)), "harness" in item.fixturenames),
+    )
+    for index, item in zip(positions, own_items, strict=True):
+        item.add_marker(pytest.mark.timeout(TIMEOUT_S))
+        items[index] = item
+
+
+def get_form(item: pytest.Item) -> str:
+    return get_parameters(item).get("deployment", FORMS[0])
+
+
+def get_parameters(item: pytest.Item) -> dict[str, str]:
+    return item.callspec.params if hasattr(item, "callspec") else {}
+
+
+@pytest.fixture(scope="session", params=FORMS)
+def deployment(
+    request: pytest.FixtureRequest,
+    tmp_path_factory: pytest.TempPathFactory,
+    fork_server: ForkServer,
+) -> Iterator[Deployment]:
+    """Start the network, and play the histories that the selected tests ask about."""
+    network = ProductionNetwork(
+        Consortium(tmp_path_factory.mktemp(request.param)),
+        is_confidential=request.param == "confidential",
+        validity_s=PRUNING_VALIDITY_S if WAITS_FOR_PRUNING else 86_400,
+        may_install="TALLYSTICK_SERVICES" in os.environ,
+    )
+    lifecycle_items = [
+        item
+        for item in request.session.items
+        if "harness" in item.fixturenames
+        and get_parameters(item).get("deployment") == request.param
+    ]
+    with ExitStack() as stack:
+        stack.callback(network.stop)
+        extend_timeouts(stack)
+        with pytest.MonkeyPatch.context() as patch:  # `fork_commands` starts after this fixture
+            patch.setattr(subprocess, "_fork_exec", fork_server.fork_exec)
+            patch.setattr(subprocess, "_USE_POSIX_SPAWN", False)
+            network.found()
+            receiver = start_webhook_receiver(stack, network)
+            network.start_banks({"webhooks": [receiver.address]})
+            names = {get_parameters(item).get("history", "settled") for item in lifecycle_items}
+            harness = play_histories(stack, network, receiver, names) if names else None
+        if WAITS_FOR_PRUNING:
+            network.wait_until_pruned()
+        yield Deployment(network, harness)
+
+
+@pytest.fixture
+def production(deployment: Deployment) -> ProductionNetwork:
+    """The running network. Its validators have pruned their first blocks."""
+    return deployment.network
+
+
+@pytest.fixture
+def harness(deployment: Deployment) -> LifecycleHarness:
+    """The lifecycle histories, once the validators have pruned their blocks."""
+    if WAITS_FOR_PRUNING and not deployment.harness.is_pruned:
+        deployment.network.wait_until_pruned(deployment.harness.height)
+        deployment.harness.is_pruned = True
+    return deployment.harness
