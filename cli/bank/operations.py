@@ -1,5 +1,6 @@
 """The commands `tallystick bank run`, `install`, `check` and `backup`. None reads a root key."""
 
+from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated
 
@@ -7,6 +8,7 @@ import typer
 
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.cli.systemd.commands import Print, install_units, require_root
 from tallystick.cli.wallet_support.output import escape_controls
 
 BankFile = Annotated[
@@ -38,6 +40,96 @@ def run(file: BankFile = Path(), with_node: WithNode = True, as_json: Json = Fal
         )
 
     raise typer.Exit(run_service("bank", "warning", supervise))
+
+
+def install(
+    file: BankFile = Path(),
+    name: Annotated[
+        str,
+        typer.Option(help="Name the units tallystick-NAME-SERVICE (default: the folder's name)."),
+    ] = "",
+    with_node: WithNode = True,
+    only_print: Print = False,
+    as_json: Json = False,
+) -> None:
+    """Install your bank's services under systemd. Requires root.
+
+    Writes one unit for each service, and gives each service's user only its own files. No unit can
+    read the root keys. Stop `bank run` and the node first. Run this command again after
+    `bank setup` and after an upgrade.
+    """
+    from tallystick.cli.bank.units import build_units, check_not_running
+
+    require_root(only_print)
+    folder = _find_bank_folder(file)
+    units = build_units(folder, name or folder.name, Path("/"), with_node=with_node)
+    if not only_print:
+        check_not_running(folder, units, Path("/"))
+    install_units(units, only_print, as_json)
+
+
+def check(file: BankFile = Path(), as_json: Json = False) -> None:
+    """Check whether your bank can send, receive, screen, approve and restore.
+
+    Lists a remedy for each problem. Needs no signing key, and changes nothing. Exit codes: 0 if all
+    checks passed, 3 if there are warnings, 1 if there are errors.
+    """
+    from tallystick.cli.bank.checks import CAPABILITIES, BankChecks
+    from tallystick.cli.doctor.commands import EXIT_CODES
+    from tallystick.cli.doctor.findings import Verdict
+    from tallystick.server.process.log_setup import configure_logging
+
+    folder = _find_bank_folder(file)
+    configure_logging("bank", "error")
+    results = BankChecks(folder).collect()
+    failing = {
+        name for names, entry in results if entry.severity is Verdict.ERROR for name in names
+    }
+    lines, documents = [], []
+    for capabilities, finding in results:
+        severity = finding.severity.name.lower()
+        is_error = finding.severity is Verdict.ERROR
+        effect = f" (cannot {', '.join(capabilities)})" if is_error and capabilities else ""
+        lines.append(f"{severity:<8}{finding.subject}: {finding.message}{effect}")
+        if finding.remedy:
+            lines.append(f"        → {finding.remedy}")
+        fields = {"severity": severity, "remedy": finding.remedy or None}
+        documents.append(asdict(finding) | fields | {"capabilities": capabilities})
+    worst = max(finding.severity for _, finding in results)
+    can = {name: name not in failing for name in CAPABILITIES}
+    summary = ", ".join(f"{name}: {'yes' if is_able else 'NO'}" for name, is_able in can.items())
+    document = {"severity": worst.name.lower(), "can": can, "findings": documents}
+    print_result(as_json, document, *map(escape_controls, lines), summary)
+    raise typer.Exit(EXIT_CODES[worst])
+
+
+def backup(
+    file: BankFile = Path(),
+    *,
+    to: Annotated[
+        Path, typer.Option(metavar="DIR", help="Directory for the books database and the ledger.")
+    ],
+    keys_to: Annotated[
+        Path,
+        typer.Option(metavar="DIR", help="Directory on other media, for the keys and settings."),
+    ],
+    keep: Annotated[
+        int | None, typer.Option(min=1, metavar="N", help="Keep only the latest N backups.")
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Back up your bank's books, gateway messages, ledger, keys and settings.
+
+    The services may keep running. The backup has no root key. Delete the keys' copy within 30 days,
+    because it can decrypt personal data that is erased later.
+    """
+    from tallystick.cli.bank.backup import back_up_bank
+
+    result = back_up_bank(_find_bank_folder(file), to, keys_to, keep)
+    keys_folder = Path(result.keys, "folder")
+    document = {"books": result.books, "ledger": result.ledger, "folder": str(keys_folder)}
+    lines = [f"  {name:<8}{path}" for name, path in document.items() if path]
+    print_result(as_json, document, "The bank is backed up.", *lines)
 
 
 def _announce(folder: Path, as_json: bool) -> None:

@@ -5,6 +5,7 @@ holds its data folder, as after a reboot, it is started and supervised like the 
 """
 
 import asyncio
+import re
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -80,13 +81,7 @@ class BankRunner:
         Raises:
             OperationalError: The bank is already running, or a service cannot start.
         """
-        try:
-            lock = FolderLock(self._folder / RUN_FOLDER)
-        except FolderInUse as error:
-            raise OperationalError(
-                f"`tallystick bank run` is already running in {self._folder} as process "
-                f"{error.holder or 'unknown'}; stop it first"
-            ) from None
+        lock = lock_run_folder(self._folder)
         is_announced = False
         try:
             while not stop.is_set():
@@ -144,7 +139,7 @@ class BankRunner:
     async def _probe(self, entry: _Supervised) -> None:
         service = entry.service
         problems = [] if service.listen is None else await asyncio.to_thread(service.fetch_problems)
-        if problems != entry.problems:
+        if _drop_digits(problems) != _drop_digits(entry.problems):
             reasons = "; ".join(problems or ["no response"])
             self._report(
                 f"{service.name}: {'ready' if problems == [] else f'not ready: {reasons}'}"
@@ -244,3 +239,19 @@ class BankRunner:
             except OSError:
                 settings[name] = None
         return settings
+
+
+def _drop_digits(problems: list[str] | None) -> str:
+    """Return the reasons without their figures, so that a changing lag is reported once."""
+    return re.sub(r"\d+", "", str(problems))
+
+
+def lock_run_folder(folder: Path) -> FolderLock:
+    """Take the lock that `bank run` holds. Raise `OperationalError` if that command is running."""
+    try:
+        return FolderLock(folder / RUN_FOLDER)
+    except FolderInUse as error:
+        raise OperationalError(
+            f"`tallystick bank run` is already running in {folder} as process "
+            f"{error.holder or 'unknown'}; stop it first"
+        ) from None

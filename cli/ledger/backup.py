@@ -47,7 +47,7 @@ def back_up_ledger(
     open_writer = partial(
         BackupWriter, destination, load_genesis(settings), display, encryption_key
     )
-    manifest = _write_backup(settings, open_writer, token)
+    manifest = write_backup(settings, open_writer, token)
     display.finish()
     document = {
         "folder": str(destination),
@@ -76,7 +76,7 @@ def back_up_ledger(
     )
 
 
-def _write_backup(
+def write_backup(
     settings: NodeConfig, open_writer: Callable[[], BackupWriter], token: Path | None
 ) -> Manifest:
     """Copy the rows from the running node if there is a token, or else from its data directory."""

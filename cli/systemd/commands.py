@@ -81,7 +81,7 @@ def install_node(
         build_tiles_task,
     )
 
-    _require_root(only_print)
+    require_root(only_print)
     settings = load_node_settings(config, files=not only_print)
     task_folders = [(build_backup_task, backups), (build_tiles_task, tiles)]
     if (backups or tiles) and (token is None or not token.is_file()):
@@ -92,7 +92,7 @@ def install_node(
         for build_task, folder in task_folders
         if folder and token
     ]
-    _install_units(service, only_print, as_json, tasks)
+    install_units([service, *tasks], only_print, as_json)
 
 
 def install_books(
@@ -104,8 +104,8 @@ def install_books(
     from tallystick.cli.systemd.service_requirements import build_books_service
     from tallystick.services.books.config import load_config
 
-    _require_root(only_print)
-    _install_units(build_books_service(load_config(config), config, name), only_print, as_json)
+    require_root(only_print)
+    install_units([build_books_service(load_config(config), config, name)], only_print, as_json)
 
 
 def install_web3(
@@ -121,9 +121,9 @@ def install_web3(
     from tallystick.cli.systemd.service_requirements import build_web3_service
     from tallystick.services.books.config import load_config
 
-    _require_root(only_print)
-    _install_units(
-        build_web3_service(load_config(config), config, name, host, port), only_print, as_json
+    require_root(only_print)
+    install_units(
+        [build_web3_service(load_config(config), config, name, host, port)], only_print, as_json
     )
 
 
@@ -138,8 +138,8 @@ def install_relay(
     from tallystick.cli.systemd.service_requirements import build_relay_service
     from tallystick.services.relay.config import load_config
 
-    _require_root(only_print)
-    _install_units(build_relay_service(load_config(config), config, name), only_print, as_json)
+    require_root(only_print)
+    install_units([build_relay_service(load_config(config), config, name)], only_print, as_json)
 
 
 def install_hub(
@@ -154,8 +154,8 @@ def install_hub(
     from tallystick.cli.systemd.service_requirements import build_gateway_service
     from tallystick.services.iso.config import load_config
 
-    _require_root(only_print)
-    _install_units(build_gateway_service(load_config(config), config, name), only_print, as_json)
+    require_root(only_print)
+    install_units([build_gateway_service(load_config(config), config, name)], only_print, as_json)
 
 
 def install_fraud(
@@ -170,11 +170,11 @@ def install_fraud(
     from tallystick.cli.systemd.service_requirements import build_fraud_service
     from tallystick.services.fraud.config import load_config
 
-    _require_root(only_print)
-    _install_units(build_fraud_service(load_config(config), config, name), only_print, as_json)
+    require_root(only_print)
+    install_units([build_fraud_service(load_config(config), config, name)], only_print, as_json)
 
 
-def _require_root(only_print: bool) -> None:
+def require_root(only_print: bool) -> None:
     """Exit with an error unless the user is root or only wants to print the unit."""
     if not only_print and os.geteuid() != 0:
         fail(
@@ -182,32 +182,27 @@ def _require_root(only_print: bool) -> None:
         )
 
 
-def _install_units(
-    service: Service, only_print: bool, as_json: bool, tasks: Sequence[Service] = ()
-) -> None:
+def install_units(services: Sequence[Service], only_print: bool, as_json: bool) -> None:
     """Print the units, or install them and print the command that starts them."""
     from tallystick.cli.doctor.service_user import run_check_as_user
 
     if only_print:
-        texts = [service.text]
-        for task in tasks:
-            texts += [task.text, task.timer_text]
+        texts = []
+        for service in services:
+            texts += [service.text, service.timer_text] if service.schedule else [service.text]
         print_text("\n\n".join(text.rstrip() for text in texts))
         return
-    for unit in (service, *tasks):
-        check_paths_visible(unit)
-    account, changes = install_service(service, Path("/"))
-    for task in tasks:
-        _, task_changes = install_service(task, Path("/"))
-        changes += task_changes
-    is_node = service.kind in ("node", "observer")
-    errors = (
-        run_check_as_user(account.uid, account.gid, service.config).startup_errors
-        if is_node
-        else ()
-    )
-    units = [service.unit, *(f"{task.unit}.timer" for task in tasks)]
-    document = {"units": units, "done": list(changes), "faults": list(errors)}
+    for service in services:
+        check_paths_visible(service)
+    changes: list[str] = []
+    errors: list[str] = []
+    for service in services:
+        account, service_changes = install_service(service, Path("/"))
+        changes += service_changes
+        if service.kind in ("node", "observer") and not service.schedule:
+            errors += run_check_as_user(account.uid, account.gid, service.config).startup_errors
+    units = [f"{service.unit}.timer" if service.schedule else service.unit for service in services]
+    document = {"units": units, "done": changes, "faults": errors}
     lines = [*changes, *(f"fix before starting: {problem}" for problem in errors)]
     start_command = f"systemctl enable --now {' '.join(units)}"
     print_result(as_json, document, *lines, f"To start it now and at every boot: {start_command}")

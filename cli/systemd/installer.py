@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.systemd.unit_files import Service
+from tallystick.cli.systemd.unit_files import Service, quote_argument
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage.folder_contents import list_user_entries, walk_user_entries
@@ -62,7 +62,7 @@ def install_service(service: Service, root: Path) -> tuple[Account, tuple[str, .
     _check_unit_name_unused(unit_path, service)
     account = _ensure_user(service.user, root)
     _check_no_foreign_files(service, account)
-    ownership_changes = list(_transfer_ownership(service, account))
+    ownership_changes = [*_transfer_ownership(service, account), *_share_readable(service, account)]
     unit_path.parent.mkdir(parents=True, exist_ok=True)
     write_output(unit_path, service.text.encode())
     unit_path.chmod(0o644)
@@ -73,6 +73,16 @@ def install_service(service: Service, root: Path) -> tuple[Account, tuple[str, .
     if root == Path("/") and Path("/run/systemd/system").is_dir():
         _run_command("systemctl", "daemon-reload")
     return account, (*ownership_changes, f"{unit_path}: written")
+
+
+def find_installed_unit(service: Service, root: Path) -> str | None:
+    """Return the name of an installed unit that runs the same command on the same configuration."""
+    arguments = f" {service.kind} run --json --config {quote_argument(str(service.config))} "
+    for path in sorted((root / UNITS_DIR).glob("tallystick*.service")):
+        lines = path.read_text("utf-8", "replace").splitlines()
+        if any(line.startswith("ExecStart=") and arguments in f"{line} " for line in lines):
+            return path.stem
+    return None
 
 
 def _check_unit_name_unused(unit: Path, service: Service) -> None:
@@ -155,6 +165,19 @@ def _transfer_ownership(service: Service, account: Account) -> Iterator[str]:
     for folder in _find_private_parents(service):
         if _chown(folder, account):
             yield f"{folder}: now owned by {account.name}"
+
+
+def _share_readable(service: Service, account: Account) -> Iterator[str]:
+    """Let the user's group read what only root's group can read among the service's inputs. Yield a
+    description of each change.
+    """
+    for top in filter(Path.exists, service.readable):
+        for path in (top, *(walk_user_entries(top) if top.is_dir() else ())):
+            stats = path.lstat()
+            if stats.st_gid == 0 and not stats.st_mode & 0o004:  # a symlink has every permission
+                os.chown(path, -1, account.gid, follow_symlinks=False)
+                path.chmod(stats.st_mode & 0o700 | (0o050 if path.is_dir() else 0o040))
+                yield f"{path}: now readable by {account.name}"
 
 
 def _find_private_parents(service: Service) -> set[Path]:

@@ -93,7 +93,7 @@ def build_node_service(settings: NodeConfig, name: str, join: bool | None) -> Se
     config = settings.source.resolve()
     key_files = [
         settings.tls_key,
-        *_list_key_files(settings.vote_key),
+        *list_key_files(settings.vote_key),
         settings.checkpoint_key,
         *_list_storage_key_files(settings),
     ]
@@ -243,7 +243,7 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
     books_config = settings.books.resolve()
     books_settings = load_books(books_config)
     secrets = (
-        *_list_key_files(settings.keystore, settings.password),
+        *list_key_files(settings.keystore, settings.password),
         settings.token,
         books_settings.tls_key,
         books_settings.token,
@@ -252,6 +252,7 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
     writable_dirs = (
         resolve_symlinks_safely(settings.folder),
         *_list_books_writable_dirs(books_settings, books_config),
+        *(() if books_settings.issuers is None else (config.parent / KEY_CACHE_FOLDER,)),
     )
     return Service(
         unit=unit_name(name or config.parent.name),
@@ -299,7 +300,7 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
                 )
     if settings.customers is not None:
         readable_paths += (resolve_symlinks_safely(settings.customers),)
-    secrets = _list_key_files(settings.keystore, settings.password_file)
+    secrets = list_key_files(settings.keystore, settings.password_file)
     return Service(
         unit=unit_name(name or config.parent.name),
         kind="fraud",
@@ -353,7 +354,7 @@ def _list_storage_key_files(settings: NodeConfig) -> list[Path]:
     return [settings.source.parent / source for source in sources]
 
 
-def _list_key_files(key: KeySource | None, password: Path | None = None) -> list[Path]:
+def list_key_files(key: KeySource | None, password: Path | None = None) -> list[Path]:
     """Return the secret files that unlock a signing key: its key file, password or PIN file."""
     if isinstance(key, ExternalKey):
         key = TokenUri.parse(key, lambda: "").pin_file if key.is_pkcs11 else None

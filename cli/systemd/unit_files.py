@@ -53,6 +53,10 @@ class Service:
     """
     readable: tuple[Path, ...] = ()
     """Directories that the service reads but does not own."""
+    hidden: tuple[Path, ...] = ()
+    """Files and directories that the service cannot open, whoever owns them. They may be absent."""
+    after: tuple[str, ...] = ()
+    """The services that start earlier and stop later, if they are enabled."""
 
     @property
     def text(self) -> str:
@@ -73,6 +77,8 @@ class Service:
             "user": self.user,
             "command": " ".join(map(quote_argument, self.command)),
             "writable": " ".join(_quote_word(str(path)) for path in self.writable),
+            "hidden": " ".join(_quote_word(f"-{path}") for path in self.hidden),
+            "after": "".join(f" {unit}.service" for unit in self.after),
             "memory_high": f"{self.memory_mb * 3 // 4}M",
             "memory_max": f"{self.memory_mb}M",
             "capabilities": "CAP_NET_BIND_SERVICE" if binds_privileged_port else "",

@@ -46,15 +46,21 @@ class FraudServiceStatus(Collector):
         return sum(map(bool, self.validators.values()))
 
     @property
+    def has_started(self) -> bool:
+        """Whether the service has caught up, and has tried to connect to every validator."""
+        return self.is_caught_up and not (self.is_connecting or None in self.validators.values())
+
+    @property
     def not_ready_reasons(self) -> list[str]:
         """The reasons why the service is not ready."""
-        is_connecting = self.is_connecting or None in self.validators.values()
-        is_cut_off = bool(self.validators) and not (is_connecting or self.connected_validator_count)
+        is_cut_off = self.has_started and set(self.validators.values()) == {False}
         return [
             reason
             for reason in (
                 "" if self.is_caught_up else "still catching up with the ledger",
-                "connecting to the validators" if self.is_caught_up and is_connecting else "",
+                "connecting to the validators"
+                if self.is_caught_up and not self.has_started
+                else "",
                 "no validator is connected" if is_cut_off else "",
                 self.blocked_reason,
                 self.key_problem,

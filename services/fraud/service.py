@@ -18,6 +18,7 @@ from sqlalchemy import Connection
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.network.wire.ids import AccountId
+from tallystick.server.process.sd_notify import notify_service_manager
 from tallystick.server.process.supervisor import (
     Component,
     Supervisor,
@@ -159,6 +160,7 @@ async def _resume_service(
         on_ready(server.address)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(stream.run())
+            tasks.create_task(_notify_when_started(stream))
             tasks.create_task(key_check.run())
             tasks.create_task(settings.watch_customers_file())
             tasks.create_task(_poll_approvals(config, approvals, stream))
@@ -180,6 +182,15 @@ async def _resume_service(
     finally:
         await server.stop()
         await access.close()
+
+
+async def _notify_when_started(stream: ScoringStream) -> None:
+    """Tell systemd once the service has caught up and has tried every validator. A validator that
+    is down must not keep later units from starting.
+    """
+    while not stream.progress.has_started:  # noqa: ASYNC110  # the status has no event
+        await asyncio.sleep(0.1)
+    notify_service_manager("READY=1")
 
 
 async def _screen_in_background(screener: Screener, stream: ScoringStream) -> None:

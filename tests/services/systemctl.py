@@ -66,6 +66,7 @@ IGNORED_SETTINGS = {
 APPLIED_SETTINGS = {
     "ProtectSystem",
     "ReadWritePaths",
+    "InaccessiblePaths",
     "ProtectHome",
     "PrivateTmp",
     "PrivateDevices",
@@ -177,6 +178,11 @@ def restrict_file_system(unit: Unit) -> None:
                     FileNotFoundError, PermissionError
                 ):  # hidden by another mount
                     mount("none", mount_point, "", REMOUNT | BIND | READ_ONLY | NO_SUID)
+    for path in (word.removeprefix("-") for word in unit.get_args("InaccessiblePaths")):
+        if Path(path).is_dir():
+            mount("none", path, "tmpfs", READ_ONLY, "mode=000")
+        elif Path(path).exists():
+            mount("/dev/null", path, "", BIND)
     if unit.is_enabled("ProtectHome"):
         for mount_point in filter(os.path.isdir, ("/home", "/root", "/run/user")):
             mount("none", mount_point, "tmpfs", READ_ONLY, "mode=000")

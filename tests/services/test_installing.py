@@ -14,24 +14,9 @@ from pathlib import Path
 import pytest
 
 from tallystick.cli.systemd.installer import HIDDEN_DIRS
+from tests.services.isolation import ISOLATION_SCRIPT
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-ISOLATION_SCRIPT = """
-set -e
-mount -t proc proc /proc
-mount -t tmpfs tmpfs /mnt
-for place in /etc /var /usr/local/bin /srv; do
-    mkdir -p /mnt$place/upper /mnt$place/work
-    mount -t overlay overlay -o lowerdir=$place,upperdir=/mnt$place/upper,workdir=/mnt$place/work $place
-done
-cd "$0"
-for name in systemctl journalctl; do install -m 755 tests/services/systemctl.py /usr/local/bin/$name; done
-ln -sf "$0/.venv/bin/tallystick" /usr/local/bin/tallystick
-exec "$@"
-"""
-"""Mounts overlays on the directories that the guide writes to. They disappear when the last process
-exits.
-"""
 
 
 @pytest.fixture(autouse=True)

@@ -124,6 +124,11 @@ async def test_gateway_starts_after_fraud_service_is_ready_and_stops_first(bank)
         await bank.wait_for("node: ready")
         assert bank.list_started() == [NODE, BOOKS, FRAUD]
         assert "READY" not in bank.lines
+        for lag_ms in range(5):
+            bank.problems[FRAUD] = [f"{lag_ms} ms behind"]
+            await asyncio.sleep(0.02)
+        await bank.wait_for("ms behind")
+        assert sum("ms behind" in line for line in bank.lines) == 1
         bank.problems.clear()
         await bank.wait_for("READY")
         assert int((bank.folder / "node/node.pid").read_text()) == bank.find_pid(NODE)

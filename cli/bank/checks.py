@@ -1,0 +1,261 @@
+"""Collects the findings of `tallystick bank check`. It opens no signing key and changes nothing.
+
+A check that cannot be made is an error of the capabilities that it covers, and the others go on.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from shlex import quote
+from typing import Final
+
+import aiohttp
+import msgspec
+
+from tallystick.cli.bank.backup import check_last_backup
+from tallystick.cli.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN, HUB_TOKEN, BankFolder
+from tallystick.cli.bank.ledger_checks import (
+    APPROVE,
+    RECEIVE,
+    RESTORE,
+    SCREEN,
+    SEND,
+    LedgerState,
+    Result,
+    check_ledger_state,
+    fetch_ledger_state,
+)
+from tallystick.cli.bank.root_key_files import list_root_key_files
+from tallystick.cli.bank.services import BOOKS, GATEWAY, NODE, PROBE_TIMEOUT_S, list_services
+from tallystick.cli.bank.settings import read_bank_settings, to_login
+from tallystick.cli.compliance.checks import check_bank
+from tallystick.cli.doctor.account_seeds import diagnose_seeds
+from tallystick.cli.doctor.clock import diagnose_clock
+from tallystick.cli.doctor.confidentiality import diagnose_bank_access
+from tallystick.cli.doctor.disk import diagnose_disk
+from tallystick.cli.doctor.findings import (
+    Finding,
+    Verdict,
+    error_finding,
+    ok_finding,
+    warning_finding,
+)
+from tallystick.cli.operator_support.output import format_error
+from tallystick.cli.wallet_support.wallet_factory import load_token_file
+from tallystick.common.time_units import DAY_S
+from tallystick.network.transport.tls import spki_hash
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.server.process.credential_expiry import CredentialKind, read_expiry
+from tallystick.services.books.config import load_config as load_books
+from tallystick.services.iso.commands import GatewayAdmin, open_gateway_admin
+from tallystick.services.iso.config import load_config as load_gateway
+from tallystick.services.iso.delivery.local_identity import LocalGateway
+from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.transport.http import describe_connection_error
+from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
+
+CAPABILITIES: Final = (SEND, RECEIVE, SCREEN, APPROVE, RESTORE)
+EXPIRY_WARNING_S: Final = 30 * DAY_S
+_PAYMENTS: Final = (SEND, RECEIVE, SCREEN, APPROVE)
+_DEPENDENT_CAPABILITIES: Final = {NODE: _PAYMENTS, BOOKS: _PAYMENTS, GATEWAY: (SEND, RECEIVE)}
+"""What fails without each service. The compliance checks cover the fraud service."""
+
+
+class BankChecks:
+    """The checks of one bank's folder. The constructor raises if a settings file is invalid."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = BankFolder(folder)
+        self._settings = read_bank_settings(folder)
+        self._services = list_services(folder)
+        self._gateway = load_gateway(self._folder.gateway_config)
+        self._books = load_books(self._folder.books_config)
+        self._setup = f"tallystick bank setup {quote(str(folder))}"
+        self._run = f"tallystick bank run {quote(str(folder))}"
+
+    def collect(self) -> list[Result]:
+        """Run every check."""
+        checks: tuple[tuple[str, tuple[str, ...], Callable[[], Iterable[Result]]], ...] = (
+            ("services", _PAYMENTS, self.check_services),
+            ("ledger", _PAYMENTS, self.check_ledger),
+            ("gateways", (SEND, RECEIVE), self.check_gateways),
+            ("screening", (SCREEN,), self.check_screening),
+            ("backup", (RESTORE,), self.check_backup),
+            ("files", (), self.check_files),
+            ("machine", (), self.check_machine),
+        )
+        results: list[Result] = []
+        for subject, capabilities, check in checks:
+            try:
+                results.extend(check())
+            except (OSError, OperationalError, Refused, WalletError, msgspec.DecodeError) as error:
+                message = f"Could not be checked: {_describe_error(error)}"
+                remedy = "Fix that cause and the errors above, and check again."
+                results.append((capabilities, error_finding(subject, message, remedy)))
+        return results
+
+    def check_services(self) -> Iterator[Result]:
+        for name, capabilities in _DEPENDENT_CAPABILITIES.items():
+            if (service := self._services.get(name)) is None:
+                continue
+            if service.listen is None:
+                message = "It has no `listen` address, so other banks cannot reach it."
+                finding = warning_finding(name, message, self._setup)
+            elif (problems := service.fetch_problems()) is None:
+                finding = error_finding(name, f"No response at {service.listen}.", self._run)
+            elif problems:
+                doctor = f"tallystick doctor --config {quote(str(service.config))}"
+                remedy = doctor if name == NODE else "See the service's log."
+                finding = error_finding(name, f"Not ready: {'; '.join(problems)}.", remedy)
+            else:
+                finding = ok_finding(name, f"Ready at {service.listen}.")
+            yield capabilities, finding
+
+    def check_ledger(self) -> Iterator[Result]:
+        network, token = self._books.network, self._gateway.token
+
+        async def fetch_state() -> LedgerState:
+            async with Wallet.connect(network, token=load_token_file(token)) as wallet:
+                return await fetch_ledger_state(wallet, self._gateway.account)
+
+        if not self._gateway.account:
+            message = "The gateway pays from the root account."
+            yield (SEND, APPROVE), error_finding("account", message, self._setup)
+            return
+        yield from check_ledger_state(asyncio.run(fetch_state()), self._settings, self._setup)
+        for finding in (*diagnose_seeds(network, token), *diagnose_bank_access(network, token)):
+            if finding.severity is not Verdict.OK:
+                yield (), finding
+
+    def check_gateways(self) -> list[Result]:
+        async def check() -> list[Result]:
+            async with open_gateway_admin(self._gateway) as admin:
+                own_finding = await self._check_own_gateway(admin)
+                peer_findings = await self._check_other_gateways(admin)
+            return [((RECEIVE,), own_finding), *(((SEND,), entry) for entry in peer_findings)]
+
+        return asyncio.run(check())
+
+    async def _check_own_gateway(self, admin: GatewayAdmin) -> Finding:
+        descriptor = LocalGateway(self._gateway.card, self._gateway.card_keys).card
+        try:
+            await admin.cards.check(descriptor)
+        except Refused as error:
+            return error_finding("descriptor", f"It is invalid: {error.detail}.", self._setup)
+        if descriptor.tls_key_hash != spki_hash(self._books.tls_certificate.read_bytes()):
+            return error_finding("descriptor", "It names another TLS key.", self._setup)
+        if problem := await _probe_gateway(descriptor):
+            remedy = "Check `gateway` in bank.toml, and your firewall."
+            return warning_finding("descriptor", problem, remedy)
+        return ok_finding("descriptor", f"Other banks are told to use {descriptor.url}.")
+
+    async def _check_other_gateways(self, admin: GatewayAdmin) -> list[Finding]:
+        """Return an error only if no bank can be paid, because one bank's outage is not ours."""
+        remedy = f"Put its current bank file in {self._settings.exchange}, and run: {self._setup}"
+
+        async def check(bank: int, name: str) -> Finding:
+            try:
+                descriptor = await admin.cards.get_approved_descriptor(bank)
+            except Refused as error:
+                return warning_finding(name, f"It cannot be paid: {error.detail}.", remedy)
+            if problem := await _probe_gateway(descriptor):
+                return warning_finding(name, problem, "Contact that bank.")
+            return ok_finding(name, f"Its gateway is ready at {descriptor.url}.")
+
+        known = {name: descriptor.bank for descriptor, name in await admin.known()}
+        findings = list(await asyncio.gather(*(check(bank, name) for name, bank in known.items())))
+        findings += [
+            warning_finding(name, "Its gateway is unknown.", remedy)
+            for name in self._settings.banks
+            if name.casefold() not in map(str.casefold, known)
+        ]
+        if all(finding.severity is not Verdict.OK for finding in findings):
+            advice = f"Exchange bank files with another bank, and run: {self._setup}"
+            advice = "See the warnings above." if findings else advice
+            findings.append(error_finding("gateways", "No other bank can be paid.", advice))
+        return findings
+
+    def check_screening(self) -> Iterator[Result]:
+        """Run the checks of `compliance check`, with the remedies that apply to a `bank.toml`."""
+        edit = f"Correct bank.toml, and run: {self._setup}"
+        remedies = {
+            "tallystick compliance init": edit,
+            "tallystick fraud run": self._run,
+            "tallystick payees import": f"tallystick payees import FILE --as {HUB_TOKEN}",
+            "tallystick fraud screening import": f"Download the list, and run: {self._setup}",
+            "tallystick fraud screening embargo": f"Set `embargoes`. {edit}",
+            "tallystick fraud screening set": f"Set `dual_clearing`. {edit}",
+        }
+        for finding in asyncio.run(check_bank(self._folder.fraud_config, "")):
+            matches = (new for old, new in remedies.items() if finding.remedy.startswith(old))
+            remedy = next(matches, finding.remedy)
+            if finding.severity is not Verdict.OK and not remedy:
+                remedy = f"See the fraud service's log. If a list is missing: {self._setup}"
+            is_service = finding.subject == "service"
+            subject = "fraud" if is_service else finding.subject
+            capabilities = (SEND, SCREEN) if is_service else (SCREEN,)
+            yield capabilities, replace(finding, subject=subject, remedy=remedy)
+
+    def check_backup(self) -> Iterator[Result]:
+        for finding in check_last_backup(self._folder.path):
+            yield (RESTORE,), finding
+
+    def check_files(self) -> Iterator[Result]:
+        """Check for root keys, an unfinished set-up, and tokens and certificates that expire."""
+        if root_keys := list_root_key_files(self._folder.path):
+            message = f"They are still on this machine: {', '.join(map(str, root_keys))}."
+            remedy = "Move them offline: no service or daily task needs them."
+            yield (), warning_finding("root keys", message, remedy)
+        else:
+            yield (), ok_finding("root keys", "None is in the places that this folder names.")
+        if self._folder.approval_file.exists():
+            message = f"{self._folder.approval_file} has not been applied."
+            yield (), warning_finding("set-up", message, f"Have it signed, and run: {self._setup}")
+        staff = set(map(to_login, (*self._settings.approvers, *self._settings.reviewers)))
+        credentials = [
+            (CredentialKind.CERTIFICATE, BOOKS, self._books.tls_certificate),
+            *((CredentialKind.TOKEN, path.stem, path) for path in self._list_tokens()),
+        ]
+        for kind, name, path in credentials:
+            for expiry in read_expiry(kind, name, path):
+                if (remaining_s := expiry.expires_s - time.time()) < EXPIRY_WARNING_S:
+                    build_finding = warning_finding if remaining_s > 0 else error_finding
+                    message = f"T{expiry.describe(time.time())[1:]}."
+                    remedy = f"Replace {path}: see docs/operations/authentication.md."
+                    if name in (*staff, GATEWAY_TOKEN, FRAUD_TOKEN, HUB_TOKEN):
+                        remedy = self._setup
+                    finding = build_finding("expiry", message, remedy)
+                    yield (APPROVE,) if name in staff else (), finding
+
+    def _list_tokens(self) -> list[Path]:
+        return sorted((self._folder.path / "tokens").glob("*.jwt"))
+
+    def check_machine(self) -> Iterator[Result]:
+        """Report `doctor`'s problems as warnings, because the bank still works with them."""
+        for finding in (diagnose_clock(), *diagnose_disk(self._folder.path)):
+            if finding.severity is not Verdict.OK:
+                remedy = finding.remedy or "See docs/operations/requirements.md."
+                yield (), replace(finding, severity=Verdict.WARNING, remedy=remedy)
+
+
+async def _probe_gateway(descriptor: GatewayDescriptor) -> str:
+    """Return why the gateway is not ready at its descriptor's address and TLS key, or ""."""
+    context = create_pinned_tls_context(descriptor.tls_key_hash, Credentials())
+    try:
+        async with (
+            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(PROBE_TIMEOUT_S)) as session,
+            session.get(f"{descriptor.url}/readyz", ssl=context, allow_redirects=False) as response,
+        ):
+            return "" if response.status == 200 else f"{descriptor.url} is not ready."
+    except (aiohttp.ClientError, OSError) as error:
+        return f"No response from {descriptor.url}: {describe_connection_error(error)}."
+
+
+def _describe_error(error: Exception) -> str:
+    if isinstance(error, WalletError):
+        return error.message
+    return error.detail if isinstance(error, Refused) else format_error(error)

@@ -1,0 +1,93 @@
+"""Defines the systemd units of a bank: one for each service, ordered as `bank run` starts them."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from shlex import quote
+from stat import S_IROTH
+
+from tallystick.cli.bank.root_key_files import WALLETS, list_root_key_files
+from tallystick.cli.bank.runner import lock_run_folder
+from tallystick.cli.bank.services import BOOKS, FRAUD, NODE, BankService, list_services
+from tallystick.cli.founding.node_process import is_node_running
+from tallystick.cli.systemd import service_requirements as requirements
+from tallystick.cli.systemd.installer import find_installed_unit
+from tallystick.cli.systemd.unit_files import Service
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.config import load_config as load_node
+from tallystick.services.books.config import load_config as load_books
+from tallystick.services.fraud.config import load_config as load_fraud
+from tallystick.services.iso.config import load_config as load_gateway
+
+
+def build_units(folder: Path, name: str, root: Path, *, with_node: bool) -> list[Service]:
+    """Return the units `tallystick-NAME-SERVICE`. A service that is already installed under `root`
+    keeps its unit's name, so that it never runs twice.
+
+    Raises:
+        OperationalError: A settings file is invalid, or a service would get a root key.
+    """
+    services = list_services(folder)
+    if not with_node:
+        services.pop(NODE, None)
+    root_keys = (folder / WALLETS, *list_root_key_files(folder))
+    hidden = tuple(
+        path
+        for path in (*root_keys, folder / "keys", folder / "tokens" / "issuer.key")
+        if path.parent != folder / WALLETS
+    )
+    uses_postgresql = not load_books(services[BOOKS].config).database.startswith("sqlite:")
+    units: dict[str, Service] = {}
+    for service in services.values():
+        unit = _build_unit(service, f"{name}-{service.name}")
+        _check_excludes_root_keys(unit, root_keys)
+        after = [earlier.unit for earlier in units.values()]
+        if uses_postgresql and service.name != NODE:
+            after.append("postgresql")
+        is_config_public = unit.config.stat().st_mode & S_IROTH  # not if it has a password
+        units[service.name] = replace(
+            unit,
+            unit=find_installed_unit(unit, root) or unit.unit,
+            after=tuple(after),
+            private=unit.private if is_config_public else (*unit.private, unit.config),
+            hidden=tuple(path for path in hidden if not _uses_path(unit, path)),
+        )
+    return list(units.values())
+
+
+def check_not_running(folder: Path, units: Sequence[Service], root: Path) -> None:
+    """Raise `OperationalError` if a process outside systemd uses files that would change owner."""
+    lock_run_folder(folder).release()
+    for unit in units:
+        is_node = unit.kind in ("node", "observer")
+        if is_node and find_installed_unit(unit, root) is None and is_node_running(unit.config):
+            pid_file = quote(str(unit.config.with_name("node.pid")))
+            raise OperationalError(f'the node is running; stop it with: kill "$(cat {pid_file})"')
+
+
+def _build_unit(service: BankService, name: str) -> Service:
+    config = service.config
+    if service.name == NODE:
+        return requirements.build_node_service(load_node(config, files=False), name, None)
+    if service.name == BOOKS:
+        return requirements.build_books_service(load_books(config), config, name)
+    if service.name == FRAUD:
+        unit = requirements.build_fraud_service(load_fraud(config), config, name)
+        return replace(unit, notifies_ready=True)  # so that the gateway waits for it
+    return requirements.build_gateway_service(load_gateway(config), config, name)
+
+
+def _uses_path(unit: Service, path: Path) -> bool:
+    return any(
+        own.is_relative_to(path) or path.is_relative_to(own)
+        for own in (*unit.private, *unit.writable, *unit.readable)
+    )
+
+
+def _check_excludes_root_keys(unit: Service, root_keys: tuple[Path, ...]) -> None:
+    for path in root_keys:
+        if _uses_path(unit, path):
+            raise OperationalError(
+                f"{unit.config} gives its service access to {path}, which unlocks a root key; move "
+                "the root key away, and run `tallystick bank setup` to give the service its own"
+            )
