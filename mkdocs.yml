@@ -96,6 +96,7 @@ nav:
       - operations/containers.md
       - operations/found-a-network.md
       - operations/join-a-network.md
+      - operations/run-a-bank.md
       - operations/confidential-networks.md
       - operations/admit-and-suspend-banks.md
       - operations/validators.md
