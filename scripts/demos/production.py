@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Final
 
-from demos import production_day
+from demos import production_customers, production_day
 from demos.network import format_money, require_settled
 from localnet.consortium import Consortium
 from localnet.gateway import open_root_wallet
@@ -32,6 +32,7 @@ SCENES: Final[Sequence[Callable[[production_day.ProductionDay], None]]] = (
     production_day.recall_payment,
     production_day.reject_payment,
     production_day.onboard_customer,
+    production_customers.open_structuring_case,
 )
 """The chapters of the business day, in order."""
 CLOSE_DELAY_MS: Final = 2_000

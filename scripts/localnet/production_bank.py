@@ -1,21 +1,26 @@
 """One bank of the production network: its `bank.toml`, its staff, its hub and its services."""
 
 import json
+import random
 import secrets
 import time
 from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 from localnet.consortium import Party
 from localnet.gateway import BICS, format_toml
+from localnet.hub_messages import Customer, generate_customer
 from localnet.network import BOOKS, BUSY_S, ScriptError, http_get, tallystick_command, wait_until
 from localnet.payment_hub import PaymentHub
 from localnet.root_key_safe import RootKeySafe, create_keystore
 from tallystick import BlockingWallet, LocalSigner
 from tallystick.cli.bank.layout import SETTINGS_FILE, BankFolder
 from tallystick.common.atomic_files import create_private_file
+from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
 ASSETS: Final = ("EUR", "USD")
 LISTED: Final = "Drovenhal Shipping"
@@ -40,6 +45,14 @@ _ASSET_TABLE: Final = """
 code = "{code}"
 per_payment = "10,000.00"
 per_day = "500,000.00"
+"""
+_LIMITED_CUSTOMERS: Final = {"reject": "Renate Albers", "hold": "Hugo Lambert"}
+_LIMIT_TABLE: Final = """
+[[customer_limit]]
+asset = "EUR"
+customer = "{iban}"
+per_day = "1,000.00"
+action = "{action}"
 """
 
 
@@ -82,6 +95,19 @@ class StaffMember:
         self, *args: str, signs: bool = False, exit_code: int | Container[int] = 0
     ) -> dict[str, Any]:
         return dict(json.loads(self.run(*args, "--json", signs=signs, exit_code=exit_code)))
+
+    def fetch(self, path: str) -> dict[str, Any]:
+        """Return the response of the bank's books service to a GET with the person's token."""
+        url, certificate = self.bank.party.get_endpoint(BOOKS)
+        address = urlsplit(url)
+        context = pinned_tls_context(certificate)
+        client = HttpsClient(
+            address.hostname or "", address.port or 443, context, BUSY_S, self.token
+        )
+        code, body = client.request("GET", path)
+        if code != HTTPStatus.OK:
+            raise ScriptError(f"GET {path} returned HTTP {code}: {body[:300]!r}")
+        return dict(json.loads(body))
 
     def open_wallet(self) -> BlockingWallet:
         return BlockingWallet.connect(self.bank.folder, self.signer, self.account, self.token)
@@ -161,6 +187,10 @@ class ProductionBank:
     def query(self, *args: str, exit_code: int | Container[int] = 0) -> dict[str, Any]:
         return dict(json.loads(self.run(*args, "--json", exit_code=exit_code)))
 
+    def get_limited_customer(self, action: str) -> Customer:
+        """Return the customer for whom the bank will `hold` or `reject` above 1,000 EUR a day."""
+        return generate_customer(_LIMITED_CUSTOMERS[action], self.bic, random.Random(action))
+
     def render_settings(self, values: Mapping[str, object], lists: Mapping[str, Path]) -> str:
         """Return `bank.toml`. `values` are further top-level keys, and `lists` further lists."""
         settings = {
@@ -181,6 +211,10 @@ class ProductionBank:
         return (
             format_toml(settings)
             + "".join(_ASSET_TABLE.format(code=code) for code in ASSETS)
+            + "".join(
+                _LIMIT_TABLE.format(iban=self.get_limited_customer(action).iban, action=action)
+                for action in _LIMITED_CUSTOMERS
+            )
             + "".join(f"\n[{name}]\n{format_toml(table)}" for name, table in tables.items())
             + '\n[screening]\nembargoes = ["KP"]\n'
         )

@@ -39,6 +39,7 @@ SUMMARIES = {
         "recall": "CNCL",
         "rejection": ["RJCT", "RC04"],
         "customer": "12.50 EUR",
+        "structuring": ["Jonas Achterberg"],
         "reconciled": ["bank-a", "bank-b"],
     },
     "consortium": {
