@@ -158,7 +158,8 @@ class ScoreRequestHandler:
         slice_size = choose_slice_size(budget_s)
         for start in range(0, len(local_payments), slice_size):
             verified_payments = self._verify_payments(local_payments[start : start + slice_size])
-            screening_results = customers = None
+            screening_results: Mapping[bytes, ScreeningResult] | None = None
+            customers: CustomerLookup | None = None
             if assess:
                 verified_payments, screening_results = await self._screen_or_defer(
                     verified_payments, credential_by_raw, account_info, now_ms, deadline_s, deferred

@@ -345,6 +345,9 @@ def _build_ledger_components(
     rules = NetworkRules(wallet, reporter.bank)
     duplicate_check = DuplicateCheck(wallet, books)
     refusals = RefusalRecorder(wallet, duplicate_check, valid_for_ms)
+    agent = reporter.by.agent
+    customers = CustomerCheck(books, vault, reporter.bank, agent, config.limits, wallet.now_ms)
+    customers.warn_of_unknown_assets(wallet.terms.exponents)
     return Ledger(
         wallet,
         duplicate_check,
@@ -362,7 +365,7 @@ def _build_ledger_components(
         FileClaims(duplicate_check, refusals, books.database, vault),
         rules,
         CustomerRestrictions(wallet, books, reporter.bank),
-        CustomerCheck(books, vault, reporter.bank, reporter.by.agent, config.limits, wallet.now_ms),
+        customers,
     )
 
 

@@ -99,6 +99,11 @@ class CustomerCheck:
     def _viewer(self) -> Viewer:
         return Viewer("gateway", participant=self.bank)
 
+    def warn_of_unknown_assets(self, assets: Collection[str]) -> None:
+        """Log each limit's currency that is not one of these, because it may be misspelled."""
+        if unknown := sorted({limit.asset for limit in self.limits.limits.values()} - set(assets)):
+            log.warning("customer_limit names assets that are not in the genesis", assets=unknown)
+
     async def find_rejections(
         self, payer: bytes, payments: Sequence[OutgoingPayment]
     ) -> dict[bytes, Verdict]:
@@ -226,14 +231,14 @@ def _sum_open_and_settled(
         .where(columns.time_ms > candidates[0].payment.time_ms - DAY_MS)
         .group_by(*groups)
     )
-    totals = {}
+    totals = Counter[tuple[bytes | None, bytes | None, str]]()
     for batch in batched(candidates):
         people = {candidate.payment.person for candidate in batch}
         accounts = {account for candidate in batch for account in candidate.accounts}
         is_customer = or_(columns.person.in_(people), columns.account.in_(accounts))
         for person, account, asset, high, low in connection.execute(query.where(is_customer)):
             totals[person, account, asset] = int(high) * _HALF + int(low)
-    return Counter(totals)
+    return totals
 
 
 def _sum_ledger_payments(
