@@ -26,7 +26,7 @@ from tallystick.contracts.aml.measures import RESTRICTION_RULE, Source
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import MISSING, STOPS_DEBITS, Profile, RowFinding
 from tallystick.contracts.aml.rolling_window import Window
-from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT
+from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT, REPORT
 from tallystick.contracts.attestations import is_possible_match
 from tallystick.contracts.fraud_score import apply_fraud_score
 from tallystick.contracts.hold_terms import UNCOUNTED, count_hold, derive_hold_terms
@@ -86,11 +86,14 @@ def check_debit(
     asset: str,
     attempt: Attempt,
     may_hold: bool,
+    *,
+    waits_for_funds: bool = False,
 ) -> Clearance:
     """Run the payer's checks on what a payment debits in one asset, without counting it.
 
     A screening hit blocks the amount on the payer's account, unless it is a possible match that
-    holds the payment.
+    holds the payment. With `waits_for_funds`, a payment that would spend blocked funds is unfunded
+    instead of declined.
     """
     profile = working_set.controls.profiles[payment.account, asset]
     amount_minor = attempt.amount_minor
@@ -110,7 +113,7 @@ def check_debit(
     remaining_minor = debtor.balance(asset) - amount_minor
     action = HOLD if needs_review else ALLOW
     refusal = None if needs_review else reason
-    is_funded = remaining_minor >= 0
+    is_funded = remaining_minor >= (profile.blocked_minor if profile and waits_for_funds else 0)
     clearance = Clearance(findings, (), refusal, is_funded, action)
     if profile is not None:
         _apply_payer_controls(working_set, clearance, profile, attempt, remaining_minor, may_hold)
@@ -129,7 +132,7 @@ def _apply_payer_controls(
     result = profile.evaluate_rules(profile.rules.outgoing, attempt)
     if profile.flags:
         action = HOLD if profile.flags & RestrictionFlag.REVIEW else ALLOW
-        spends_blocked_funds = 0 <= remaining_minor < profile.blocked_minor
+        spends_blocked_funds = clearance.funded and remaining_minor < profile.blocked_minor
         if profile.flags & STOPS_DEBITS or spends_blocked_funds:
             action = REJECT
         result.findings.append((RESTRICTION_RULE, 1, action, Unit.COUNT, 0, profile.flags, 0, 0))
@@ -199,14 +202,14 @@ def record_hold(
 def pause_for_screening_hit(
     working_set: WorkingSet, clearances: Sequence[Clearance], decision: Decision
 ) -> Decision:
-    """Pause a payment that is held for a possible match, and return its decision.
+    """Pause a payment that is held or queued with a possible match, and return its decision.
 
     If the payment was rejected for another reason, its amount is blocked as for any hit.
     """
     matches = [clearance.possible_match for clearance in clearances if clearance.possible_match]
     if not matches:
         return decision
-    if decision.status != Status.HELD:
+    if decision.status not in (Status.HELD, Status.QUEUED):
         for match in matches:
             block_screening_hit(working_set, match.profile, match.attempt, match.free_minor)
         return decision
@@ -219,10 +222,11 @@ def pause_for_screening_hit(
     payer_id = matches[0].profile.name
     digest = matches[0].attempt.digest
     pause_new_hold(working_set, payer_id, digest, releases=is_only_obstacle)
-    # Downgrade the screening findings from REJECT to HOLD.
+    # Verifiers accept no REJECT on a pending payment, and no HOLD on a queued one.
+    outcome = HOLD if decision.status == Status.HELD else REPORT
     hits = {finding for match in matches for finding in match.findings}
     row_findings = [
-        (*finding[:_OUTCOME], HOLD, *finding[_OUTCOME + 1 :]) if finding in hits else finding
+        (*finding[:_OUTCOME], outcome, *finding[_OUTCOME + 1 :]) if finding in hits else finding
         for finding in decision.row_findings
     ]
     return replace(decision, row_findings=row_findings)

@@ -56,8 +56,11 @@ def execute_instruction(
     digest = working_set.used_ids[instruction.account + instruction.id]
     attempts = build_attempts(instruction, digest)
     may_hold = bool(instruction.options & InstructionOption.MAY_HOLD)
+    waits = admission.waits_for_free_funds(working_set, instruction)
     clearances = [
-        check_debit(working_set, instruction, debtor, asset, attempt, may_hold)
+        check_debit(
+            working_set, instruction, debtor, asset, attempt, may_hold, waits_for_funds=waits
+        )
         for asset, attempt in attempts.items()
     ]
     clearance = _combine_clearances(clearances)
@@ -67,12 +70,16 @@ def execute_instruction(
             working_set, instruction, debtor, clearance.funded
         )
 
-    if queue_reason is not None and clearance.action >= HOLD:
+    match = clearances[0].possible_match  # an instruction that may be queued has one leg
+    is_paused = working_set.level.guards_pending and match is not None and match.is_only_obstacle
+    if queue_reason is not None and clearance.action >= HOLD and not is_paused:
         # A payment cannot wait for a review and in the queue.
         decision = outcomes.DECLINED
     elif queue_reason is not None:
         attempt = attempts[instruction.legs[0].asset]
-        decision = admission.enqueue(working_set, instruction, debtor, attempt, queue_reason)
+        decision = admission.enqueue(
+            working_set, instruction, debtor, attempt, queue_reason, is_paused=is_paused
+        )
     elif reason := clearance.get_reject_reason(may_hold):
         decision = rejected_decision(reason)
     else:

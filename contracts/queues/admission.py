@@ -14,7 +14,7 @@ from tallystick.contracts.roles import is_bank_own_account
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.business_calendar import Phase
 from tallystick.network.proofs.pending_records import PendingState
-from tallystick.network.proofs.queue_records import QueueEntry
+from tallystick.network.proofs.queue_records import NEVER_MS, QueueEntry
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction
@@ -45,6 +45,20 @@ def find_timing_error(working_set: WorkingSet, instruction: Instruction) -> Reje
     return None
 
 
+def waits_for_free_funds(working_set: WorkingSet, instruction: Instruction) -> bool:
+    """Return whether an instruction is queued if only blocked funds would cover it.
+
+    From level 8 it is, or one customer's blocked amount would get other customers' payments
+    declined.
+    """
+    may_queue = instruction.options & InstructionOption.MAY_QUEUE.value
+    if not may_queue or not working_set.level.guards_pending:
+        return False
+    profile = working_set.controls.profiles[instruction.account, instruction.legs[0].asset]
+    has_block = profile is not None and profile.blocked_minor > 0
+    return has_block and is_bank_own_account(working_set, instruction.account)  # a metered read
+
+
 def find_queue_reason(
     working_set: WorkingSet, instruction: Instruction, debtor: Account, is_funded: bool
 ) -> RejectReason | None:
@@ -70,8 +84,13 @@ def enqueue(
     debtor: Account,
     attempt: Attempt,
     reason: RejectReason,
+    *,
+    is_paused: bool = False,
 ) -> Decision:
-    """Queue a payment that has passed the payer's limits, or reject it with QUEUE_FULL."""
+    """Queue a payment that has passed the payer's limits, or reject it with QUEUE_FULL.
+
+    From level 8, a possible match `is_paused` from the start, and is not due until it is resumed.
+    """
     (leg,) = instruction.legs
     if not working_set.queues.has_capacity(debtor.participant, leg.asset, instruction.account):
         return rejected_decision(RejectReason.QUEUE_FULL)
@@ -84,7 +103,7 @@ def enqueue(
         creditor=leg.creditor,
         amount_minor=leg.amount_minor,
         priority=instruction.priority,
-        from_ms=max(working_set.time_ms, instruction.earliest_ms),
+        from_ms=NEVER_MS if is_paused else max(working_set.time_ms, instruction.earliest_ms),
         settle_by_ms=instruction.settle_by_ms,
         keys=key_fingerprint(debtor),
     )
