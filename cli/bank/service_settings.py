@@ -101,6 +101,7 @@ def _build_gateway_settings(
         "password": password_file,
         "valid_for_s": min(_VALID_FOR_S, context.wallet.terms.max_validity_ms // 1_000),
         "may_wait": True,
+        "hold_back_hits": True,
         "customer_limit": [
             {name: value for name, value in asdict(limit).items() if value}
             for limit in settings.customer_limit

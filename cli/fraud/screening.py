@@ -35,6 +35,11 @@ T = TypeVar("T")
 EXIT_HIT = 3
 """Exit code of `check` for a name that matches. Errors exit with 1, and usage errors with 2."""
 
+_IMPORTED = (
+    "The list is imported, and new payments are screened against it. It is in force once pending "
+    "payments have been checked too; see `tallystick fraud screening status`."
+)
+
 screening_app = command_group("Import sanctions lists, and check names against them.")
 
 Bank = Annotated[str, typer.Option(help="Your bank's name or number on the network.")]
@@ -72,7 +77,9 @@ def import_(
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
-    """Put a sanctions list in force. The fraud service then screens the whole directory again."""
+    """Import a sanctions list. The fraud service then screens pending payments and the whole
+    directory again. `status` shows when the list is in force.
+    """
     if list_format is ListFormat.OPENSANCTIONS and not name:
         fail("OpenSanctions publishes many lists; name this one, for example --name eu")
 
@@ -96,7 +103,7 @@ def import_(
         _list_version_to_json(version) | {"changed": is_new, "warnings": warnings},
         *(f"warning: {warning}" for warning in warnings),
         _format_list_version(version),
-        "The list is now in force." if is_new else "The list has not changed.",
+        _IMPORTED if is_new else "The list has not changed.",
     )
 
 
@@ -148,8 +155,8 @@ def status(
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
-    """Show the lists in force and the hits. Exits with 1 unless the whole directory has been
-    screened against these lists.
+    """Show the lists, whether they are in force, and the hits. Exits with 1 unless the whole
+    directory has been screened against these lists.
     """
     from tallystick.services.fraud.screening.administration import BankStatus, read_bank_status
     from tallystick.services.fraud.screening.composition import open_screener
@@ -174,6 +181,7 @@ def status(
         as_json,
         {
             "lists": lists,
+            "in_force": screening_status.is_in_force and not gaps,
             "hits": screening_status.hits,
             "unnamed_accounts": unnamed_count,
             "problem": problem or None,
@@ -181,13 +189,25 @@ def status(
             "warnings": _list_stale_warnings(versions),
         },
         *map(_format_list_version, versions),
-        problem or "The whole directory has been screened against the lists in force.",
+        problem or "The whole directory has been screened against these lists.",
+        *([_describe_activation(screening_status.is_in_force, gaps)] if versions else []),
         f"Hits: {hit_counts}.",
         f"Accounts that cannot be screened because the directory has no name: {unnamed_count:,}.",
         *(f"warning: {warning}" for warning in _list_stale_warnings(versions)),
         *(f"warning: {gap} See `tallystick compliance check`." for gap in gaps),
     )
     raise typer.Exit(1 if problem else 0)
+
+
+def _describe_activation(is_checked: bool, gaps: list[str]) -> str:
+    if gaps:
+        return "The lists are not in force for all payments; see the warnings below."
+    if is_checked:
+        return "The lists are in force: no pending payment can settle unchecked against them."
+    return (
+        "The lists are not in force yet: a pending or recently screened payment has not been "
+        "checked against them. If this lasts more than 6 minutes, see the fraud service's log."
+    )
 
 
 @screening_app.command("check")

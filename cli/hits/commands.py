@@ -20,18 +20,19 @@ from tallystick.cli.wallet_support.output import (
     show_table,
 )
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.text_checks import plain
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import BadFile, DecisionUnknown, NotFound, WalletError
-from tallystick.wallet.history.screening_hits import HitState, ScreeningHit
+from tallystick.wallet.history.screening_hits import HitState, ScreeningHit, StoppedPayment
 
 ID_DISPLAY_DIGITS: Final = 12
 """Number of hex digits of a hit's id that tables show."""
 ID_PREFIX_MIN: Final = 6
 """Shortest accepted prefix of an id, so that a typing error does not select another hit."""
 _CONSEQUENCES: Final = {
-    "cleared": "Payments of this party proceed, and paused ones resume. An amount that is already "
-    "blocked must still be released",
+    "cleared": "Payments of this party proceed, paused ones resume, and incoming ones are "
+    "delivered. Any other amount that is already blocked must still be released",
     "confirmed": "Payments of this party are stopped, and pending ones end. An amount that is "
     "already blocked can now be seized",
 }
@@ -45,6 +46,13 @@ Reason = Annotated[
 ]
 Reverse = Annotated[
     bool, typer.Option("--reverse", help="Reverse an earlier decision on this hit.")
+]
+Reference = Annotated[
+    str,
+    typer.Option(
+        "--payment",
+        help="The payment's reference, as `hits show` prints it, if the hit has several.",
+    ),
 ]
 
 
@@ -112,7 +120,8 @@ def show(case: Case, hit: Hit, *, reader: Reader, json: Json = False) -> None:
         for decision in screening_hit.decisions
     )
     facts = (f"{fact.label}: {fact.value}" for fact in screening_hit.facts)
-    for line in ("", *screening_hit.reasons, *facts, *decisions):
+    payments = map(_describe_payment, screening_hit.payments)
+    for line in ("", *screening_hit.reasons, *facts, *decisions, *payments):
         typer.echo(escape_controls(line))
 
 
@@ -126,7 +135,8 @@ def clear(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Clear a hit as a false positive. The party's payments then proceed.
+    """Clear a hit as a false positive. The party's payments then proceed, including incoming ones
+    that are held back.
 
     This needs an officer's own token. Your bank may require a second officer to run it too.
     """
@@ -146,10 +156,104 @@ def confirm(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Confirm a hit as a true match. This ends pending payments, and freezes a customer."""
+    """Confirm a hit as a true match. This ends pending payments, keeps incoming ones blocked, and
+    freezes a customer.
+    """
     _decide_hit(
         reader, (case, hit), _Decision("confirmed", reason, reverse, no_freeze_reason), json
     )
+
+
+@app.command("return")
+def return_(
+    case: Case,
+    hit: Hit,
+    *,
+    reason: Reason,
+    payment: Reference = "",
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Return an incoming payment that a confirmed hit holds back. Its payer learns no reason.
+
+    This needs an officer's own token. Your bank may require a second officer to run it too.
+    """
+    _decide_payment(reader, (case, hit, payment), reason, is_return=True, json=json)
+
+
+@app.command()
+def waive(
+    case: Case,
+    hit: Hit,
+    *,
+    reason: Reason,
+    payment: Reference = "",
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Let a case close although the ledger has not blocked, ended or returned a payment.
+
+    This needs an officer's own token. Your bank may require a second officer to run it too.
+    """
+    _decide_payment(reader, (case, hit, payment), reason, is_return=False, json=json)
+
+
+def _decide_payment(
+    reader: WalletOptions, target: tuple[int, str, str], reason: str, *, is_return: bool, json: bool
+) -> None:
+    """Return one of a hit's payments or waive its outstanding step, and print its new state."""
+    case, hit_id, reference = target
+
+    async def submit_decision(wallet: Wallet) -> StoppedPayment:
+        hit = await _find_hit(wallet, case, hit_id)
+        payment = _find_payment(hit, reference)
+        hits = wallet.books.hits
+        await (hits.return_payment if is_return else hits.waive_step)(hit, payment, reason)
+        try:
+            return _find_payment(await _find_hit(wallet, case, hit.id), payment.reference)
+        except WalletError as error:
+            raise DecisionUnknown(
+                f"the decision was recorded, but its result could not be read: {error}"
+            ) from None
+
+    if not plain(reason).strip():
+        raise BadFile("--reason is empty", hint="State the reason for your decision.")
+    try:
+        payment = reader.run(submit_decision, key=False)
+    except DecisionUnknown as error:
+        exit_with_error(error, json, EXIT_NOT_FINAL)
+    if json:
+        show_json(payment)
+    else:
+        typer.echo(escape_controls(_describe_payment(payment)))
+
+
+def _find_payment(hit: ScreeningHit, reference: str) -> StoppedPayment:
+    """Return the hit's only payment whose reference starts with this text."""
+    prefix = reference.strip().lower().removeprefix("0x")
+    hint = "Pass a payment's reference from `tallystick hits show` as --payment."
+    if 0 < len(prefix) < ID_PREFIX_MIN:
+        raise BadFile(f"a reference must have at least {ID_PREFIX_MIN} hex digits", hint=hint)
+    matches = [payment for payment in hit.payments if payment.reference.startswith(prefix)]
+    if not matches:
+        raise NotFound("the hit has no such payment that is held back or outstanding", hint=hint)
+    if len(matches) > 1:
+        raise BadFile(f"the hit has {len(matches)} payments", hint=hint)
+    return matches[0]
+
+
+def _describe_payment(payment: StoppedPayment) -> str:
+    amount = format_amount(int(payment.amount_minor), payment.exponent)
+    parts = [f"payment {payment.reference}: {payment.side} {amount} {payment.asset}."]
+    parts += filter(None, (payment.status, payment.outstanding))
+    if payment.is_waived:
+        parts.append("This step was waived.")
+    if payment.first_approver:
+        parts.append(
+            f"{payment.first_approver} has approved `hits {payment.approved_action}`. "
+            "A second officer must run it too."
+        )
+    return " ".join(parts)
 
 
 def _decide_hit(
@@ -219,7 +323,11 @@ async def _find_hit(wallet: Wallet, case: int, text: str) -> ScreeningHit:
 
 def _describe_pending_steps(hit: ScreeningHit) -> dict[str, object]:
     unfrozen = hit.unfrozen_accounts if hit.state == "confirmed" else ()
-    steps = {"first approval": hit.first_approver, "not frozen": ", ".join(unfrozen)}
+    steps = {
+        "first approval": hit.first_approver,
+        "not frozen": ", ".join(unfrozen),
+        "freeze refused": hit.freeze_refusal,
+    }
     return {label: value for label, value in steps.items() if value}
 
 

@@ -26,6 +26,7 @@ from tallystick.network.wire.transactions import Attest, Subject, Transaction
 from tallystick.network.wire.transactions.codec import TRANSACTION, encode
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment
 from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.fraud.config import SCORE_VALIDITY_MS
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.scorer import ScoredPayment
 from tallystick.services.fraud.screening.screener import ScreeningResult
@@ -34,10 +35,6 @@ from tallystick.wallet.core.hold_builder import build_attest_transaction
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.keys.external import ExternalSigner, run_signing
 
-SCORE_VALIDITY_MS: Final = 300_000
-"""How long a score is valid, and how long an assessment is reused. A short time prevents obtaining
-a score in the morning for a payment made at night.
-"""
 SALT_BYTES: Final = 16
 """The length of the random part of an assessment's basis."""
 CACHED_MAX: Final = 50_000

@@ -23,6 +23,11 @@ _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
 _KEY: Final = re.compile(r"0[23][0-9a-fA-F]{64}")
 _PERCENT: Final = re.compile(r"([0-9]{1,3})\s?%")
 
+SCORE_VALIDITY_MS: Final = 300_000
+"""How long a score is valid, and how long an assessment is reused. A short time prevents obtaining
+a score in the morning for a payment made at night.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class MonitoredBank:

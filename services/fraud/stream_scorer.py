@@ -28,6 +28,7 @@ from tallystick.services.fraud.payment_source import poll_payments
 from tallystick.services.fraud.score_recorder import ResultBuffer, write_results
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.scorer import PaymentScorer
+from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
 from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
 from tallystick.services.fraud.screening.screener import Screener
 
@@ -133,13 +134,14 @@ class ScoringStream:
     async def _screen_missed_payments(self, payments: Sequence[ObservedPayment]) -> None:
         """Screen the new payments that may lack a result, before the recorded position passes."""
         if self._screener is not None:
+            payments = [payment for payment in payments if payment.position > self._results.until]
             unscreened = [
                 payment
                 for payment in payments
-                if payment.position > self._results.until
-                and not (self._handler and self._handler.was_screened_without_hit(payment))
+                if not (self._handler and self._handler.was_screened_without_hit(payment))
             ]
             await screen_ordered_payments(self._screener, unscreened)
+            await screen_credited_accounts(self._screener, payments)
 
     def _process_payments(self, payments: Sequence[ObservedPayment]) -> None:
         """Score payments and queue their alerts. Those already recorded only update the history."""

@@ -98,6 +98,10 @@ class IsoConfig:
     """Whether a payment that exceeds a limit is held for manual review, if the network allows
     it.
     """
+    hold_back_hits: bool = False
+    """Whether an incoming payment is delivered only after the fraud service has screened it, and a
+    rejection is reported only after the payment's sanctions hits are decided.
+    """
     hold_for_s: int = 0
     """Seconds after which a held payment expires. With 0, it is held as long as the network
     allows.

@@ -60,6 +60,7 @@ from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
 from tallystick.services.iso.inquiries.responder import InquiryHandler
 from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.inbox import Inbox
+from tallystick.services.iso.intake.ordered_returns import OrderedReturns
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.monitor import Monitor
 from tallystick.services.iso.payment.customer_check import CustomerCheck
@@ -78,7 +79,7 @@ from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.outbox import FolderOutbox
-from tallystick.services.iso.screening.screener import MessageScreening
+from tallystick.services.iso.screening.screener import MessageScreening, start_screening
 from tallystick.services.iso.store import store_ownership
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.store_setup import prepare_store
@@ -121,6 +122,7 @@ class RunningGateway:
     pending: PendingWatch
     lost_messages: LostMessages | None
     indexer: MessageIndexer
+    returns: OrderedReturns
 
 
 def run_gateway(config: IsoConfig, source: Path, on_ready: Callable[[str], None]) -> int:
@@ -167,6 +169,7 @@ async def _serve(config: IsoConfig, source: Path, on_ready: Callable[[str], None
             gateway.pending,
             gateway.lost_messages,
             gateway.indexer,
+            gateway.returns,
         )
         tasks = [
             asyncio.create_task(component.run())
@@ -202,7 +205,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         bank, holder = await stack.enter_async_context(_hold_lease(config, database, wallet))
         await database.write_durably(record_or_check_shard, genesis, settings.banks)
         await books.run_query_on_any_schema(lambda snapshot: check_bank_on_shard(snapshot, bank))
-        screening = MessageScreening(database, vault, bank, unix_ms)
+        screening = await start_screening(database, vault, bank, config.hold_back_hits)
         interbank = None
         if config.hand_over:
             files = GatewayFiles(config.card, config.card_keys, config.folder / "received")
@@ -247,6 +250,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
             PendingWatch(books, wallet.account, worker.wake, unix_ms),
             None if interbank is None else interbank.lost_messages,
             MessageIndexer(database, vault),
+            OrderedReturns(reporter, vault, intake, worker.wake, unix_ms),
         )
 
 

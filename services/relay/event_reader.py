@@ -52,7 +52,7 @@ from tallystick.services.books.queries.index_ranges import (
     settled_condition,
 )
 from tallystick.services.books.queries.index_scan import PositionSpan
-from tallystick.services.books.queries.limit_findings import serialize_findings
+from tallystick.services.books.queries.limit_findings import omit_screening, serialize_findings
 from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
 from tallystick.services.books.queries.payment_refs import find_refund_originals, get_request_hash
 from tallystick.services.books.queries.pending_events import (
@@ -277,4 +277,5 @@ def _format_position(position: int) -> str:
 
 
 def _decode_findings(encoded: bytes) -> tuple[Finding, ...]:
-    return serialize_findings(decode_known_findings(encoded), decode_limit_findings(encoded))
+    findings = serialize_findings(decode_known_findings(encoded), decode_limit_findings(encoded))
+    return omit_screening(findings)

@@ -48,6 +48,30 @@ class HitDecision(Struct, frozen=True):
     reason: str
 
 
+class StoppedPayment(Struct, frozen=True):
+    """An incoming payment with a hit, or an outgoing one whose enforcement is incomplete."""
+
+    reference: str
+    """The payment's digest in hex, under which its amount is blocked."""
+    alert: str
+    hits: tuple[str, ...]
+    side: str
+    """`incoming` or `outgoing`."""
+    account: str
+    asset: str
+    exponent: int
+    amount_minor: str
+    state: str
+    """`stopped`, `held`, `released`, `returning`, `return_due`, `return_sent` or `returned`."""
+    status: str
+    outstanding: str | None
+    """What the ledger has not done yet, and why. It keeps the case open unless it is waived."""
+    is_waived: bool
+    approved_action: str | None
+    """`return` or `waive`, if `first_approver` has approved it and a second officer must."""
+    first_approver: str | None
+
+
 class ScreeningHit(Struct, frozen=True):
     """A screened name that matches a sanctions list, as one case shows it.
 
@@ -76,12 +100,16 @@ class ScreeningHit(Struct, frozen=True):
     """If the bank requires two officers to clear a hit, the one who has approved so far."""
     unfrozen_accounts: tuple[str, ...] = ()
     """The party's accounts at the bank whose debits are not stopped, in hex."""
+    freeze_refusal: str | None = None
+    """The reason code with which the ledger last rejected the freeze or its lifting."""
+    payments: tuple[StoppedPayment, ...] = ()
 
 
 class _Hit(Struct, frozen=True):
     id: HexText
     first_approver: str | None = None
     unfrozen_accounts: tuple[HexText, ...] = ()
+    freeze_refusal: str | None = None
 
 
 class _Alert(Struct, frozen=True):
@@ -110,6 +138,7 @@ class _Case(Struct, frozen=True):
     alerts: tuple[_Alert, ...] = ()
     history: tuple[_Event, ...] = ()
     hits: tuple[_Hit, ...] = ()
+    stopped_payments: tuple[StoppedPayment, ...] = ()
 
 
 class _CasePage(Struct, frozen=True):
@@ -188,8 +217,10 @@ class ScreeningHits:
     async def clear(self, hit: ScreeningHit, reason: str) -> None:
         """Record that a hit is a false positive, so that the party's payments proceed.
 
-        Amounts that are already blocked stay blocked until they are released on the ledger. If the
-        bank requires two officers, the first call only sets `ScreeningHit.first_approver`.
+        Incoming payments that it holds back are released. Other amounts that are already blocked
+        stay blocked until they are released on the ledger.
+
+        If the bank requires two officers, the first call only sets `ScreeningHit.first_approver`.
 
         Args:
             hit: The hit, from `listed` or `in_case`.
@@ -224,6 +255,42 @@ class ScreeningHits:
         """
         options = {} if no_freeze_reason is None else {"no_freeze_reason": no_freeze_reason}
         await self._submit_decision(hit, "confirm_hit", reason, **options)
+
+    async def return_payment(self, hit: ScreeningHit, payment: StoppedPayment, reason: str) -> None:
+        """Have the gateway return an incoming payment with a pacs.004 that states no reason.
+
+        If the bank requires two officers, the first call only sets `StoppedPayment.first_approver`.
+
+        Args:
+            hit: A confirmed hit, from `listed` or `in_case`.
+            payment: One of the hit's `payments` that is held back.
+            reason: Why it is returned. It is kept only in the case's history.
+
+        Raises:
+            NotAccepted: The reason is empty, the case is closed, or the payment cannot be returned.
+            Denied: The token does not permit this request, or is the bank's application token.
+            DecisionUnknown: The response was lost.
+            Unreachable: The books service could not be reached.
+        """
+        await self._submit_decision(hit, "return_payment", reason, alert=payment.alert)
+
+    async def waive_step(self, hit: ScreeningHit, payment: StoppedPayment, reason: str) -> None:
+        """Let the case close although a payment's `outstanding` step has not been done.
+
+        If the bank requires two officers, the first call only sets `StoppedPayment.first_approver`.
+
+        Args:
+            hit: A decided hit, from `listed` or `in_case`.
+            payment: One of the hit's `payments`.
+            reason: Why the step is not needed. It is kept in the case's history.
+
+        Raises:
+            NotAccepted: The reason is empty, the case is closed, or no step is outstanding.
+            Denied: The token does not permit this request, or is the bank's application token.
+            DecisionUnknown: The response was lost.
+            Unreachable: The books service could not be reached.
+        """
+        await self._submit_decision(hit, "waive_step", reason, alert=payment.alert)
 
     async def _submit_decision(
         self, hit: ScreeningHit, action: str, reason: str, **options: str
@@ -302,6 +369,8 @@ def _group_alerts_by_hit(case: _Case) -> list[ScreeningHit]:
                 decisions=decisions,
                 first_approver=detail.first_approver,
                 unfrozen_accounts=detail.unfrozen_accounts,
+                freeze_refusal=detail.freeze_refusal,
+                payments=tuple(item for item in case.stopped_payments if hit_id in item.hits),
             )
         )
     return hits

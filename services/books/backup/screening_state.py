@@ -2,7 +2,8 @@
 
 An older backup lacks later listings and later hits, and may have a hit as cleared that was
 confirmed since. The fraud service would then attest such payments as clear. All three are therefore
-copied from the store that is being replaced, if it is still readable.
+copied from the store that is being replaced, if it is still readable. So are the stopped payments,
+or one that has been delivered could still be returned.
 
 That store may be lost, or may itself be the result of an interrupted restore. So no list counts as
 current until it has been imported again.
@@ -15,6 +16,7 @@ from sqlalchemy import Connection, Select, Table, delete, insert, inspect, selec
 
 from tallystick.services.books.compliance.alerts.store import AlertSource
 from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.screening.hits import update_settings
 from tallystick.services.books.compliance.screening.lists import (
     ListVersion,
     activate_list,
@@ -22,7 +24,13 @@ from tallystick.services.books.compliance.screening.lists import (
     load_list_content,
     mark_lists_for_reimport,
 )
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, LISTS, SETTINGS
+from tallystick.services.books.compliance.screening.tables import (
+    BLOCKED,
+    HITS,
+    LISTS,
+    SETTINGS,
+    STOPPED,
+)
 from tallystick.services.personal_data.vault import Vault
 
 _Rows = Sequence[Mapping[str, Any]]
@@ -38,6 +46,7 @@ class ScreeningState(NamedTuple):
     alerts: _Rows = ()
     """The sanctions alerts, without their own number and that of their case."""
     dual_clearing_banks: Sequence[int] = ()
+    stopped: _Rows = ()
 
 
 class PreservedScreening(NamedTuple):
@@ -80,6 +89,7 @@ def read_lists_and_hits(connection: Connection) -> ScreeningState:
         fetch_rows(select(BLOCKED)),
         fetch_rows(alerts_query),
         connection.scalars(banks_query).all() if has_settings else (),
+        fetch_rows(select(STOPPED)) if inspect(connection).has_table(STOPPED.name) else (),
     )
 
 
@@ -112,9 +122,9 @@ def merge_screening_state(
             uncleared_hit = update(HITS).filter_by(id=hit["id"]).where(HITS.c.state != "cleared")
             connection.execute(uncleared_hit.values(freeze_state=freeze_state))
     for bank in old_state.dual_clearing_banks:
-        connection.execute(delete(SETTINGS).filter_by(bank=bank))
-        connection.execute(insert(SETTINGS).values(bank=bank, dual_clearing=True))
+        update_settings(connection, bank, dual_clearing=True)
     reopened_count = _reopen_later_hits(connection, vault, old_state)
+    _replace_stopped_payments(connection, old_state.stopped)
     return PreservedScreening(
         list_count, hit_count, bool(list_versions(connection)), reopened_count
     )
@@ -138,6 +148,23 @@ def _reopen_later_hits(connection: Connection, vault: Vault, old_state: Screenin
     alerts = [alert for alert in old_state.alerts if alert["person"] in unerased_people]
     _insert_missing_rows(connection, ALERTS, ("key",), alerts)
     return added_count
+
+
+def _replace_stopped_payments(connection: Connection, rows: _Rows) -> None:
+    """Keep each stopped payment's later state, unless the restored store has none of its hits.
+
+    A return that is not on the ledger needs a new decision, because its hits may be open again.
+    """
+    digests = set(connection.scalars(select(BLOCKED.c.digest)))
+    final_query = select(STOPPED.c.digest).where(STOPPED.c.state.in_(("released", "returned")))
+    digests -= set(connection.scalars(final_query))
+    for row in rows:
+        if row["digest"] in digests:
+            connection.execute(delete(STOPPED).filter_by(digest=row["digest"]))
+            connection.execute(insert(STOPPED), dict(row))
+    connection.execute(update(STOPPED).values(due_ms=0, approved_action=None, first_approver=None))
+    is_returning = STOPPED.c.state.in_(("returning", "return_due", "return_sent"))
+    connection.execute(update(STOPPED).where(is_returning).values(state="held"))
 
 
 def _insert_missing_rows(

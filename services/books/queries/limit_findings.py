@@ -14,6 +14,7 @@ from tallystick.contracts.aml.explanations import (
     format_quantity,
 )
 from tallystick.contracts.aml.measures import MEASURES, RESTRICTION_RULE, decode_rule_number
+from tallystick.contracts.aml.measures.assessments import SCREENING
 from tallystick.network.proofs import history_entries
 from tallystick.network.proofs.aml_findings import DECISIONS, Finding2, Unit
 from tallystick.network.proofs.receipts import Finding
@@ -29,6 +30,13 @@ def serialize_findings(
     return *map(_serialize_basic_finding, basic_findings), *map(
         serialize_limit_finding, limit_findings
     )
+
+
+def omit_screening(
+    findings: Iterable[history_entries.Finding],
+) -> tuple[history_entries.Finding, ...]:
+    """Return findings without those of sanctions screening, for events that leave the service."""
+    return tuple(finding for finding in findings if finding.measure != SCREENING.name)
 
 
 def _serialize_basic_finding(finding: Finding) -> history_entries.Finding:

@@ -12,6 +12,7 @@ from tallystick.services.books.api.serializers import serialize_history_entry
 from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Line, Page
+from tallystick.services.books.queries.limit_findings import omit_screening
 from tallystick.services.books.queries.pending_events import PendingEvent
 from tallystick.services.books.webhooks.subscriptions import Webhook
 from tallystick.services.books.webhooks.worker import Event
@@ -88,7 +89,9 @@ def _build_events(sources: Sequence[Line | PendingEvent]) -> list[Event]:
             side = source.cursor.number
         else:
             event_type = PAYMENT_EVENT_TYPE
-            data = msgspec.to_builtins(serialize_history_entry(source))
+            entry = serialize_history_entry(source)
+            findings = omit_screening(entry.findings)
+            data = msgspec.to_builtins(msgspec.structs.replace(entry, findings=findings))
             shares_position = bool(events) and events[-1].position == position
             side = events[-1].side + 1 if shares_position else 0
         document = {"type": event_type, **event_time_fields(source.time_ms), "data": data}

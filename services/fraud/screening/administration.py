@@ -12,6 +12,7 @@ from tallystick.services.books.compliance.screening.lists import (
     SILENT_MS,
     ListVersion,
     Progress,
+    compute_current_digest,
     compute_lists_digest,
     list_versions,
     load_progress,
@@ -30,6 +31,15 @@ class BankStatus(NamedTuple):
     lists: list[ListVersion]
     progress: Progress | None
     hits: dict[str, int]
+
+    @property
+    def is_in_force(self) -> bool:
+        """Whether every pending payment has been checked against the lists (`list_activation`).
+        The ledger's rules must also stop unscreened payments (`coverage`).
+        """
+        progress = self.progress
+        is_current = progress is not None and progress.lists == compute_current_digest(self.lists)
+        return is_current and progress is not None and bool(progress.is_in_force)
 
     def describe_problem(self, now_ms: int) -> str:
         """Return why the directory is not known to be screened against the lists, or ""."""

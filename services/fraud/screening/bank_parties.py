@@ -12,8 +12,13 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, func, select
 
-from tallystick.services.books.compliance.screening.hits import ScreenedParty, list_uncleared_hits
+from tallystick.services.books.compliance.screening.hits import (
+    BlockedPayment,
+    ScreenedParty,
+    list_uncleared_hits,
+)
 from tallystick.services.books.compliance.screening.requests import (
+    inbound_message_key,
     load_requests,
     outgoing_request_key,
 )
@@ -43,6 +48,20 @@ class PaymentToScreen(NamedTuple):
     """The accounts of all other parties."""
     asset: str
     amount_minor: int
+    is_incoming: bool = False
+    """Whether `bank` is the payee's instead, and screens the message before it is delivered."""
+
+    @property
+    def request_key(self) -> bytes:
+        """The key of the request that has the parties of its message."""
+        build_key = inbound_message_key if self.is_incoming else outgoing_request_key
+        return build_key(self.payer, self.id)
+
+    def to_blocked(self, now_ms: int) -> BlockedPayment:
+        """Return the record of a hit on this outgoing payment."""
+        return BlockedPayment(
+            self.digest, self.payer, self.id, self.asset, self.amount_minor, now_ms
+        )
 
 
 @dataclass(slots=True)
@@ -69,7 +88,7 @@ def read_payment_parties(
     """Return every party that the bank associates with each of its payments."""
     holders = holders or AccountHolders(snapshot)
     connection = snapshot.connection
-    keys = [outgoing_request_key(payment.payer, payment.id) for payment in payments]
+    keys = [payment.request_key for payment in payments]
     request_parties = {
         request.key: request.parties for request in load_requests(connection, vault, keys)
     }

@@ -2,6 +2,7 @@
 
 Each round compares the hits with the bank's pending payments and sends what is missing. Every
 transaction can be repeated safely, so after a restart or an unknown outcome it is sent again.
+`amount_blocking` takes over when a payment has ended or has been received.
 """
 
 import asyncio
@@ -12,7 +13,7 @@ from secrets import token_bytes
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import structlog
-from sqlalchemy import Connection, Select, Table, exists, select
+from sqlalchemy import Connection, Select, Table, bindparam, exists, select, update
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.governance_records import ATTESTER
@@ -31,11 +32,13 @@ from tallystick.services.books.compliance.cases.pending_payments import (
     load_pending_payments,
 )
 from tallystick.services.books.compliance.restrictions.customers import find_customer
-from tallystick.services.books.compliance.screening.hits import BlockedPayment, Hit, HitState
+from tallystick.services.books.compliance.screening.hits import Hit, HitState, load_hits
 from tallystick.services.books.compliance.screening.requests import (
     extend_request_expiry,
     outgoing_request_key,
 )
+from tallystick.services.books.compliance.screening.stopped_payments import StoppedPayment
+from tallystick.services.books.compliance.screening.tables import BLOCKED, STOPPED
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.controls import (
@@ -43,9 +46,11 @@ from tallystick.services.books.index.projection.controls import (
     find_upgrade_position,
 )
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
-from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
+from tallystick.services.fraud.screening.amount_blocking import AmountBlocking
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
+from tallystick.services.fraud.screening.party_names import read_named_parties
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
 
@@ -89,6 +94,7 @@ class HitEnforcement:
         self._submit = submit
         self._clock_ms = clock_ms
         self._terms = Terms.of(screener.books.genesis)
+        self._blocking = AmountBlocking(self._books, self._build_block, submit, clock_ms)
         self._applied: dict[bytes, PauseAction] = {}
         """The latest action that is known to be on the ledger, by payment digest."""
         self._lists: LoadedLists | None = None
@@ -108,16 +114,26 @@ class HitEnforcement:
 
     async def run_round(self) -> bool:
         """Do one step of each task, and return whether more work is waiting."""
-        if not await self._books.run_query(_has_enforcement_work):
+        if not await self._books.run_query(_has_enforcement_work, self._clock_ms()):
             self._applied.clear()
             return False
         if (bank := await self._books.run_query(self._find_bank)) is None:
             return False
-        has_more = await self._rescreen_payments(bank)
-        try:
-            return await self._enforce_payment_hits(bank) or has_more
-        finally:  # A payment that cannot be updated must not delay a freeze.
-            await self._update_freezes(bank)
+        has_more = False
+        errors: list[Exception] = []
+        for task in (
+            self._rescreen_payments,
+            self._enforce_payment_hits,
+            self._blocking.advance_payments,
+            self._update_freezes,
+        ):
+            try:
+                has_more |= await task(bank)
+            except (OperationalError, Refused) as error:  # One failure must not delay the others.
+                errors.append(error)
+        if errors:
+            raise errors[0]
+        return has_more
 
     def _find_bank(self, snapshot: ReadSnapshot) -> int | None:
         """Return the bank whose attester this is, or None if the ledger gives it no such role."""
@@ -162,18 +178,18 @@ class HitEnforcement:
     ) -> list[Finding]:
         """Return a finding for each party to these payments that matches a sanctions list."""
         requests = [_describe_payment(bank, payment) for payment in payments]
-        parties = await self._books.run_query(read_payment_parties, self._vault, bank, requests)
+        parties = await self._books.run_query(
+            read_named_parties,
+            self._vault,
+            requests,
+            certified_names={},
+            require_payer_name=False,
+            require_payee_name=False,
+        )
         findings = []
         for payment, payment_parties in zip(requests, parties, strict=True):
-            blocked_payment = BlockedPayment(
-                payment.digest,
-                payment.payer,
-                payment.id,
-                payment.asset,
-                payment.amount_minor,
-                self._clock_ms(),
-            )
-            for party in lists.expand_free_text_parties(payment_parties):
+            blocked_payment = payment.to_blocked(self._clock_ms())
+            for party in lists.expand_free_text_parties(payment_parties.parties):
                 await lists.prefetch_matches(party)
                 if matches := lists.find_matches(party):
                     findings.append(Finding(bank, party, matches, payment.payer, blocked_payment))
@@ -189,6 +205,10 @@ class HitEnforcement:
             if actions.get(digest) is action
         }
         due_digests = [digest for digest in actions if digest not in self._applied]
+        if self._lists is not None and all(
+            actions[digest] is PauseAction.RESUME for digest in due_digests
+        ):
+            self._screener.activation.mark_checked(bank, self._lists, self._screened_position)
         if not due_digests:
             return False
         due_digests.sort(key=lambda digest: actions[digest] is PauseAction.RESUME)
@@ -202,6 +222,7 @@ class HitEnforcement:
         ]
         if not payments:
             return False
+        await self._books.database.write_durably(self._link_hits, bank, payments, hits)
         await self._block_amounts(
             [payment for payment in payments if actions[payment.digest] is PauseAction.END]
         )
@@ -214,9 +235,29 @@ class HitEnforcement:
         for payment, reason in zip(payments, reasons, strict=True):
             if reason in (None, RejectReason.NOT_PENDING):
                 self._applied[payment.digest] = actions[payment.digest]
+        await self._books.database.write_durably(_record_refusals, payments, reasons)
         _require_accepted(reasons, harmless=(RejectReason.NOT_PENDING,))
         log.info("pending payments updated for hits", bank=bank, payments=len(payments))
         return len(due_digests) > BATCH_SIZE
+
+    def _link_hits(
+        self,
+        connection: Connection,
+        bank: int,
+        payments: Sequence[BankPayment],
+        hits: dict[bytes, dict[bytes, HitState]],
+    ) -> None:
+        """Record the payments that a hit concerns only through one of their accounts."""
+        now_ms = self._clock_ms()
+        for payment in payments:
+            linked_ids = connection.scalars(select(BLOCKED.c.hit).filter_by(digest=payment.digest))
+            blocked = _describe_payment(bank, payment).to_blocked(now_ms)
+            new_ids = hits[payment.digest].keys() - set(linked_ids)
+            findings = [
+                Finding(bank, hit.party, hit.matches, payment.payer, blocked)
+                for hit in load_hits(connection, self._vault, bank, new_ids)
+            ]
+            record_findings(connection, self._vault, findings, now_ms)
 
     async def _block_amounts(self, payments: Sequence[BankPayment]) -> None:
         """Block the amounts of held payments before they end, so that the payer never has them.
@@ -235,8 +276,8 @@ class HitEnforcement:
     def _is_screened(self, payment: BankPayment) -> bool:
         return self._lists is None or payment.position <= self._screened_position
 
-    async def _update_freezes(self, bank: int) -> None:
-        """Submit the freezes that are due to be placed or lifted, and record those that succeed."""
+    async def _update_freezes(self, bank: int) -> bool:
+        """Submit all freezes that are due to be placed or lifted, and record the results."""
         reasons: list[RejectReason | None] = []
         for hit, holders in await self._books.run_query(self._read_due_freezes, bank):
             flags = int(freezes.FREEZE_FLAGS)
@@ -263,10 +304,15 @@ class HitEnforcement:
                 for holder, whole_customer in targets
             ]
             results = await self._submit(drafts)
-            if set(results) <= {None, RejectReason.NO_RESTRICTION}:
-                await self._books.database.write_durably(freezes.complete_freeze, hit)
+            write = self._books.database.write_durably
+            refusals = [item for item in results if item not in (None, RejectReason.NO_RESTRICTION)]
+            if refusals and (refusal := refusals[0]) is not None:
+                await write(freezes.record_refusal, hit, refusal.code)
+            else:
+                await write(freezes.complete_freeze, hit)
             reasons += results
         _require_accepted(reasons, harmless=(RejectReason.NO_RESTRICTION,))
+        return False
 
     def _read_due_freezes(self, snapshot: ReadSnapshot, bank: int) -> list[_Freeze]:
         viewer = Viewer("screening", participant=bank)
@@ -301,6 +347,15 @@ class HitEnforcement:
             for total in totals.items()
         ]
 
+    def _build_block(self, payment: StoppedPayment, blocks: bool) -> Restrict:
+        """Return what blocks a stopped payment's amount, or lifts that block."""
+        target = AccountId(payment.account), False, False, payment.digest
+        flag = int(RestrictionFlag.BLOCK_AMOUNT)
+        if blocks:
+            amount = payment.asset, payment.amount_minor
+            return Restrict(*self._build_envelope(), *target, flag, 0, *amount)
+        return Restrict(*self._build_envelope(), *target, 0, flag)
+
     def _build_envelope(
         self, payload_root: bytes = ZERO
     ) -> tuple[int, int, AccountId, PaymentId, int, bytes]:
@@ -311,9 +366,19 @@ class HitEnforcement:
         )
 
 
-def _has_enforcement_work(snapshot: ReadSnapshot) -> bool:
-    """Return whether any bank has a pending payment or a due freeze."""
-    return bool(snapshot.connection.scalar(_build_pending_work_query(snapshot.tables.waits)))
+def _has_enforcement_work(snapshot: ReadSnapshot, now_ms: int) -> bool:
+    """Return whether any bank has a pending payment, a due freeze or a due stopped payment."""
+    query = _build_pending_work_query(snapshot.tables.waits)
+    return bool(snapshot.connection.scalar(query, {"now_ms": now_ms}))
+
+
+def _record_refusals(
+    connection: Connection, payments: Sequence[BankPayment], reasons: Sequence[RejectReason | None]
+) -> None:
+    """Record for the case why the ledger rejected a pause action, or that it did not."""
+    for payment, reason in zip(payments, reasons, strict=True):
+        statement = update(STOPPED).filter_by(digest=payment.digest)
+        connection.execute(statement.values(refusal="" if reason is None else reason.code))
 
 
 def _ledger_blocks_returned_funds(snapshot: ReadSnapshot) -> bool:
@@ -325,7 +390,11 @@ def _ledger_blocks_returned_funds(snapshot: ReadSnapshot) -> bool:
 
 @lru_cache(maxsize=2)
 def _build_pending_work_query(waits: Table) -> Select[Any]:
-    return select(exists().where(waits.c.ended.is_(None)) | exists().where(freezes.IS_DUE))
+    return select(
+        exists().where(waits.c.ended.is_(None))
+        | exists().where(freezes.IS_DUE)
+        | exists().where(STOPPED.c.due_ms <= bindparam("now_ms"))
+    )
 
 
 def _choose_pause_action(states: Collection[HitState]) -> PauseAction:

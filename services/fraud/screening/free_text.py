@@ -39,8 +39,12 @@ class PhraseFinder:
             for name in (entry.name, *entry.aliases):
                 self._add_name(name, entry)
 
-    def find_phrases(self, text: str) -> list[str]:
-        """Return the longest phrases, and the listed identifiers, as the text spells them."""
+    def find_phrases(self, text: str, *others: "PhraseFinder") -> list[str]:
+        """Return the longest phrases, and the listed identifiers, as the text spells them.
+
+        The names of `others` count as if they were in this index.
+        """
+        finders = self, *others
         words = []
         keys_by_word = []
         for word in _WORD.finditer(text):
@@ -50,13 +54,12 @@ class PhraseFinder:
         phrases = []
         covered_until = 0
         for start, word in enumerate(words):
-            end = start + self._longest_phrase_length(
-                keys_by_word[start : start + PHRASE_WORDS_MAX]
-            )
+            following_keys = keys_by_word[start : start + PHRASE_WORDS_MAX]
+            end = start + max(finder._longest_phrase_length(following_keys) for finder in finders)
             if end > max(start, covered_until):
                 phrases.append(text[word.start() : words[end - 1].end()])
                 covered_until = end
-            if self._is_listed_word(word.group().upper()):
+            if any(finder._is_listed_word(word.group().upper()) for finder in finders):
                 phrases.append(word.group())
         return list(dict.fromkeys(phrases))
 

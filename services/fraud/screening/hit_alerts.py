@@ -23,6 +23,8 @@ from tallystick.services.books.compliance.screening.hits import (
     link_account,
     load_hits_for_people,
 )
+from tallystick.services.books.compliance.screening.requests import split_request_key
+from tallystick.services.books.compliance.screening.stopped_payments import stop_payment
 from tallystick.services.personal_data.vault import Vault
 
 DESCRIBED_MAX: Final = 10
@@ -37,10 +39,14 @@ class Finding(NamedTuple):
     matches: tuple[ListMatch, ...]
     account: bytes | None
     """The account of the bank's customer, under which an alert is filed."""
-    outgoing: BlockedPayment | None = None
+    payment: BlockedPayment | None = None
     incoming_position: int | None = None
     unscreened_position: int | None = None
     """The position of an outgoing payment that was ordered without a screening result."""
+    foreign_payer: bytes | None = None
+    """The payer of an incoming `payment`, which is then held back."""
+    request_key: bytes | None = None
+    """The request of an outgoing gateway payment, which may not be signed yet."""
 
     @property
     def position(self) -> int | None:
@@ -75,19 +81,28 @@ def record_findings(
             if hit.party.account is None and finding.party.account is not None:
                 link_account(connection, vault, hit, finding.party.account)
         # An existing hit raises another alert only for a payment.
-        is_payment = finding.outgoing is not None or finding.position is not None
-        hits_to_alert = uncleared_hits if is_payment else []
+        is_payment = finding.payment is not None or finding.position is not None
+        hits_to_alert = list(uncleared_hits) if is_payment else []
         if new_matches:
             new_hit = add_hit(connection, vault, finding.bank, finding.party, new_matches, now_ms)
             hits_to_alert.append(new_hit)
+            uncleared_hits.append(new_hit)
             new_hit_count += 1
-        if finding.outgoing is not None:
-            for hit in hits_to_alert:
-                add_blocked_payment(connection, hit.id, finding.outgoing)
+        for hit in uncleared_hits:
+            _link_payment(connection, hit, finding, now_ms)
         raise_alerts(
             connection, [_build_alert(finding, hit, now_ms) for hit in hits_to_alert], vault
         )
     return new_hit_count
+
+
+def _link_payment(connection: Connection, hit: Hit, finding: Finding, now_ms: int) -> None:
+    if finding.payment is not None:
+        if add_blocked_payment(connection, hit.id, finding.payment):
+            stop_payment(connection, finding.bank, finding.payment, finding.foreign_payer)
+    elif (key := finding.request_key) is not None:
+        unsigned = BlockedPayment(key, *split_request_key(key), "", 0, now_ms)
+        add_blocked_payment(connection, hit.id, unsigned)
 
 
 def _find_hits_and_new_matches(
@@ -109,7 +124,7 @@ def _find_hits_and_new_matches(
 
 def _build_alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
     party = finding.party
-    payment = finding.outgoing
+    payment = finding.payment
     position = finding.position
     top_matches = hit.matches[:DESCRIBED_MAX]
     reasons = [
@@ -132,10 +147,10 @@ def _build_alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
     if finding.unscreened_position is not None:
         side = AlertSide.OUTGOING
         reasons.insert(0, "The ledger accepted this payment without a screening result.")
-    elif payment:
-        side = AlertSide.OUTGOING
     elif position is not None:
         side = AlertSide.INCOMING
+    elif payment:
+        side = AlertSide.OUTGOING
     return NewAlert(
         AlertSource.SANCTIONS,
         finding.bank,

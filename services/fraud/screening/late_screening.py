@@ -16,6 +16,7 @@ from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.transactions import Instruction, Payment, Transfer
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.compliance.controls.past_assessments import PastAssessments
+from tallystick.services.books.compliance.screening.hits import BlockedPayment
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
@@ -81,8 +82,11 @@ async def _screen_payments_at_positions(
     if not first_legs:
         return
     unscreened_positions = await books.run_query(_select_unscreened, bank, first_legs)
+    pending = await books.run_query(_describe_pending, first_legs)
     findings = [
-        finding for finding in findings if finding.unscreened_position in unscreened_positions
+        finding._replace(payment=pending.get(finding.unscreened_position))
+        for finding in findings
+        if finding.unscreened_position in unscreened_positions
     ]
     if findings:
         await books.database.write_durably(record_findings, screener.vault, findings, unix_ms())
@@ -113,6 +117,30 @@ def _read_legs(snapshot: ReadSnapshot, positions: Collection[int]) -> dict[int, 
     for row in snapshot.connection.execute(query):
         legs[row.position].append(row)
     return legs
+
+
+def _describe_pending(
+    snapshot: ReadSnapshot, first_legs: Sequence[Row[Any]]
+) -> dict[int | None, BlockedPayment]:
+    """Return by position the payments that are or were pending, which enforcement must follow."""
+    tables = snapshot.tables
+    waits = tables.waits.c
+    query = (
+        select(waits.digest, waits.amount_minor, tables.assets.c.code)
+        .join_from(tables.accounts, tables.waits, waits.payer == tables.accounts.c.number)
+        .join(tables.assets, tables.assets.c.number == waits.asset)
+        .order_by(waits.leg)
+    )
+    pending: dict[int | None, BlockedPayment] = {}
+    for leg in first_legs:
+        is_payment = tables.accounts.c.account == leg.payer, waits.position == leg.position
+        if rows := snapshot.connection.execute(query.where(*is_payment)).all():
+            asset = rows[0].code
+            total_minor = sum(row.amount_minor for row in rows if row.code == asset)
+            pending[leg.position] = BlockedPayment(
+                rows[0].digest, leg.payer, leg.id, asset, total_minor, unix_ms()
+            )
+    return pending
 
 
 def _select_unscreened(snapshot: ReadSnapshot, bank: int, rows: Sequence[Row[Any]]) -> set[int]:

@@ -3,11 +3,8 @@
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
-from itertools import chain
 from os import urandom
-from typing import Final
-
-from sqlalchemy import Connection
+from typing import Final, NamedTuple
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.errors import OperationalError
@@ -17,14 +14,14 @@ from tallystick.services.books.compliance.screening.hits import (
     ScreenedParty,
 )
 from tallystick.services.books.compliance.screening.lists import (
-    EMBARGO_LIST,
     ListVersion,
+    compute_current_digest,
     compute_lists_digest,
     load_list_content,
 )
 from tallystick.services.db.connections import Database
 from tallystick.services.fraud.screening.embargoes import build_embargo_match
-from tallystick.services.fraud.screening.entries import ListEntry, decode_entries
+from tallystick.services.fraud.screening.entries import decode_entries
 from tallystick.services.fraud.screening.free_text import PhraseFinder
 from tallystick.services.fraud.screening.name_index import Match, NameIndex
 from tallystick.services.fraud.screening.namesakes import NO_DETAILS, PartyDetails
@@ -38,20 +35,28 @@ DIRECTORY_ROLES: Final = ("customer", "payee")
 """The roles of parties whose details the bank itself has entered."""
 
 
+class IndexedList(NamedTuple):
+    """One version of a list. Each has its own index, so an import does not rebuild the others."""
+
+    names: NameIndex
+    phrases: PhraseFinder
+    embargoes: Mapping[str, ListMatch]
+
+
 class LoadedLists:
     """Matches parties against one set of list versions. Use it from one event loop."""
 
     def __init__(
-        self, lists: Mapping[str, Sequence[ListEntry]], digest: bytes, threshold: int
+        self, lists: Mapping[tuple[str, bytes], IndexedList], digest: bytes, threshold: int
     ) -> None:
-        """Index the lists, which takes seconds."""
+        """`lists` are by name and digest."""
+        self.indexed = lists
         self.digest = digest
         self._threshold = threshold
-        name_lists = {name: entries for name, entries in lists.items() if name != EMBARGO_LIST}
-        self._index = NameIndex(name_lists)
-        self._phrases = PhraseFinder(chain.from_iterable(name_lists.values()))
+        self._indexes = [indexed.names for indexed in lists.values()]
+        self._phrases = [indexed.phrases for indexed in lists.values()]
         self._embargoes = {
-            entry.id: build_embargo_match(entry) for entry in lists.get(EMBARGO_LIST, ())
+            code: match for indexed in lists.values() for code, match in indexed.embargoes.items()
         }
         self._secret = urandom(32)
         self._results: BoundedCache[bytes, tuple[ListMatch, ...]] = BoundedCache(
@@ -67,11 +72,7 @@ class LoadedLists:
         """Return whether these are the bank's lists in force, and none may be outdated. Otherwise
         a name without a match may still be listed.
         """
-        return (
-            self.digest == compute_lists_digest(in_force)
-            and any(version.is_name_list for version in in_force)
-            and not any(version.needs_import for version in in_force)
-        )
+        return self.digest == compute_current_digest(in_force)
 
     def expand_free_text_parties(self, parties: Iterable[ScreenedParty]) -> list[ScreenedParty]:
         """Return the parties, with a message's free text replaced by the names that it may have."""
@@ -80,8 +81,11 @@ class LoadedLists:
             if party.role != REMITTANCE_TEXT:
                 expanded.append(party)
                 continue
-            for phrase in self._phrases.find_phrases(party.name):
-                is_identifier = bool(self._index.lookup_identifier(phrase.upper()))
+            finder, *other_finders = self._phrases
+            for phrase in finder.find_phrases(party.name, *other_finders):
+                is_identifier = any(
+                    index.lookup_identifier(phrase.upper()) for index in self._indexes
+                )
                 identifiers = (phrase.upper(),) if is_identifier else ()
                 expanded.append(ScreenedParty(phrase, REMITTANCE_TEXT, identifiers=identifiers))
         return expanded
@@ -97,7 +101,8 @@ class LoadedLists:
         identifier_matches = [
             _to_list_match(match)
             for identifier in party.identifiers
-            for match in self._index.lookup_identifier(identifier)
+            for index in self._indexes
+            for match in index.lookup_identifier(identifier)
         ]
         location_matches = [
             self._embargoes[code] for code in party.locations if code in self._embargoes
@@ -117,10 +122,17 @@ class LoadedLists:
 
     def match_document(self, number: str) -> tuple[ListMatch, ...]:
         """Return the entries that have this passport, registration or other number."""
-        return tuple(map(_to_list_match, self._index.lookup_document(number)))
+        matches = (match for index in self._indexes for match in index.lookup_document(number))
+        return tuple(map(_to_list_match, matches))
 
     def _search_name(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
-        matches = self._index.search(party.name, self._threshold, _get_trusted_details(party))
+        details = _get_trusted_details(party)
+        matches = [
+            match
+            for index in self._indexes
+            for match in index.search(party.name, self._threshold, details)
+        ]
+        matches.sort(key=lambda match: (-match.score, match.list_name, match.entry.id))
         return tuple(map(_to_list_match, matches))
 
     def _cache_key(self, party: ScreenedParty) -> bytes:
@@ -129,22 +141,34 @@ class LoadedLists:
 
 
 async def load_lists(
-    database: Database, versions: Sequence[ListVersion], threshold: int
+    database: Database,
+    versions: Sequence[ListVersion],
+    threshold: int,
+    loaded: Iterable[LoadedLists] = (),
 ) -> LoadedLists:
-    """Read and index these lists. Raise `OperationalError` if one is corrupt or was replaced."""
+    """Read and index those of these lists that are not `loaded` yet, which can take seconds.
 
-    def read_contents(connection: Connection) -> list[bytes | None]:
-        return [load_list_content(connection, version) for version in versions]
-
-    def build_index(contents: list[bytes | None]) -> LoadedLists:
-        lists = {}
-        for version, content in zip(versions, contents, strict=True):
+    Raises `OperationalError` if one is corrupt or was replaced.
+    """
+    known = {key: indexed for lists in loaded for key, indexed in lists.indexed.items()}
+    indexed_lists = {}
+    for version in versions:
+        key = version.name, version.digest
+        if key not in known:
+            content = await database.read(load_list_content, version)
             if content is None:
                 raise OperationalError(f"the list {version.name} was replaced while it was loading")
-            lists[version.name] = decode_entries(version.name, content, version.digest)
-        return LoadedLists(lists, compute_lists_digest(versions), threshold)
+            known[key] = await asyncio.to_thread(_index_list, version, content)
+        indexed_lists[key] = known[key]
+    return LoadedLists(indexed_lists, compute_lists_digest(versions), threshold)
 
-    return await asyncio.to_thread(build_index, await database.read(read_contents))
+
+def _index_list(version: ListVersion, content: bytes) -> IndexedList:
+    entries = decode_entries(version.name, content, version.digest)
+    if not version.is_name_list:
+        embargoes = {entry.id: build_embargo_match(entry) for entry in entries}
+        return IndexedList(NameIndex({}), PhraseFinder(()), embargoes)
+    return IndexedList(NameIndex({version.name: entries}), PhraseFinder(entries), {})
 
 
 def _get_trusted_details(party: ScreenedParty) -> PartyDetails:

@@ -25,6 +25,7 @@ from tallystick.services.books.compliance.screening.lists import (
 )
 from tallystick.services.fraud.screening import bank_parties
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.fraud.screening.incoming_payments import IncomingScreening
 from tallystick.services.fraud.screening.late_screening import screen_earlier_payments
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.screener import Screener
@@ -58,6 +59,7 @@ class _DirectoryScan:
     screened: int = 0
     completed_ms: int | None = None
     reported_ms: int = 0
+    is_in_force: bool = False
 
 
 class BackgroundScreening:
@@ -76,6 +78,7 @@ class BackgroundScreening:
         self._screener, self._clock_ms = screener, clock_ms
         self._books, self._vault = screener.books, screener.vault
         self._scans: dict[int, _DirectoryScan] = {}
+        self._incoming = IncomingScreening(screener, clock_ms)
 
     async def run(self) -> None:
         """Screen until cancelled."""
@@ -95,6 +98,7 @@ class BackgroundScreening:
         lists = dict(self._screener.lists)
         if not lists:
             return False
+        has_more_incoming = await self._incoming.screen_messages()
         database = self._books.database
 
         def read_pending_requests(
@@ -119,8 +123,11 @@ class BackgroundScreening:
             party_findings = await _match_parties(
                 request.bank, lists[request.bank], request.parties
             )
+            key = request.key if request.position is None else None
             findings += [
-                finding._replace(account=request.account, incoming_position=request.position)
+                finding._replace(
+                    account=request.account, incoming_position=request.position, request_key=key
+                )
                 for finding in party_findings
             ]
 
@@ -132,7 +139,7 @@ class BackgroundScreening:
             await database.write_durably(write_findings)
         elif requests:
             await database.write(write_findings)
-        return len(requests) == REQUEST_PAGE_SIZE
+        return has_more_incoming or len(requests) == REQUEST_PAGE_SIZE
 
     async def screen_directories(self) -> bool:
         """Screen one page of each bank's directory, and return whether more are waiting."""
@@ -196,14 +203,26 @@ class BackgroundScreening:
             await screen_earlier_payments(self._screener, bank, account)
 
     async def _report_progress(self, bank: int, state: _DirectoryScan) -> None:
-        """Store a scan's progress and delete expired requests, at most once per interval."""
+        """Store a scan's progress and delete expired requests, once per interval and as soon as
+        its lists are in force.
+        """
         now_ms = self._clock_ms()
-        if abs(now_ms - state.reported_ms) < REPORT_INTERVAL_MS:
+        is_due = abs(now_ms - state.reported_ms) >= REPORT_INTERVAL_MS
+        if is_due or not state.is_in_force:
+            is_in_force = await self._screener.activation.is_in_force(bank, state.lists)
+            if is_in_force and not state.is_in_force:
+                state.is_in_force = is_due = True
+        if not is_due:
             return
 
         def write_progress(connection: Connection) -> None:
             progress = Progress(
-                bank, now_ms, state.lists.digest, state.screened, state.completed_ms
+                bank,
+                now_ms,
+                state.lists.digest,
+                state.screened,
+                state.completed_ms,
+                state.is_in_force,
             )
             report_progress(connection, progress)
             if self._is_caught_up():

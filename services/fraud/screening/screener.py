@@ -16,7 +16,7 @@ import structlog
 from sqlalchemy import Connection
 
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.compliance.screening.hits import BlockedPayment, HitState
+from tallystick.services.books.compliance.screening.hits import HitState
 from tallystick.services.books.compliance.screening.lists import (
     ListVersion,
     compute_lists_digest,
@@ -29,6 +29,7 @@ from tallystick.services.fraud.screening.hit_alerts import (
     read_finding_state,
     record_findings,
 )
+from tallystick.services.fraud.screening.list_activation import ListActivation
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists, load_lists
 from tallystick.services.fraud.screening.metrics import ScreeningStatus
 from tallystick.services.fraud.screening.party_names import (
@@ -72,6 +73,7 @@ class Screener:
         self.vault = vault
         self.lists: dict[int, LoadedLists] = {}
         self.status = ScreeningStatus()
+        self.activation = ListActivation(books)
         self._threshold = threshold
         self._required_names = require_payer_name, require_payee_name
         self._loading = asyncio.Lock()
@@ -143,7 +145,7 @@ class Screener:
             )
             try:
                 new_lists = identical_lists or await load_lists(
-                    self.books.database, versions, self._threshold
+                    self.books.database, versions, self._threshold, self.lists.values()
                 )
             except OperationalError as error:
                 errors.append(f"bank {bank}: {error}")
@@ -234,6 +236,8 @@ class Screener:
         lists = self.lists.get(bank)
         if lists is None:
             return {}
+        digests = (payment.digest for payment in payments)
+        self.activation.add_attested(bank, lists.digest, digests, now_ms)
         reuse = EntryReuse(lists.clear_entries)
 
         def read_parties_and_lists(
@@ -254,16 +258,8 @@ class Screener:
         results: dict[bytes, ScreeningResult] = {}
         is_current = lists.is_current(active_versions)
         for payment, payment_parties in zip(payments, parties, strict=True):
-            blocked_payment = BlockedPayment(
-                payment.digest,
-                payment.payer,
-                payment.id,
-                payment.asset,
-                payment.amount_minor,
-                now_ms,
-            )
             findings += [
-                Finding(bank, party, matches, payment.payer, blocked_payment)
+                Finding(bank, party, matches, payment.payer, payment.to_blocked(now_ms))
                 for party in lists.expand_free_text_parties(payment_parties.parties)
                 if (matches := lists.find_matches(party))
             ]
@@ -296,9 +292,9 @@ class Screener:
         states = await self.books.database.read(read_states)
         can_record = len(self._unrecorded) < UNRECORDED_MAX
         for finding, state in zip(findings, states, strict=True):
-            if state == "cleared" or finding.outgoing is None:
+            if state == "cleared" or finding.payment is None:
                 continue
-            old_result = results.pop(finding.outgoing.digest, None)
+            old_result = results.pop(finding.payment.digest, None)
             if can_record:
                 was_confirmed = (
                     old_result is not None
@@ -306,7 +302,7 @@ class Screener:
                     and not old_result.is_possible_match
                 )
                 is_confirmed = state == "confirmed" or was_confirmed
-                results[finding.outgoing.digest] = ScreeningResult(
+                results[finding.payment.digest] = ScreeningResult(
                     is_hit=True, lists=lists.digest, is_possible_match=not is_confirmed
                 )
                 self._unrecorded.append((finding, now_ms))

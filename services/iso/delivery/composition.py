@@ -98,6 +98,7 @@ async def open_interbank(
         OperationalError: The gateway descriptor or its keys are missing.
     """
     local_gateway = LocalGateway(files.card, files.keys)
+    gate = None if screening is None else screening.gate
     async with open_descriptor_store(config, books) as descriptors:
         sender = InterbankSender(local_gateway, descriptors, books.database, vault)
         delivery = InboundDelivery(
@@ -107,6 +108,7 @@ async def open_interbank(
             writer,
             _log_disputed_payment,
             screening=screening,
+            gate=gate,
         )
         receiver = EnvelopeReceiver(
             local_gateway,
@@ -117,6 +119,7 @@ async def open_interbank(
             sender,
             on_stored=delivery.wake,
             own_agent=writer.agent,
+            gate=gate,
         )
         handovers = TimeLimitedSender(sender)
         lost_messages = LostMessages(books, sender, local_gateway.card.bank)

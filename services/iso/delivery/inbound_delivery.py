@@ -1,8 +1,9 @@
 """Delivers an incoming message to the bank's payment hub once its payment has settled.
 
 The payment is identified on the ledger by the message commitment that it carries, and must match
-the message. A message is deleted when its payment can no longer settle. `receiver` accepts the
-messages, and `network.iso20022.status_writer` formats the files.
+the message. `screening.delivery_gate` can withhold it. A message is deleted when its payment can no
+longer settle. `receiver` accepts the messages, and `network.iso20022.status_writer` formats the
+files.
 """
 
 import asyncio
@@ -13,7 +14,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple, Protocol
 
 import structlog
-from sqlalchemy import Connection, Select, Table, select, tuple_
+from sqlalchemy import Connection, Select, Table, exists, select, tuple_
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.header_writer import RespondingBank
@@ -23,11 +24,13 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.app.reader import sleep_unless_stopped
 from tallystick.services.books.compliance.screening.requests import incoming_request_key
+from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.interbank.app_header import header_from_wire
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
 from tallystick.services.iso.messages.message_ids import response_message_id
+from tallystick.services.iso.screening.delivery_gate import DeliveryGate, InboundMessage
 from tallystick.services.iso.screening.screener import MessageScreening, MessageToScreen
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Row, State, decode_row
@@ -92,6 +95,7 @@ class InboundDelivery:
         on_dispute: Dispute,
         clock_ms: Callable[[], int] = unix_ms,
         screening: MessageScreening | None = None,
+        gate: DeliveryGate | None = None,
     ) -> None:
         """Set up the delivery of incoming messages to the bank's payment hub.
 
@@ -104,6 +108,7 @@ class InboundDelivery:
         self._on_dispute = on_dispute
         self._clock_ms = clock_ms
         self._screening = screening
+        self._gate = gate
         self.delivered = 0
         """The number of messages delivered since startup."""
         self._is_all_published = False
@@ -170,32 +175,33 @@ class InboundDelivery:
             self._vault,
             [*(payment.row for payment in settled), *notices],
         )
-        files: dict[Key, bytes] = {}
+        matched: dict[Key, tuple[SettledInboundPayment, AnnouncedPayment]] = {}
         disputed: list[Key] = []
-        to_screen = []
         for payment, message in zip(settled, messages, strict=False):
             if isinstance(message, AnnouncedPayment) and _matches_announcement(payment, message):
-                files[payment.row.key] = self._build_file(payment.row.key, message)
-                to_screen.append(_to_screening_request(payment, message))
+                matched[payment.row.key] = payment, message
             elif payment.row.state != State.DISPUTED:
                 disputed.append(payment.row.key)
                 self._on_dispute(payment)
-        for row, notice in zip(notices, messages[len(settled) :], strict=True):
-            if notice is not None:
-                files[row.key] = self._build_file(row.key, notice)
         if disputed:
             await database.write_durably(
-                interbank_store.mark_disputed, [key for key in disputed if key not in files]
+                interbank_store.mark_disputed, [key for key in disputed if key not in matched]
             )
+        clear: list[InboundMessage] = []
+        exempt = [InboundMessage(payment.row, message) for payment, message in matched.values()]
+        if self._gate is not None:
+            clear, exempt = await self._gate.select_screened(exempt)
         if self._screening is not None:
-            await self._screening.request(to_screen)
-        if files:
-            files_by_name = {_file_name(key): content for key, content in files.items()}
-            await asyncio.to_thread(self._folder.stage, files_by_name)
-            self._is_all_published = False
-            await database.write_durably(interbank_store.mark_ready, list(files))
-            await self._publish_files(list(files))
-            self._is_all_published = True
+            await self._screening.request(
+                [_to_screening_request(*matched[item.row.key]) for item in exempt]
+            )
+        deliveries = (*clear, *exempt, *zip(notices, messages[len(settled) :], strict=True))
+        files = {
+            row.key: self._build_file(row.key, message)
+            for row, message in deliveries
+            if message is not None
+        }
+        delivered_count = await self._deliver_files(files, clear) if files else 0
         if overdue is not None:
             await database.write_durably(interbank_store.extend_deadlines_to, overdue, ledger_ms)
             cutoff_ms = ledger_ms - RETENTION_MARGIN_MS
@@ -206,6 +212,27 @@ class InboundDelivery:
                 )
                 has_more = deleted_count == interbank_store.KEYS_PER_QUERY_MAX
             self._last_cleanup_ms = ledger_ms
+        return delivered_count
+
+    async def _deliver_files(self, files: dict[Key, bytes], clear: Sequence[InboundMessage]) -> int:
+        """Deliver these files and return their count, which is 0 if a list was imported since the
+        messages in `clear` were screened.
+        """
+
+        def mark_ready(connection: Connection) -> bool:
+            if self._gate is not None and not self._gate.end_screening(connection, clear):
+                return False
+            interbank_store.mark_ready(connection, list(files))
+            return True
+
+        files_by_name = {_file_name(key): content for key, content in files.items()}
+        await asyncio.to_thread(self._folder.stage, files_by_name)
+        self._is_all_published = False
+        if not await self._books.database.write_durably(mark_ready):
+            self._needs_staging_cleanup = True
+            return 0
+        await self._publish_files(list(files))
+        self._is_all_published = True
         return len(files)
 
     def _read_ledger_state(
@@ -294,6 +321,9 @@ def _select_settled_payments(payments: Table, accounts: Table, assets: Table) ->
     committing = payments.alias("committing").c
     legs = select(committing.position, committing.leg).where(committing.request == PASSED.c.root)
     has_commitment = tuple_(payments.c.position, payments.c.leg).in_(legs.correlate(PASSED))
+    is_not_clear = exists().where(
+        REQUESTS.c.commitment == PASSED.c.root, REQUESTS.c.is_clear.is_not(True)
+    )
     return (
         select(
             PASSED,
@@ -311,6 +341,7 @@ def _select_settled_payments(payments: Table, accounts: Table, assets: Table) ->
         .where(
             PASSED.c.until_ms.is_not(None),
             PASSED.c.state != int(State.READY),
+            (PASSED.c.state != int(State.WITHHELD)) | ~is_not_clear,
             PASSED.c.root != ZERO,
             payments.c.status == int(Status.SETTLED),
         )

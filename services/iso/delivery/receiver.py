@@ -51,6 +51,7 @@ from tallystick.services.iso.interbank.message_validation import (
     validate_announced_payment,
     validate_notice,
 )
+from tallystick.services.iso.screening.delivery_gate import DeliveryGate, InboundMessage
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.customers import identify_customers
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
@@ -89,7 +90,9 @@ class EnvelopeReceiver:
         clock_ms: Callable[[], int] = unix_ms,
         on_stored: Callable[[], None] = lambda: None,
         own_agent: Agent | None = None,
+        gate: DeliveryGate | None = None,
     ) -> None:
+        self._gate = gate
         self._on_stored = on_stored
         self._own = local
         self._descriptors = descriptors
@@ -232,6 +235,7 @@ class EnvelopeReceiver:
         )
         customers = await self._identify_creditors(sender.bank, own_descriptor.bank, valid, now_ms)
         stored_rows = await self._books.database.write_durably(_insert_messages, rows, customers)
+        await self._request_screening(rows, stored_rows, new_messages)
         self._on_stored()
         earlier_rows = [
             stored_rows[row.key] for row in rows if stored_rows[row.key].sealed != row.sealed
@@ -279,6 +283,20 @@ class EnvelopeReceiver:
             identify_customers, self._vault, self._own_agent, drafts
         )
         return [payment for payment, _ in identified]
+
+    async def _request_screening(
+        self, rows: Sequence[Row], stored_rows: dict[Key, Row], messages: Sequence[NewMessage]
+    ) -> None:
+        """Have the payments screened whose messages have been stored for the first time."""
+        if self._gate is not None:
+            await self._gate.request_screening(
+                [
+                    InboundMessage(row, item.message)
+                    for row, item in zip(rows, messages, strict=True)
+                    if isinstance(item.message, AnnouncedPayment)
+                    and stored_rows[row.key].sealed == row.sealed
+                ]
+            )
 
     def _decrypt_rows(self, rows: Sequence[Row]) -> dict[Key, AnnouncedPayment | Notice | None]:
         """Decrypt stored messages. A value is None if one of its data subjects has been erased."""

@@ -192,7 +192,10 @@ class PaymentProcessor:
         task.add_done_callback(lambda _: reports.put_nowait(None))
         try:
             while (verdicts := await reports.get()) is not None:
-                yield verdicts
+                rows = (row for row, _ in payments)
+                yield await self._screening.withhold_rejections(
+                    self._wallet.account, rows, verdicts
+                )
             task.result()
         finally:
             task.cancel()
@@ -208,6 +211,8 @@ class PaymentProcessor:
     ) -> StatusesByMessage:
         """Return the statuses of payments whose ids are used on the ledger."""
         verdicts = await self._statuses.resolve_statuses(payments, used)
+        rows = (row for row, _ in payments)
+        verdicts = await self._screening.withhold_rejections(self._wallet.account, rows, verdicts)
         now_ms = self._wallet.now_ms()
         return {
             row.number: await self._value_dates.add_deadline_warning(

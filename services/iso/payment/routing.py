@@ -33,6 +33,8 @@ from tallystick.services.iso.messages.payment_status import (
 )
 from tallystick.services.iso.payment.payment_lookup import find_settled_by_uetr
 from tallystick.services.iso.payment.payment_routes import Route
+from tallystick.services.iso.screening.delivery_gate import is_return_allowed
+from tallystick.services.iso.store.interbank_store import Key, Side
 from tallystick.services.personal_data.identifiers import account_number_identifier, iban_identifier
 from tallystick.services.personal_data.payee_directory import find_entries
 from tallystick.services.personal_data.payee_entry import bic_identifier
@@ -166,7 +168,11 @@ class DirectoryRouter:
             return gateway_rejection_status(
                 "AGNT", "InstdAgt is not the bank that made the original payment."
             )
-        return Route(AccountId(received[0].payer), bank, original=received[0])
+        original = received[0]
+        key = Key(Side.GOT, bank, original.id)
+        if not is_return_allowed(snapshot.connection, self._bank, key, original.payer):
+            return Verdict(PENDING, None, "The original payment has not been delivered yet.")
+        return Route(AccountId(original.payer), bank, original=original)
 
     def _extract_target(self, message: Message) -> Target:
         match message.content:

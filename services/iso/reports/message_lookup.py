@@ -17,6 +17,7 @@ from tallystick.network.iso20022.xml_element import Amount
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.messages.message_ids import PAYMENT_CONTENT_TYPES
 from tallystick.services.iso.reports.report_entries import ReportedPayment
+from tallystick.services.iso.screening.delivery_gate import find_withheld
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.interbank_store import Key, Side, State
 from tallystick.services.iso.store.stored_messages import decrypt_messages
@@ -51,6 +52,18 @@ class StoredMessages:
         return submitted | self._find_interbank_messages(
             connection, [payment for payment in payments if payment not in submitted]
         )
+
+    def withheld(
+        self, connection: Connection, payments: Collection[ReportedPayment]
+    ) -> Mapping[ReportedPayment, bool]:
+        """Return the incoming payments whose messages screening has not cleared."""
+        keys = {
+            payment: key
+            for payment in payments
+            if (key := self._interbank_key(payment)) is not None and key.side is Side.GOT
+        }
+        withheld = find_withheld(connection, self.bank, keys.values())
+        return {payment: withheld[key] for payment, key in keys.items() if key in withheld}
 
     def _find_submitted_messages(
         self, connection: Connection, payments: Collection[ReportedPayment]

@@ -1,10 +1,11 @@
 """Sends the payment hub one camt.054 per booked entry, exactly once and in ledger order.
 
-File names and contents are derived from the ledger position, so a regenerated notification is
-identical. `outbox` publishes the files and tracks progress.
+File names are derived from the ledger position, so a regenerated notification replaces the first.
+`outbox` publishes the files and tracks progress.
 """
 
 import asyncio
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -15,7 +16,7 @@ import structlog
 from tallystick.network.iso20022.camt_writer import NOTIFICATION, Money, Report, build_report_file
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.app.reader import retry_until_success, sleep_unless_stopped
-from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
+from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
@@ -25,7 +26,7 @@ from tallystick.services.iso.reports.account_reports import (
     ReportFile,
     is_reportable_asset,
 )
-from tallystick.services.iso.reports.report_entries import build_booked_entries
+from tallystick.services.iso.reports.report_entries import BookedEntry, build_booked_entries
 
 POLL_INTERVAL_S: Final = 0.2
 """Interval between polls of the books database when there is nothing new."""
@@ -35,6 +36,8 @@ and disk syncs.
 """
 ENTRIES_PER_BATCH: Final = 1_000
 """Number of entries per batch. A batch is synced to disk together."""
+DETAILS_WAIT_S: Final = 10.0
+"""How long a credit waits for its message to be screened, before it is notified without details."""
 RETRY_S: Final = 1.0
 """Delay before retrying after an error."""
 
@@ -73,6 +76,8 @@ class Notifier:
     """Set this event to stop after the current batch."""
     _blocked_reason: str = ""
     _is_caught_up: bool = False
+    _awaited: tuple[LedgerPosition, float] | None = None
+    """The credit whose details the notifications are waiting for, and since when."""
 
     async def run(self, once: bool = False) -> None:
         """Write notifications until `ending` is set or, with `once`, until there are no new
@@ -141,7 +146,12 @@ class Notifier:
             lines = [line for line in lines if line.account in self.accounts]
         network_hash = genesis_hash(snapshot.genesis)
         files = []
-        for booked in build_booked_entries(snapshot, reporter.known, lines, reporter.zone):
+        cursor = None if query is None else query.after
+        entries = build_booked_entries(snapshot, reporter.known, lines, reporter.zone)
+        if (awaited := self._find_awaited_credit(entries)) is not None:
+            entries = [booked for booked in entries if booked.line.place < awaited]
+            cursor = decode_position(awaited.position - 1)
+        for booked in entries:
             line, entry = booked.line, booked.entry
             if not is_reportable_asset(line.asset):
                 continue
@@ -157,8 +167,16 @@ class Notifier:
                 (entry,),
             )
             files.append(ReportFile(message_id, build_report_file(reporter.by.agent, report)))
-        cursor = None if query is None else query.after
         return files, cursor or latest_position
+
+    def _find_awaited_credit(self, entries: Sequence[BookedEntry]) -> LedgerPosition | None:
+        """Return the first credit whose message is being screened, unless that takes too long."""
+        place = next((booked.line.place for booked in entries if booked.awaits_details), None)
+        if place is None:
+            return None
+        if self._awaited is None or self._awaited[0] != place:
+            self._awaited = place, time.monotonic()
+        return place if time.monotonic() - self._awaited[1] < DETAILS_WAIT_S else None
 
 
 def _latest_position(snapshot: ReadSnapshot) -> LedgerPosition:

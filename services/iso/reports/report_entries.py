@@ -35,6 +35,7 @@ from tallystick.services.iso.reports.account_ids import short_account_number
 from tallystick.services.iso.reports.booked_balances import booked_balance_change_minor
 
 _NOTES: Final[dict[int | None, str]] = {SEIZE: "Seizure", REDEEM: "Redemption"}
+UNAPPLIED_NOTE: Final = "Unapplied funds. Credit no customer until the payment message arrives."
 
 
 class ReportedPayment(NamedTuple):
@@ -64,6 +65,14 @@ class ReportDataSource(Protocol):
         """
         ...
 
+    def withheld(
+        self, connection: Connection, payments: Collection[ReportedPayment]
+    ) -> Mapping[ReportedPayment, bool]:
+        """Return the incoming payments whose messages the payment hub may not have yet, each with
+        whether its delivery is imminent.
+        """
+        ...
+
     def accounts(
         self, connection: Connection, accounts: Collection[bytes]
     ) -> Mapping[bytes, Account]:
@@ -83,6 +92,11 @@ class NoReportData:
     def messages(
         self, connection: Connection, payments: Collection[ReportedPayment]
     ) -> Mapping[ReportedPayment, tuple[Message, int]]:
+        return {}
+
+    def withheld(
+        self, connection: Connection, payments: Collection[ReportedPayment]
+    ) -> Mapping[ReportedPayment, bool]:
         return {}
 
     def accounts(
@@ -122,6 +136,8 @@ class BookedEntry:
     line: Line
     own: AccountSide
     entry: Entry
+    awaits_details: bool = False
+    """Whether its message is withheld, but will probably be delivered in a moment."""
 
 
 def read_report_account_details(
@@ -196,7 +212,8 @@ def build_entries(
         for line, amount_minor in amounts
         if (payment := _to_reported_payment(line, amount_minor, sides)) is not None
     }
-    messages = data_source.messages(snapshot.connection, payments)
+    withheld = data_source.withheld(snapshot.connection, payments)
+    messages = data_source.messages(snapshot.connection, payments - withheld.keys())
     entries = []
     for line, amount_minor in amounts:
         details = _build_ledger_details(line, amount_minor, sides)
@@ -204,15 +221,14 @@ def build_entries(
         stored_message = None if payment is None else messages.get(payment)
         if stored_message is not None:
             details = _fill_missing_details(extract_details(*stored_message), details)
+        note = _get_entry_note(line)
+        if payment in withheld:  # The hub must not find a customer to credit.
+            details = replace(details, creditor_account=None, family="OTHR")
+            note = UNAPPLIED_NOTE
         booked_at = ledger_time_to_datetime(line.time_ms, zone)
-        entry = Entry(
-            _format_entry_reference(line),
-            amount_minor,
-            booked_at,
-            details,
-            note=_get_entry_note(line),
-        )
-        entries.append(BookedEntry(line, sides[line.account], entry))
+        entry = Entry(_format_entry_reference(line), amount_minor, booked_at, details, note=note)
+        awaits_details = payment is not None and withheld.get(payment, False)
+        entries.append(BookedEntry(line, sides[line.account], entry, awaits_details))
     return entries
 
 

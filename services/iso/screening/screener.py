@@ -1,16 +1,19 @@
 """Passes the names in payment messages to the fraud service, if the bank has sanctions lists.
 
-The gateway never learns a result. The fraud service attests it to the ledger, which rejects a hit.
+The fraud service attests the result to the ledger, which stops a hit. The gateway learns only
+whether it must wait before it reports a rejection or delivers a message.
 """
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from sqlalchemy import Connection
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import Message
+from tallystick.services.books.compliance.screening import hits
 from tallystick.services.books.compliance.screening.lists import (
     SILENT_MS,
     list_versions,
@@ -19,10 +22,13 @@ from tallystick.services.books.compliance.screening.lists import (
 from tallystick.services.books.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
-    count_unscreened,
+    find_unscreened_keys,
     outgoing_request_key,
 )
+from tallystick.services.books.compliance.screening.stopped_payments import find_undecided_ids
 from tallystick.services.db.connections import Database
+from tallystick.services.iso.messages.payment_status import HELD, REJECTED, Verdict
+from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.store.message_store import MessageRow
 from tallystick.services.iso.store.stored_messages import split_subject_ids
@@ -50,12 +56,50 @@ class MessageScreening:
     """Requests the screening of one bank's messages."""
 
     def __init__(
-        self, database: Database, vault: Vault, bank: int, now_ms: Callable[[], int]
+        self,
+        database: Database,
+        vault: Vault,
+        bank: int,
+        now_ms: Callable[[], int],
+        holds_back_hits: bool = False,
     ) -> None:
+        self.gate = DeliveryGate(database, vault, bank, holds_back_hits)
+        self._holds_back_hits = holds_back_hits
         self._database = database
         self._vault = vault
         self._bank = bank
         self._now_ms = now_ms
+
+    async def find_undecided(self, payer: bytes, rows: Sequence[MessageRow]) -> set[int]:
+        """Return the numbers of the payments that have an open hit, or whose names still await
+        screening. Without `holds_back_hits`, there are none.
+        """
+        if not self._holds_back_hits or not rows:
+            return set()
+        keys = [outgoing_request_key(payer, row.key) for row in rows]
+        if await self._database.read(self._count_pending, keys):
+            await self._wait_until_screened(keys)
+
+        def read_undecided(connection: Connection) -> set[int]:
+            ids = find_undecided_ids(connection, payer, [row.key for row in rows])
+            unscreened_keys = find_unscreened_keys(connection, keys)
+            return {
+                row.number
+                for row, key in zip(rows, keys, strict=True)
+                if row.key in ids or key in unscreened_keys
+            }
+
+        return await self._database.read(read_undecided)
+
+    async def withhold_rejections(
+        self, payer: bytes, rows: Iterable[MessageRow], verdicts: dict[int, Verdict]
+    ) -> dict[int, Verdict]:
+        """Report a rejected payment as held while its screening is undecided, because the payment
+        hub refunds its customer on RJCT. `verdicts` are by message number.
+        """
+        numbers = {number for number, verdict in verdicts.items() if verdict.status == REJECTED}
+        rejected = [row for row in rows if row.number in numbers]
+        return verdicts | dict.fromkeys(await self.find_undecided(payer, rejected), HELD)
 
     async def screen_outgoing(
         self, payer: bytes, payments: Sequence[tuple[MessageRow, Message]], until_ms: int
@@ -98,7 +142,7 @@ class MessageScreening:
     def _count_pending(self, connection: Connection, keys: Sequence[bytes]) -> int:
         progress = load_progress(connection, self._bank)
         is_running = progress is not None and self._now_ms() - progress.reported_ms < SILENT_MS
-        return count_unscreened(connection, keys) if is_running else 0
+        return len(find_unscreened_keys(connection, keys)) if is_running else 0
 
     def _build_request(self, message: MessageToScreen) -> ScreeningRequest:
         parties = extract_parties(message.canonical)
@@ -111,3 +155,12 @@ class MessageScreening:
             message.people,
             parties,
         )
+
+
+async def start_screening(
+    database: Database, vault: Vault, bank: int, holds_back_hits: bool
+) -> MessageScreening:
+    """Return a gateway's screening, and store its setting for the fraud service and for reports."""
+    if await database.read(hits.holds_back_hits, bank) != holds_back_hits:
+        await database.write_durably(hits.update_settings, bank, holds_back_hits=holds_back_hits)
+    return MessageScreening(database, vault, bank, unix_ms, holds_back_hits)

@@ -70,6 +70,8 @@ class State(IntEnum):
     """A settled payment carries its commitment but does not match it. The right one may still
     settle.
     """
+    WITHHELD = 4
+    """Its payment has settled, but screening has not cleared it or it was returned."""
 
 
 class Key(NamedTuple):
@@ -295,6 +297,16 @@ def mark_disputed(connection: Connection, keys: Sequence[Key]) -> None:
     message describes.
     """
     _update_rows(connection, keys, state=int(State.DISPUTED))
+
+
+def mark_withheld(connection: Connection, keys: Sequence[Key]) -> None:
+    """Record that these messages' payments have settled, and that screening withholds them."""
+    _update_rows(connection, keys, state=int(State.WITHHELD))
+
+
+def mark_returned(connection: Connection, keys: Sequence[Key]) -> None:
+    """Record that these withheld messages will never be delivered."""
+    _update_rows(connection, keys, until_ms=None)
 
 
 def _update_rows(connection: Connection, keys: Sequence[Key], **values: int | None) -> None:

@@ -14,7 +14,7 @@ from sqlalchemy import Connection, Row, select
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
-from tallystick.services.books.compliance.cases import hit_decisions
+from tallystick.services.books.compliance.cases import hit_decisions, payment_decisions
 from tallystick.services.books.compliance.cases.filing import DEADLINE_MS, find_open_case
 from tallystick.services.books.compliance.cases.queries import (
     UNASSIGNED,
@@ -56,6 +56,14 @@ class CaseAction(StrEnum):
     REOPEN = "reopen"
     CLEAR_HIT = "clear_hit"
     CONFIRM_HIT = "confirm_hit"
+    RETURN_PAYMENT = "return_payment"
+    WAIVE_STEP = "waive_step"
+
+
+_PAYMENT_EVENTS: Final = {
+    CaseAction.RETURN_PAYMENT: EventKind.RETURN_ORDERED,
+    CaseAction.WAIVE_STEP: EventKind.STEP_WAIVED,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +78,7 @@ class CaseChange:
     deadline_ms: int | None = None
     outcome: CaseOutcome | None = None
     alert: str = ""
-    """The id of the sanctions alert to clear or confirm."""
+    """The id of the sanctions alert whose hit or payment is decided."""
     version: int | None = None
     """The version that the officer has read. A decision fails if an alert was added after it."""
     no_freeze_reason: str | None = None
@@ -124,11 +132,15 @@ async def change_case(
     vault = books.keys
     event = await asyncio.to_thread(_build_event, vault, officer, change, now_ms)
     no_freeze_reason = _validate_freeze_choice(change)
-    if no_freeze_reason or event.kind is EventKind.HIT_CLEARED:
+    if no_freeze_reason or event.kind in (EventKind.HIT_CLEARED, *_PAYMENT_EVENTS.values()):
         hit_decisions.require_named_officer(await books.load_banks(), officer)
     accounts: tuple[bytes, ...] = ()
+    payment = None
     if event.kind is EventKind.DECIDED:
         await books.run_query(hit_decisions.require_freezes_applied, vault, key)
+        await books.run_query(payment_decisions.require_payments_enforced, key)
+    elif change.action in _PAYMENT_EVENTS:
+        payment = await books.run_query(payment_decisions.read_alert_payment, key, event.alert)
     elif event.kind is EventKind.REOPENED:
         accounts = await books.run_query(_read_case_accounts, key)
 
@@ -145,6 +157,8 @@ async def change_case(
         if event.kind is EventKind.DECIDED:
             _require_no_new_alert(connection, key, change.version)
             hit_decisions.require_hits_decided(connection, vault, key, CaseOutcome(event.value))
+        elif payment is not None:
+            events = [payment_decisions.decide_payment(connection, payment, event)]
         elif event.alert:
             events = hit_decisions.decide_hit(connection, vault, key, event, no_freeze_reason)
         else:
@@ -207,6 +221,12 @@ def _build_event(vault: Vault, officer: Officer, change: CaseChange, now_ms: int
             is_cleared = change.action is CaseAction.CLEAR_HIT
             kind = EventKind.HIT_CLEARED if is_cleared else EventKind.HIT_CONFIRMED
             text = _require_text(change.text, "a reason for the decision on the hit")
+            return replace(event, kind=kind, alert=change.alert, text=text)
+        case CaseAction.RETURN_PAYMENT | CaseAction.WAIVE_STEP:
+            if not change.alert:
+                _raise_bad_field("Specify the id of the payment's alert.")
+            text = _require_text(change.text, "a reason for the decision on the payment")
+            kind = _PAYMENT_EVENTS[change.action]
             return replace(event, kind=kind, alert=change.alert, text=text)
         case _:
             assert_never(change.action)

@@ -96,13 +96,19 @@ def list_blocked_amounts(
 def list_case_blocked_amounts(
     snapshot: ReadSnapshot, viewer: Viewer, case: CaseFile
 ) -> list[BlockedAmount]:
-    """Return the amounts that the hits of a case still block."""
+    """Return the amounts that the hits of a case still block.
+
+    The fraud service itself lifts the block of an incoming payment that is released or returned.
+    """
     hit_ids = {hit.id for hit in case.hits}
+    states = {payment.reference: payment.state for payment in case.stopped_payments}
+    lifted_steps = ("held", "release"), ("returning", "seize")
     return [
         amount
         for account in case.hit_accounts
         for amount in list_blocked_amounts(snapshot, viewer, account)
         if amount.hit in hit_ids
+        and (states.get(amount.restriction.reference.hex()), amount.step) not in lifted_steps
     ]
 
 

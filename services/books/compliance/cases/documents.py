@@ -108,6 +108,33 @@ class CaseHit(Struct, frozen=True, kw_only=True):
     unfrozen_accounts: list[Hex]
     """Those whose debits are not stopped."""
     is_freeze_declined: bool
+    freeze_refusal: str | None = None
+    """The reason code with which the ledger last rejected the freeze or its lifting."""
+
+
+class CaseStoppedPayment(Struct, frozen=True, kw_only=True):
+    """An incoming payment with a hit, or an outgoing one whose enforcement is incomplete."""
+
+    reference: Hex
+    """The payment's digest, under which its amount is blocked."""
+    alert: str
+    """Pass this as `alert` to return the payment, or to waive its outstanding step."""
+    hits: list[Hex]
+    side: AlertSide
+    account: Hex
+    """Your bank's side of the payment."""
+    asset: str
+    exponent: int
+    amount_minor: Minor
+    state: str
+    """`stopped`, `held`, `released`, `returning`, `return_due`, `return_sent` or `returned`."""
+    status: str
+    outstanding: str | None
+    """What the ledger has not done yet, and why. It keeps the case open unless it is waived."""
+    is_waived: bool
+    approved_action: str | None
+    """`return` or `waive`, if `first_approver` has approved it and a second officer must."""
+    first_approver: str | None
 
 
 class CaseLedgerEvent(Struct, frozen=True, kw_only=True):
@@ -177,6 +204,7 @@ class CaseFile(CaseSummary, frozen=True, kw_only=True):
     ledger_events: list[CaseLedgerEvent]
     flow: CaseMoneyFlow
     as_of: AsOf
+    stopped_payments: list[CaseStoppedPayment] = []
 
 
 class OpenedCase(Struct, frozen=True, kw_only=True):

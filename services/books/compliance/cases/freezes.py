@@ -77,4 +77,11 @@ def list_due_freezes(connection: Connection, vault: Vault, bank: int) -> list[Hi
 def complete_freeze(connection: Connection, hit: Hit) -> None:
     """Record that the ledger has applied or lifted a freeze, unless the decision has changed."""
     statement = update(HITS).filter_by(id=hit.id, freeze_state=hit.freeze_state)
-    connection.execute(statement.values(freeze_state="done" if hit.freeze_state == "due" else None))
+    freeze_state = "done" if hit.freeze_state == "due" else None
+    connection.execute(statement.values(freeze_state=freeze_state, freeze_refusal=None))
+
+
+def record_refusal(connection: Connection, hit: Hit, reason_code: str) -> None:
+    """Record why the ledger rejected a freeze or its lifting, unless the decision has changed."""
+    statement = update(HITS).filter_by(id=hit.id, freeze_state=hit.freeze_state)
+    connection.execute(statement.values(freeze_refusal=reason_code))

@@ -35,8 +35,8 @@ def require_named_officer(banks: Banks, officer: Officer) -> None:
     if officer.name.rpartition("/")[2] == banks.name_of(officer.bank):
         raise Refused(
             RejectReason.FORBIDDEN,
-            "Your bank's application token cannot clear a hit or decline a freeze. Use an "
-            "officer's own token with the scopes compliance and read:own.",
+            "Your bank's application token cannot clear a hit, decline a freeze, return a payment "
+            "or waive a step. Use an officer's own token with the scopes compliance and read:own.",
         )
 
 
@@ -81,13 +81,21 @@ def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) 
     """Refuse to close a case while a customer's freeze is neither applied nor declined."""
     hits = {hit.id: hit for hit in _load_case_hits(snapshot.connection, vault, key).values()}
     for hit in hits.values():
+        refusal = f" The ledger refused it with {hit.freeze_refusal}." if hit.freeze_refusal else ""
+        if hit.freeze_state == "lift" and refusal:
+            accounts = freezes.list_accounts_to_freeze(snapshot, vault, key.bank, hit)
+            if freezes.list_unfrozen_accounts(snapshot, key.bank, accounts) != accounts:
+                _raise_bad_field(
+                    f"The freeze of a cleared hit is not lifted.{refusal} Lift it on the account's "
+                    "controls page."
+                )
         if hit.state == "confirmed" and hit.freeze_state not in ("done", "declined"):
             accounts = freezes.list_accounts_to_freeze(snapshot, vault, key.bank, hit)
             if unfrozen := freezes.list_unfrozen_accounts(snapshot, key.bank, accounts):
                 _raise_bad_field(
-                    f"Account {unfrozen[0].hex()} has a confirmed hit and is not frozen yet. Wait "
-                    "for the fraud service, stop the account's debits on its controls page, or "
-                    "confirm the hit with a reason not to freeze."
+                    f"Account {unfrozen[0].hex()} has a confirmed hit and is not frozen yet."
+                    f"{refusal} Wait for the fraud service, stop the account's debits on its "
+                    "controls page, or confirm the hit with a reason not to freeze."
                 )
 
 

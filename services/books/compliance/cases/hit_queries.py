@@ -56,6 +56,7 @@ def build_hit_views(
                 accounts=tuple(accounts),
                 unfrozen=tuple(freezes.list_unfrozen_accounts(snapshot, bank, accounts)),
                 freeze_state=hit.freeze_state,
+                freeze_refusal=hit.freeze_refusal,
             )
         )
     return tuple(views)

@@ -102,9 +102,11 @@ async def update_case(page_request: PageRequest) -> web.StreamResponse:
         if error.reason not in (*_INPUT_ERRORS, RejectReason.FORBIDDEN):
             raise
         return await _render_case_page(page_request, officer, error.detail, form)
-    if case_change.alert:
-        _, blocked_amounts = await page_request.run_query(_load_case, officer, number)
-        if any(amount.step != "review" for amount in blocked_amounts):
+    if case_change.action in (CaseAction.CLEAR_HIT, CaseAction.CONFIRM_HIT):
+        case, blocked_amounts = await page_request.run_query(_load_case, officer, number)
+        # The case page offers the return, which a seizure would rule out.
+        can_return = any(payment.can_return for payment in case.stopped_payments)
+        if not can_return and any(amount.step != "review" for amount in blocked_amounts):
             return redirect(f"/cases/{number}/blocked")
     return redirect(f"/cases/{number}")
 

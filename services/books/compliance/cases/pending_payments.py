@@ -5,7 +5,7 @@ payment's accounts or on another account of the same customer.
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -137,6 +137,19 @@ def list_payment_hits(
     if (bank := viewer.bank) is None:
         return []
     states = find_pending_hits(snapshot, bank, digest).get(digest, {})
+    return describe_hits(snapshot, viewer, digest, states, compliance)
+
+
+def describe_hits(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    digest: bytes,
+    states: Mapping[bytes, HitState],
+    compliance: bool,
+) -> list[PaymentHit]:
+    """Return the uncleared ones of a payment's hits, with names and cases only for officers."""
+    if (bank := viewer.bank) is None:
+        return []
     uncleared_states = {hit_id: state for hit_id, state in states.items() if state != "cleared"}
     is_officer = viewer.can_see_compliance(ComplianceDetail.CASES, compliance=compliance)
     if not is_officer or snapshot.vault is None:

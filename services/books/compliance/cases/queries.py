@@ -27,6 +27,7 @@ from tallystick.services.books.compliance.cases.hit_queries import (
     list_ledger_events,
 )
 from tallystick.services.books.compliance.cases.money_flow import compute_money_flow
+from tallystick.services.books.compliance.cases.stopped_payment_queries import build_payment_views
 from tallystick.services.books.compliance.cases.store import (
     CaseKey,
     EventKind,
@@ -202,6 +203,7 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
         as_of=snapshot.as_of,
         hits=hits,
         ledger_events=list_ledger_events(snapshot, key.bank, [hit.id for hit in hits]),
+        stopped_payments=build_payment_views(snapshot, key),
     )
 
 

@@ -31,7 +31,7 @@ class NewCaseEvent(Model):
     outcome: CaseOutcome | None = None
     """For `decide`."""
     alert: str = ""
-    """For `clear_hit` and `confirm_hit`: the id of the alert."""
+    """For `clear_hit`, `confirm_hit`, `return_payment` and `waive_step`: the id of the alert."""
     version: _Number | None = None
     """For `decide`: the version that you read. The request fails if an alert was added since."""
     no_freeze_reason: str | None = None

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from msgspec import UNSET, structs
 
 from tallystick.services.books.api.serializers import serialize_payment
+from tallystick.services.books.compliance.alerts.store import AlertSide
 from tallystick.services.books.compliance.cases import documents
 from tallystick.services.books.compliance.cases.views import (
     AlertView,
@@ -14,6 +15,7 @@ from tallystick.services.books.compliance.cases.views import (
     Counterparty,
     HitView,
     LedgerEvent,
+    StoppedPaymentView,
 )
 
 
@@ -47,6 +49,7 @@ def serialize_case_file(case: CaseFile) -> documents.CaseFile:
         other_cases=[serialize_case_summary(other_case) for other_case in case.other_cases],
         history=[_serialize_event(event) for event in case.history],
         hits=[_serialize_hit(hit) for hit in case.hits],
+        stopped_payments=[_serialize_stopped_payment(item) for item in case.stopped_payments],
         ledger_events=[_serialize_ledger_event(event) for event in case.ledger_events],
         flow=documents.CaseMoneyFlow(
             from_ms=flow.from_ms,
@@ -106,6 +109,26 @@ def _serialize_hit(hit: HitView) -> documents.CaseHit:
         accounts=[account.hex() for account in hit.accounts],
         unfrozen_accounts=[account.hex() for account in hit.unfrozen],
         is_freeze_declined=hit.freeze_state == "declined",
+        freeze_refusal=hit.freeze_refusal,
+    )
+
+
+def _serialize_stopped_payment(payment: StoppedPaymentView) -> documents.CaseStoppedPayment:
+    return documents.CaseStoppedPayment(
+        reference=payment.reference,
+        alert=payment.alert,
+        hits=list(payment.hits),
+        side=AlertSide.INCOMING if payment.is_incoming else AlertSide.OUTGOING,
+        account=payment.account.hex(),
+        asset=payment.asset.code,
+        exponent=payment.asset.exponent,
+        amount_minor=str(payment.amount_minor),
+        state=payment.state,
+        status=payment.status,
+        outstanding=payment.outstanding or None,
+        is_waived=payment.is_waived,
+        approved_action=payment.approved_action,
+        first_approver=payment.first_approver,
     )
 
 

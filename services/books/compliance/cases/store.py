@@ -44,6 +44,10 @@ class EventKind(StrEnum):
     SEIZURE = "seizure"
     CLEAR_APPROVED = "clear_approved"
     FREEZE_DECLINED = "freeze_declined"
+    RETURN_APPROVED = "return_approved"
+    RETURN_ORDERED = "return_ordered"
+    WAIVER_APPROVED = "waiver_approved"
+    STEP_WAIVED = "step_waived"
 
 
 HIT_DECISIONS: Final = (
@@ -51,6 +55,10 @@ HIT_DECISIONS: Final = (
     EventKind.HIT_CONFIRMED,
     EventKind.CLEAR_APPROVED,
     EventKind.FREEZE_DECLINED,
+    EventKind.RETURN_APPROVED,
+    EventKind.RETURN_ORDERED,
+    EventKind.WAIVER_APPROVED,
+    EventKind.STEP_WAIVED,
 )
 DECISIONS: Final = (EventKind.DECIDED, EventKind.REOPENED, *HIT_DECISIONS)
 

@@ -15,6 +15,7 @@ from tallystick.services.books.compliance.screening.hits import (
     ScreenedParty,
 )
 from tallystick.services.books.compliance.screening.lists import ListVersion
+from tallystick.services.books.compliance.screening.stopped_payments import PaymentState
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.view_models import (
     AsOf,
@@ -71,6 +72,10 @@ EVENT_NAMES: Final[Mapping[str, str]] = {
     EventKind.SEIZURE: "Seizure prepared",
     EventKind.CLEAR_APPROVED: "First approval to clear a hit",
     EventKind.FREEZE_DECLINED: "Freeze declined",
+    EventKind.RETURN_APPROVED: "First approval to return a payment",
+    EventKind.RETURN_ORDERED: "Return of a payment ordered",
+    EventKind.WAIVER_APPROVED: "First approval to waive a step",
+    EventKind.STEP_WAIVED: "Outstanding step waived",
     LedgerEventKind.FROZEN: "Accounts frozen",
     LedgerEventKind.UNFROZEN: "Freeze lifted",
     LedgerEventKind.SEIZED: "Amount seized",
@@ -175,6 +180,31 @@ class HitView:
     unfrozen: tuple[bytes, ...]
     """Those whose debits are not stopped."""
     freeze_state: FreezeState | None
+    freeze_refusal: str | None = None
+    """The reason code with which the ledger last rejected the freeze or its lifting."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoppedPaymentView:
+    """An incoming payment with a hit, or an outgoing one whose enforcement is incomplete."""
+
+    reference: str
+    """The payment's digest in hex, under which its amount is blocked."""
+    alert: str
+    hits: tuple[str, ...]
+    is_incoming: bool
+    account: bytes
+    asset: Asset
+    amount_minor: int
+    state: PaymentState
+    status: str
+    outstanding: str
+    """What the ledger has not done yet and why, or empty."""
+    is_waived: bool
+    can_return: bool
+    approved_action: str | None
+    """`return` or `waive`, if `first_approver` has approved it and a second officer must."""
+    first_approver: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -268,12 +298,17 @@ class CaseFile:
     """Undecided hits first, then oldest first."""
     ledger_events: tuple[LedgerEvent, ...] = ()
     """Oldest first."""
+    stopped_payments: tuple[StoppedPaymentView, ...] = ()
 
     @property
     def hit_accounts(self) -> list[bytes]:
         """The bank's accounts on which the case's hits may have blocked amounts."""
         accounts = (alert.account for hit in self.hits for alert in hit.alerts)
         return list(dict.fromkeys(filter(None, accounts)))
+
+    def list_stopped_payments(self, hit: HitView) -> list[StoppedPaymentView]:
+        """Return those of `stopped_payments` that a hit concerns."""
+        return [payment for payment in self.stopped_payments if hit.id in payment.hits]
 
     @property
     def timeline(self) -> list[CaseEvent | LedgerEvent]:

@@ -15,7 +15,6 @@ from sqlalchemy import (
     Connection,
     bindparam,
     case,
-    delete,
     func,
     insert,
     select,
@@ -24,7 +23,7 @@ from sqlalchemy import (
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, SETTINGS
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, SETTINGS, STOPPED
 from tallystick.services.books.database.store.access_log import (
     OPERATOR_AUTHOR,
     Access,
@@ -133,6 +132,7 @@ class Hit(NamedTuple):
     freeze_state: FreezeState | None = None
     first_approver: str | None = None
     """The pseudonym of the first of two officers who must clear it."""
+    freeze_refusal: str | None = None
 
 
 class BlockedPayment(NamedTuple):
@@ -190,8 +190,18 @@ def set_dual_approval_to_clear(
     append_access_log_entry(
         connection, Access(bank, now_ms, OPERATOR_AUTHOR, AccessAction.CHANGE, subject)
     )
-    connection.execute(delete(SETTINGS).filter_by(bank=bank))
-    connection.execute(insert(SETTINGS).values(bank=bank, dual_clearing=is_required))
+    update_settings(connection, bank, dual_clearing=is_required)
+
+
+def holds_back_hits(connection: Connection, bank: int) -> bool:
+    """Return whether the bank's gateway screens incoming payments before it delivers them."""
+    return bool(connection.scalar(select(SETTINGS.c.holds_back_hits).filter_by(bank=bank)))
+
+
+def update_settings(connection: Connection, bank: int, **values: bool) -> None:
+    """Change some of a bank's columns of `SETTINGS`."""
+    if not connection.execute(update(SETTINGS).filter_by(bank=bank).values(**values)).rowcount:
+        connection.execute(insert(SETTINGS), {"bank": bank, "dual_clearing": False, **values})
 
 
 def load_hits(connection: Connection, vault: Vault, bank: int, ids: Collection[bytes]) -> list[Hit]:
@@ -266,11 +276,12 @@ def link_account(connection: Connection, vault: Vault, hit: Hit, account: bytes)
     connection.execute(update(HITS).filter_by(id=hit.id).values(values))
 
 
-def add_blocked_payment(connection: Connection, hit: bytes, payment: BlockedPayment) -> None:
-    """Record that a hit was attested for a payment, unless that is already recorded."""
+def add_blocked_payment(connection: Connection, hit: bytes, payment: BlockedPayment) -> bool:
+    """Record that a hit was found in a payment, and return whether that is new."""
     query = select(BLOCKED.c.hit).filter_by(hit=hit, digest=payment.digest)
-    if connection.scalar(query) is None:
+    if is_new := connection.scalar(query) is None:
         connection.execute(insert(BLOCKED), payment._asdict() | {"hit": hit})
+    return is_new
 
 
 def _set_hit_state(
@@ -282,10 +293,20 @@ def _set_hit_state(
         hit_id = b""
     statement = update(HITS).filter_by(id=hit_id, bank=bank)
     statement = statement.values(
-        state=state, decided_ms=now_ms, freeze_state=freeze_state, first_approver=None
+        state=state,
+        decided_ms=now_ms,
+        freeze_state=freeze_state,
+        first_approver=None,
+        freeze_refusal=None,
     )
     if not connection.execute(statement).rowcount:
         raise Refused(RejectReason.NOT_FOUND, "Your bank has no screening hit with this id.")
+    # Each of the hit's payments is checked again, and approvals of the earlier decision are void.
+    digests = select(BLOCKED.c.digest).filter_by(hit=hit_id)
+    payments = update(STOPPED).where(STOPPED.c.digest.in_(digests))
+    connection.execute(
+        payments.values(due_ms=0, is_waived=False, approved_action=None, first_approver=None)
+    )
 
 
 def _encrypt_hit(vault: Vault, hit: Hit) -> dict[str, bytes]:
@@ -320,6 +341,7 @@ def _read_hits(
             *_CONTENT.decode(content),
             row.freeze_state,
             row.first_approver,
+            row.freeze_refusal,
         )
         for row, content in zip(rows, contents, strict=True)
         if content is not None

@@ -3,7 +3,7 @@
 The fraud service (`services.fraud.screening`) parses the lists and defines their content.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
 from hashlib import sha256
@@ -76,6 +76,7 @@ class Progress(NamedTuple):
     lists: bytes
     screened: int
     completed_ms: int | None
+    is_in_force: bool | None = None
 
 
 def list_versions(
@@ -101,6 +102,19 @@ def compute_lists_digest(versions: Iterable[ListVersion]) -> bytes:
     return sha256(
         msgspec.msgpack.encode(sorted((version.name, version.digest) for version in versions))
     ).digest()
+
+
+def read_current_digest(connection: Connection, bank: int) -> bytes | None:
+    """Return the digest of a bank's lists, or None if they cannot clear a payment."""
+    return compute_current_digest(list_versions(connection, bank))
+
+
+def compute_current_digest(versions: Sequence[ListVersion]) -> bytes | None:
+    """Return the digest of these lists, or None if they have no names or may be outdated."""
+    has_names = any(version.is_name_list for version in versions)
+    if not has_names or any(version.needs_import for version in versions):
+        return None
+    return compute_lists_digest(versions)
 
 
 def load_list_content(connection: Connection, version: ListVersion) -> bytes | None:

@@ -9,7 +9,9 @@ from sqlalchemy import Connection, delete, func, select
 
 from tallystick.services.books.compliance.screening import requests as screening_requests
 from tallystick.services.books.compliance.screening.hits import load_hits_for_people, reassign_hit
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
+from tallystick.services.books.compliance.screening.stopped_payments import FINAL_STATES
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, REQUESTS, STOPPED
+from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.record_kinds import (
     DataSubject,
     Record,
@@ -21,10 +23,29 @@ from tallystick.services.personal_data.vault import Vault
 
 
 def _list_retention_records(connection: Connection, _: Vault, subject: DataSubject) -> list[Record]:
-    """Return the time of each hit or its decision, at which its retention period starts."""
+    """Return the time of each hit or its decision, at which its retention period starts.
+
+    A payment that is held back is an open record of everyone that its message or its hits name,
+    because it could be neither released nor returned without them.
+    """
     query = select(func.coalesce(HITS.c.decided_ms, HITS.c.found_ms))
     times_ms = connection.scalars(query.where(HITS.c.person.in_(subject.ids)))
-    return [Record(time_ms, {}) for time_ms in sorted(times_ms)]
+    records = [Record(time_ms, {}) for time_ms in sorted(times_ms)]
+    held = select(STOPPED.c.stopped_ms).where(
+        STOPPED.c.account != STOPPED.c.payer, STOPPED.c.state.not_in((*FINAL_STATES, "return_sent"))
+    )
+    hit_digests = select(BLOCKED.c.digest).join(HITS, HITS.c.id == BLOCKED.c.hit)
+    conditions = [STOPPED.c.digest.in_(hit_digests.where(HITS.c.person.in_(subject.ids)))]
+    held_keys = select(REQUESTS.c.key).filter_by(is_clear=False)
+    for keys in batched(find_linked_records(connection, screening_requests.KIND, subject.ids)):
+        for key in connection.scalars(held_keys.where(REQUESTS.c.key.in_(keys))).all():
+            payer, payment_id = screening_requests.split_request_key(key)
+            conditions.append((STOPPED.c.payer == payer) & (STOPPED.c.payment == payment_id))
+    return records + [
+        Record(stopped_ms, {}, is_open=True)
+        for condition in conditions
+        for stopped_ms in connection.scalars(held.where(condition))
+    ]
 
 
 def _erase_screening_data(connection: Connection, subject: DataSubject) -> int:
@@ -32,6 +53,7 @@ def _erase_screening_data(connection: Connection, subject: DataSubject) -> int:
     connection.execute(
         delete(BLOCKED).where(BLOCKED.c.hit.in_(select(HITS.c.id).where(is_subject)))
     )
+    connection.execute(delete(STOPPED).where(STOPPED.c.digest.not_in(select(BLOCKED.c.digest))))
     count = connection.execute(delete(HITS).where(is_subject)).rowcount
     keys = find_linked_records(connection, screening_requests.KIND, subject.ids)
     screening_requests.delete_requests(connection, keys)

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from sqlalchemy import Connection, Select, bindparam, delete, func, insert, select, update
+from sqlalchemy import Connection, Select, bindparam, delete, insert, select, update
 
 from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.books.compliance.screening.tables import REQUESTS
@@ -19,9 +19,14 @@ from tallystick.services.personal_data.vault import PersonId, Vault
 KIND: Final = "screening request"
 DELETED_MAX: Final = 5_000
 """Maximum number of expired requests that one transaction deletes."""
+FOREVER_MS: Final = 2**62
+"""The expiry of a request whose payment has settled and is not delivered yet."""
+_INBOUND: Final = b"i"
 _PARTIES: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, ...])
 _BY_KEYS: Final = select(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
-_ANY_UNSCREENED: Final = select(REQUESTS.c.until_ms).filter_by(is_screened=False).limit(1)
+_ANY_UNSCREENED: Final = (
+    select(REQUESTS.c.until_ms).filter_by(is_screened=False, commitment=None).limit(1)
+)
 
 
 class ScreeningRequest(NamedTuple):
@@ -35,6 +40,9 @@ class ScreeningRequest(NamedTuple):
     people: tuple[PersonId, ...]
     """The data subjects of the payment's message."""
     parties: tuple[ScreenedParty, ...]
+    commitment: bytes | None = None
+    is_readable: bool = True
+    """False if a data subject's key is gone, so that `parties` is empty."""
 
 
 def outgoing_request_key(payer: bytes, payment_id: bytes) -> bytes:
@@ -45,6 +53,16 @@ def outgoing_request_key(payer: bytes, payment_id: bytes) -> bytes:
 def incoming_request_key(position: int) -> bytes:
     """Return the key of the request for a payment that the bank has received."""
     return position.to_bytes(8)
+
+
+def inbound_message_key(payer: bytes, payment_id: bytes) -> bytes:
+    """Return the key of the request for a message that is screened before it is delivered."""
+    return payer + payment_id + _INBOUND
+
+
+def split_request_key(key: bytes) -> tuple[bytes, bytes]:
+    """Return the payer and the payment id in an outgoing request's or an inbound message's key."""
+    return key[:20], key[20:52]
 
 
 def add_requests(
@@ -79,6 +97,7 @@ def add_requests(
             "people": b"".join(request.people),
             "sealed": ciphertext,
             "is_screened": False,
+            "commitment": request.commitment,
         }
         for request, ciphertext in zip(requests, ciphertexts, strict=True)
     ]
@@ -116,19 +135,22 @@ def list_unscreened_requests(
     """Return requests of `banks` that await screening, outgoing payments first. Incoming payments
     are included only for `incoming_banks`.
     """
-    statement = select(REQUESTS).filter_by(is_screened=False).where(REQUESTS.c.bank.in_(banks))
+    statement = select(REQUESTS).filter_by(is_screened=False, commitment=None)
+    statement = statement.where(REQUESTS.c.bank.in_(banks))
     statement = statement.where(REQUESTS.c.position.is_(None) | REQUESTS.c.bank.in_(incoming_banks))
     return _read_requests(
         connection, vault, statement.order_by(REQUESTS.c.until_ms.desc()).limit(limit)
     )
 
 
-def count_unscreened(connection: Connection, keys: Iterable[bytes]) -> int:
-    """Return how many of these requests still await screening."""
-    query = select(func.count()).select_from(REQUESTS).filter_by(is_screened=False)
-    return sum(
-        connection.scalar(query.where(REQUESTS.c.key.in_(batch))) or 0 for batch in batched(keys)
-    )
+def find_unscreened_keys(connection: Connection, keys: Iterable[bytes]) -> set[bytes]:
+    """Return the keys of those of these requests that still await screening."""
+    query = select(REQUESTS.c.key).filter_by(is_screened=False)
+    return {
+        key
+        for batch in batched(keys)
+        for key in connection.scalars(query.where(REQUESTS.c.key.in_(batch)))
+    }
 
 
 def mark_screened(connection: Connection, keys: Iterable[bytes]) -> None:
@@ -173,12 +195,19 @@ def _read_requests(
         (subject_ids, row.sealed, _request_associated_data(row.key))
         for row, subject_ids in zip(rows, people, strict=True)
     )
-    parties = [() if content is None else _PARTIES.decode(content) for content in contents]
     return [
         ScreeningRequest(
-            row.key, row.bank, row.account, row.position, row.until_ms, subject_ids, row_parties
+            key=row.key,
+            bank=row.bank,
+            account=row.account,
+            position=row.position,
+            until_ms=row.until_ms,
+            people=subject_ids,
+            parties=() if content is None else _PARTIES.decode(content),
+            commitment=row.commitment,
+            is_readable=content is not None,
         )
-        for row, subject_ids, row_parties in zip(rows, people, parties, strict=True)
+        for row, subject_ids, content in zip(rows, people, contents, strict=True)
     ]
 
 

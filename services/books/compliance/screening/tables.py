@@ -46,11 +46,13 @@ HITS: Final = Table(
     Column("sealed", LargeBinary, nullable=False),
     Column("freeze_state", String(16)),
     Column("first_approver", String(160)),
+    Column("freeze_refusal", String(64)),
 )
 """A party's matches that are reviewed together. The case history records who decided, and why.
 
 `account` is the party's own ledger account, if it has one. `freeze_state` is a
 `hits.FreezeState`. `first_approver` is the pseudonym of an officer who wants to clear the hit.
+`freeze_refusal` is the reason code with which the ledger last rejected the freeze or its lifting.
 """
 Index("screening_hits_person", HITS.c.person)
 Index("screening_hits_account", HITS.c.bank, HITS.c.account)
@@ -66,8 +68,45 @@ BLOCKED: Final = Table(
     Column("amount_minor", Number, nullable=False),
     Column("attested_ms", Number, nullable=False),
 )
-"""The payments in which the fraud service found a hit. `payment` is the payment's id."""
+"""The payments in which the fraud service found a hit.
+
+`payment` is the payment's id. `payer` is the bank's own side, which is the payee of an incoming
+payment. A gateway payment that is not signed yet has its request's key as `digest`, and no amount.
+"""
 Index("screening_blocked_digest", BLOCKED.c.digest)
+Index("screening_blocked_payment", BLOCKED.c.payment)
+
+STOPPED: Final = Table(
+    "screening_stopped",
+    STORE_METADATA,
+    Column("digest", LargeBinary, primary_key=True),
+    Column("bank", Number, nullable=False),
+    Column("account", LargeBinary, nullable=False),
+    Column("payer", LargeBinary, nullable=False),
+    Column("payment", LargeBinary, nullable=False),
+    Column("asset", String(12), nullable=False),
+    Column("amount_minor", Number, nullable=False),
+    Column("stopped_ms", Number, nullable=False),
+    Column("state", String(16), nullable=False),
+    Column("due_ms", Number),
+    Column("sent_until_ms", Number, nullable=False),
+    Column("refusal", String(64), nullable=False),
+    Column("is_waived", Boolean, nullable=False),
+    Column("approved_action", String(16)),
+    Column("first_approver", String(160)),
+)
+"""One row for each signed payment in `BLOCKED`, with the progress of its enforcement.
+
+- `account`: the bank's own side, on which the amount is blocked.
+- `state`: a `stopped_payments.PaymentState`.
+- `due_ms`: when the fraud service checks it next, or NULL if it waits for a decision.
+- `sent_until_ms`: the deadline of the latest block that may still reach the ledger.
+- `refusal`: the reason code with which the last step was refused, or empty.
+- `is_waived`: officers have recorded why the case can close without the outstanding step.
+- `approved_action`, `first_approver`: what the first of two officers approved, and their pseudonym.
+"""
+Index("screening_stopped_due", STOPPED.c.due_ms)
+Index("screening_stopped_payment", STOPPED.c.payment)
 
 REQUESTS: Final = Table(
     "screening_requests",
@@ -80,13 +119,22 @@ REQUESTS: Final = Table(
     Column("sealed", LargeBinary, nullable=False),
     Column("is_screened", Boolean, nullable=False),
     Column("until_ms", Number, nullable=False),
+    Column("commitment", LargeBinary),
+    Column("lists", LargeBinary),
+    Column("is_clear", Boolean),
 )
 """The parties that an ISO 20022 payment names, passed from the gateway to the fraud service.
 
 `account` is the bank's own side of the payment. Only an incoming payment has a `position`. A row is
 deleted once it is screened and `until_ms` has passed.
+
+A message that must be screened before it is delivered has its `commitment`, and gets a `position`
+only when a hit holds it back. The gateway delivers it if it `is_clear` and `lists` is the digest of
+the current lists, and deletes the row in the same transaction.
 """
 Index("screening_requests_due", REQUESTS.c.is_screened, REQUESTS.c.until_ms)
+Index("screening_requests_commitment", REQUESTS.c.commitment)
+Index("screening_requests_clear", REQUESTS.c.is_clear, REQUESTS.c.position)
 
 PROGRESS: Final = Table(
     "screening_progress",
@@ -96,11 +144,13 @@ PROGRESS: Final = Table(
     Column("lists", LargeBinary, nullable=False),
     Column("screened", Number, nullable=False),
     Column("completed_ms", Number),
+    Column("is_in_force", Boolean),
 )
 """The fraud service's latest report on each bank's directory.
 
 `lists` is the digest of the lists that it uses. `screened` counts the entries of the current pass,
-and `completed_ms` is the end of the latest complete pass with these lists.
+and `completed_ms` is the end of the latest complete pass with these lists. `is_in_force` is whether
+every pending payment has been checked against them.
 """
 
 SETTINGS: Final = Table(
@@ -108,5 +158,8 @@ SETTINGS: Final = Table(
     STORE_METADATA,
     Column("bank", Number, primary_key=True, autoincrement=False),
     Column("dual_clearing", Boolean, nullable=False),
+    Column("holds_back_hits", Boolean),
 )
-"""Each bank's settings. With `dual_clearing`, two officers must clear a hit."""
+"""Each bank's settings. With `dual_clearing`, two officers must clear a hit. `holds_back_hits` is
+a copy of the gateway's setting `hold_back_hits`.
+"""

@@ -22,7 +22,7 @@ from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.services.db.connections import open_database
 from tallystick.services.fraud import score_requests
-from tallystick.services.fraud.attestations import SCORE_VALIDITY_MS
+from tallystick.services.fraud.config import SCORE_VALIDITY_MS
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.http import FraudHttpServer
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult

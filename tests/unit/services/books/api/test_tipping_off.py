@@ -122,9 +122,17 @@ def test_kafka_topics_hide_confidential_data(harness):
         )
         return msgspec.json.encode([event.entry for event in batch.events]).decode()
 
-    assert "screening" in read_topic(ALDER, True)
+    own_topic = read_topic(ALDER, True)
+    assert ("77777" in own_topic, "screening" in own_topic) == (True, False)
     for text in (read_topic(None, False), read_topic(BIRCH, True)):
         assert [term for term in CONFIDENTIAL if term in text] == []
+
+
+def test_banks_own_webhook_does_not_reveal_a_screening_hit(harness):
+    webhook = Webhook(1, "", (), Viewer("hub", participant=ALDER), None, 0, kinds=ALL_KINDS)
+    events, _ = harness.run(LedgerEvents(harness.books).read_events_after(webhook, 200))
+    text = b"".join(event.body for event in events).decode()
+    assert ("77777" in text, "DECLINED" in text, "screening" in text) == (True, True, False)
 
 
 def test_customer_sees_only_visible_limits_and_generic_reason(harness, scenario):

@@ -138,6 +138,7 @@ def test_confirming_hit_cancels_payments_and_freezes_linked_accounts(bank):
     path, _ = bank.find_hit("Hedrik Bolzamir")
     assert "is not frozen yet" in close_case(bank, path).text
     bank.enforce()
+    bank.enforce()  # which blocks the amount of the authorization that has ended
     assert bank.fake_ledger.balance(linked) == 500_00
     assert (can_pay(bank, named), can_pay(bank, linked)) == (False, False)
     assert "has a confirmed hit" in close_case(bank, path, "false_positive").text

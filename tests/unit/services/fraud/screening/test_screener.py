@@ -14,7 +14,7 @@ from tallystick.services.books.compliance.screening.lists import mark_lists_for_
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, LISTS, REQUESTS
 from tallystick.services.books.database.store.case_tables import ACCESS_LOG
 from tallystick.services.books.people.erasure import delete_records, erase_subject
-from tallystick.services.fraud.screening import rescreening
+from tallystick.services.fraud.screening import loaded_lists, rescreening
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list, remove_list
@@ -307,3 +307,21 @@ async def test_importing_old_list_again_does_not_reset_its_age(bank):
     assert version.age_ms(401 * day_ms) == 400 * day_ms
     assert "400 days old" in version.describe_staleness(401 * day_ms)
     assert not version.describe_staleness(3 * day_ms)
+
+
+async def test_importing_a_list_does_not_index_the_others_again(bank, monkeypatch):
+    await bank.publish_list(VARNIK)
+    indexed = []
+    index_list = loaded_lists._index_list
+
+    def record_list(version, content):
+        indexed.append(version.name)
+        return index_list(version, content)
+
+    monkeypatch.setattr(loaded_lists, "_index_list", record_list)
+    small = SanctionsList((ListEntry("1", "person", "VARNICK, Oskel"),))
+    await bank.database.write_durably(import_list, ALDER, "small", small, 2)
+    await bank.screener.reload_lists()
+    party = screening_hits.ScreenedParty("Oskel Varnik", "payee")
+    matches = bank.screener.lists[ALDER].find_matches(party)
+    assert (indexed, [match.list_name for match in matches]) == (["small"], ["test", "small"])

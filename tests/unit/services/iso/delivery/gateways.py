@@ -46,6 +46,7 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
     encode_descriptor,
 )
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_pair
+from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
@@ -83,6 +84,7 @@ class GatewayHarness:
         """The URL of the books database. If empty, an SQLite file is used."""
         self.is_shard = False
         """Whether its books database has only this bank."""
+        self.holds_back_hits = False
         self._indexed_height = 0
         folder.mkdir(parents=True)
         self.tls = create_tls_identity("hub", folder / "tls.key", folder / "tls.crt")
@@ -115,6 +117,7 @@ class GatewayHarness:
         clock = lambda: ledger.now_ms  # noqa: E731
         self.descriptors = DescriptorStore(self.database, digester, FakeRootKeys(ledger), clock)
         self.sender = InterbankSender(local_gateway, self.descriptors, self.database, self.vault)
+        gate = DeliveryGate(self.database, self.vault, self.bank, self.holds_back_hits)
         self.receiver = EnvelopeReceiver(
             local_gateway,
             self.descriptors,
@@ -124,6 +127,7 @@ class GatewayHarness:
             self.sender,
             clock,
             on_stored=lambda: self.delivery.wake(),  # noqa: PLW0108  # it does not exist yet
+            gate=gate,
         )
         self.lost_messages = LostMessages(self.books, self.sender, self.bank, clock)
         self.delivery = InboundDelivery(
@@ -133,6 +137,7 @@ class GatewayHarness:
             RespondingBank("BANKFRPPXXX", None, None, None),
             self.disputed.append,
             clock,
+            gate=gate,
         )
 
     async def _handle(self, request: web.Request) -> web.Response:

@@ -1,0 +1,227 @@
+"""Reads what the ledger has done with a stopped payment, and describes what is still missing.
+
+The fraud service acts on these facts and the case shows them, so a step that a reviewer performs by
+hand counts like one of the service, and a restore repeats nothing.
+"""
+
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Final, Literal
+
+from sqlalchemy import func, select
+
+from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, Status
+from tallystick.network.proofs.uetr_ids import derive_return_ids
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Seize
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.services.books.compliance.screening.hits import HitState
+from tallystick.services.books.compliance.screening.requests import inbound_message_key
+from tallystick.services.books.compliance.screening.stopped_payments import (
+    FINAL_STATES,
+    StoppedPayment,
+    load_payment_hit_states,
+)
+from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.account_history import read_balances
+from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
+
+Outcome = Literal["unordered", "pending", "settled", "failed"]
+UNFUNDED: Final = RejectReason.INSUFFICIENT_FUNDS.code
+_BY_HAND: Final = "A reviewer can block it with `tallystick controls block` and its reference."
+
+
+@dataclass(frozen=True, slots=True)
+class Enforcement:
+    """A stopped payment, its hits, and its traces on the ledger."""
+
+    payment: StoppedPayment
+    hits: dict[bytes, HitState]
+    outcome: Outcome
+    """That of an outgoing payment, or of the return of an incoming one."""
+    was_pending: bool
+    is_pooled: bool
+    """Whether the account is the bank's root account or settlement account."""
+    has_message: bool
+    """Whether the gateway has the undelivered message of an incoming payment."""
+    placed_minor: int
+    """The largest amount that was ever blocked for the payment."""
+    blocked_minor: int
+    seized_minor: int
+    free_minor: int
+    """The account's balance less all blocked amounts. It is negative if they exceed it."""
+
+    @property
+    def is_cleared(self) -> bool:
+        """Whether all hits are cleared. An erased hit is not."""
+        return set(self.hits.values()) == {"cleared"}
+
+    @property
+    def lacks_block(self) -> bool:
+        """Whether the payment's money is back or has arrived, and was never blocked in full."""
+        if self.placed_minor >= self.payment.amount_minor or self.is_cleared:
+            return False
+        if self.payment.is_incoming:
+            return self.payment.state == "held"
+        # The ledger itself blocks what a customer has when it declines their payment.
+        return self.outcome == "failed" and (self.was_pending or self.is_pooled)
+
+    def find_return_error(self) -> str:
+        """Return why an incoming payment cannot be returned, or ""."""
+        states = set(self.hits.values())
+        if "open" in states or "confirmed" not in states:
+            return "Confirm the hit first. A payment is not returned while a hit is undecided."
+        if not self.has_message or not derive_return_ids(self.payment.payment):
+            return "Only a pacs.008 or pacs.009 that the gateway has received can be returned."
+        if self.outcome != "unordered":
+            return "The ledger already has a return of this payment, or its rejection."
+        if self.is_pooled and self.seized_minor:
+            return "The amount was seized, so it cannot be returned."
+        if not self.is_pooled and self.seized_minor < self.payment.amount_minor:
+            return "Seize the amount first. The gateway pays a return from the bank's own account."
+        return ""
+
+    def describe_outstanding_step(self) -> str:
+        """Return what the ledger has not done yet and why, or "" if nothing is outstanding."""
+        payment = self.payment
+        if payment.state in FINAL_STATES:
+            return ""
+        if self.lacks_block:
+            return self._describe_missing_block()
+        if payment.is_incoming:
+            step = self._describe_incoming_step()
+        elif self.outcome == "pending" and ("confirmed" in self.hits.values() or payment.refusal):
+            step = "The payment is still pending on the ledger."
+        else:
+            return ""
+        if step and payment.refusal:
+            return f"{step} The last attempt was refused with {payment.refusal}."
+        return step
+
+    def _describe_missing_block(self) -> str:
+        refusal = self.payment.refusal
+        if not self.payment.is_incoming and not self.was_pending:
+            blocked = "only a part of its amount" if self.placed_minor else "nothing"
+            return (
+                f"The ledger rejected the payment and blocked {blocked}, for example because the "
+                f"account lacked free funds. {_BY_HAND}"
+            )
+        if refusal == UNFUNDED:
+            cause = "The account lacks the funds, so the amount is not blocked."
+            if self.payment.is_incoming:
+                cause = "The money was spent before it could be blocked."
+            return f"{cause} The fraud service blocks it once the account has enough free funds."
+        if refusal:
+            return f"The ledger refused to block the amount with {refusal}. {_BY_HAND}"
+        return "The amount is not blocked yet. If this persists, see the fraud service's log."
+
+    def _describe_incoming_step(self) -> str:
+        if self.payment.state != "held":
+            if self.outcome == "failed":
+                return (
+                    "The ledger or the gateway rejected the return, and the amount is no longer "
+                    "blocked. The return's pacs.002 has the reason."
+                )
+            return "The return has not settled yet."
+        if self.is_cleared:
+            if self.seized_minor:
+                return "The amount was seized, so the payment is not delivered."
+            return "The payment is not released yet."
+        if self.blocked_minor + self.seized_minor < self.payment.amount_minor:
+            return (
+                "The block was lifted. If the database was restored, ask your payment hub whether "
+                f"it has received the payment before you decide. {_BY_HAND}"
+            )
+        if self.free_minor < 0 < self.blocked_minor:
+            return (
+                "The money was spent before it could be blocked. The block stops the account's "
+                "debits until its balance covers the amount."
+            )
+        return ""
+
+
+def read_enforcement(snapshot: ReadSnapshot, payment: StoppedPayment) -> Enforcement:
+    """Read the state of one stopped payment."""
+    connection = snapshot.connection
+    waits = snapshot.tables.waits.c
+    wait = connection.execute(select(waits.ended).filter_by(digest=payment.digest)).first()
+    request_key = inbound_message_key(payment.payer, payment.payment)
+    request_query = select(REQUESTS.c.bank).filter_by(key=request_key)
+    outcome, position = _read_outcome(snapshot, payment)
+    placed_minor, blocked_minor, seized_minor = _read_blocks(snapshot, payment, position)
+    return Enforcement(
+        payment=payment,
+        hits=load_payment_hit_states(connection, payment),
+        outcome=outcome,
+        was_pending=wait is not None,
+        is_pooled=payment.account in list_pooled_accounts(snapshot, payment.bank),
+        has_message=connection.scalar(request_query) is not None,
+        placed_minor=placed_minor,
+        blocked_minor=blocked_minor,
+        seized_minor=seized_minor,
+        free_minor=_read_free_minor(snapshot, payment),
+    )
+
+
+def _read_outcome(snapshot: ReadSnapshot, payment: StoppedPayment) -> tuple[Outcome, int]:
+    """Return the latest outcome of an outgoing payment or of a return, and its position."""
+    payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts
+    query = select(payments.position, payments.status).join_from(
+        snapshot.tables.payments, accounts, accounts.c.number == payments.payer
+    )
+    if payment.is_incoming:
+        ids = derive_return_ids(payment.payment)
+        query = query.where(payments.id_end.in_({id_suffix(id_) for id_ in ids}))
+        query = query.where(payments.id.in_(ids), accounts.c.participant == payment.bank)
+    else:
+        query = query.where(payments.digest_end == id_suffix(payment.digest))
+        query = query.where(accounts.c.account == payment.account)
+    # A transaction that reuses the id is rejected, and says nothing about the one that has it.
+    query = query.where(payments.reason != RejectReason.ID_TAKEN.number)
+    rows = snapshot.connection.execute(query.order_by(payments.position)).all()
+    if not rows:
+        return "unordered", -1
+    if any(row.status == Status.SETTLED for row in rows):
+        return "settled", -1
+    return "pending" if rows[-1].status in INTERIM_STATUSES else "failed", rows[-1].position
+
+
+def _read_blocks(
+    snapshot: ReadSnapshot, payment: StoppedPayment, end_position: int
+) -> tuple[int, int, int]:
+    """Return the largest, the current and the seized amount of a payment's block."""
+    table = snapshot.tables.controls.restrictions
+    query = select(table).filter_by(bank=payment.bank, subject=payment.account, by_authority=False)
+    overflow = query.filter_by(reference=OVERFLOW_REFERENCE, position=end_position)
+    if not payment.is_incoming and snapshot.connection.execute(overflow).first():
+        return payment.amount_minor, payment.amount_minor, 0
+    query = query.filter_by(reference=payment.digest).where(table.c.asset.in_((payment.asset, "")))
+    versions = snapshot.connection.execute(query.order_by(table.c.position, table.c.step)).all()
+    seized_minor = sum(
+        max(0, before.amount_minor - after.amount_minor)
+        for before, after in pairwise(versions)
+        if after.kind == NUMBER_BY_KIND[Seize]
+    )
+    return (
+        max((row.amount_minor for row in versions), default=0),
+        sum(row.amount_minor for row in versions if row.ended is None),
+        seized_minor,
+    )
+
+
+def _read_free_minor(snapshot: ReadSnapshot, payment: StoppedPayment) -> int:
+    columns = snapshot.tables.controls.restrictions.c
+    blocked_query = select(func.sum(columns.amount_minor)).filter_by(
+        bank=payment.bank, subject=payment.account, asset=payment.asset, ended=None
+    )
+    viewer = Viewer("screening", participant=payment.bank)
+    balance_minor = sum(
+        balance.balance_minor
+        for balance in read_balances(snapshot, viewer, payment.account)
+        if balance.asset.code == payment.asset
+    )
+    return balance_minor - int(snapshot.connection.scalar(blocked_query) or 0)

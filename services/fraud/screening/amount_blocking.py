@@ -1,0 +1,213 @@
+"""Blocks the amounts of stopped payments, and lifts the block to release or return an incoming one.
+
+Each step follows from the hits and from what the books have indexed (`cases.payment_enforcement`).
+A payment's state changes only after the ledger has done its part, so any step can be repeated.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple
+
+from sqlalchemy import Connection, select, update
+
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Restrict
+from tallystick.services.books.compliance.cases.payment_enforcement import (
+    UNFUNDED,
+    Enforcement,
+    read_enforcement,
+)
+from tallystick.services.books.compliance.screening.lists import read_current_digest
+from tallystick.services.books.compliance.screening.requests import (
+    delete_requests,
+    inbound_message_key,
+)
+from tallystick.services.books.compliance.screening.stopped_payments import (
+    PaymentState,
+    StoppedPayment,
+    load_payment_hit_states,
+    load_stopped_payments,
+    update_payment,
+)
+from tallystick.services.books.compliance.screening.tables import REQUESTS, STOPPED
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.access_log import lock_access_log_head
+
+BATCH_SIZE: Final = 50
+RECHECK_MS: Final = 1_000
+"""Shortest delay before a payment that waits for the ledger is checked again."""
+RECHECK_MS_MAX: Final = 30_000
+"""Longest such delay. It also applies after the ledger has rejected a step."""
+
+
+class _Step(NamedTuple):
+    """What to do next for one payment. By default, it waits for an officer's decision."""
+
+    state: PaymentState | None = None
+    blocks: bool | None = None
+    """True to block the amount, and False to lift the block."""
+    rechecks: bool = False
+    refusal: str | None = None
+
+
+class AmountBlocking:
+    """Advances one bank's stopped payments."""
+
+    def __init__(
+        self,
+        books: Books,
+        build_restriction: Callable[[StoppedPayment, bool], Restrict],
+        submit: Callable[[Sequence[Restrict]], Awaitable[list[RejectReason | None]]],
+        clock_ms: Callable[[], int],
+    ) -> None:
+        """`build_restriction` returns what blocks a payment's amount or, with False, lifts that."""
+        self._books = books
+        self._build_restriction = build_restriction
+        self._submit = submit
+        self._clock_ms = clock_ms
+
+    async def advance_payments(self, bank: int) -> bool:
+        """Do the next step for a batch of payments, and return whether more are due."""
+        plans = await self._books.run_query(self._plan_steps, bank)
+        if not plans:
+            return False
+        drafts = {
+            enforcement.payment: self._build_restriction(enforcement.payment, step.blocks)
+            for enforcement, step in plans
+            if step.blocks is not None
+        }
+        database = self._books.database
+        if drafts := await database.write_durably(self._store_steps, bank, plans, drafts):
+            reasons = await self._submit(list(drafts.values()))
+            await database.write_durably(self._store_outcomes, drafts, reasons)
+        return len(plans) == BATCH_SIZE
+
+    def _plan_steps(self, snapshot: ReadSnapshot, bank: int) -> list[tuple[Enforcement, _Step]]:
+        waits = snapshot.tables.waits.c
+        is_pending = select(waits.digest).where(
+            waits.digest == STOPPED.c.digest, waits.ended.is_(None)
+        )
+        now_ms = self._clock_ms()
+        is_due = STOPPED.c.due_ms <= now_ms, STOPPED.c.bank == bank, ~is_pending.exists()
+        plans = []
+        for payment in load_stopped_payments(snapshot.connection, *is_due, limit=BATCH_SIZE):
+            enforcement = read_enforcement(snapshot, payment)
+            plan = _plan_incoming if payment.is_incoming else _plan_outgoing
+            plans.append((enforcement, plan(snapshot, enforcement)))
+        return plans
+
+    def _store_steps(
+        self,
+        connection: Connection,
+        bank: int,
+        plans: Sequence[tuple[Enforcement, _Step]],
+        drafts: dict[StoppedPayment, Restrict],
+    ) -> dict[StoppedPayment, Restrict]:
+        """Store each step that no decision or new hit has overtaken, and return what they send."""
+        valid_drafts = {}
+        lock_access_log_head(connection, bank)
+        now_ms = self._clock_ms()
+        for enforcement, step in plans:
+            payment = enforcement.payment
+            draft = drafts.get(payment)
+            if load_payment_hit_states(connection, payment) != enforcement.hits:
+                continue
+            age_ms = now_ms - payment.stopped_ms
+            delay_ms = RECHECK_MS if draft else min(RECHECK_MS_MAX, max(RECHECK_MS, age_ms // 20))
+            is_updated = update_payment(
+                connection,
+                payment,
+                state=step.state or payment.state,
+                due_ms=now_ms + delay_ms if draft or step.rechecks else None,
+                refusal=payment.refusal if step.refusal is None else step.refusal,
+                sent_until_ms=draft.valid_until_ms
+                if draft and draft.add
+                else payment.sent_until_ms,
+            )
+            if is_updated and draft:
+                valid_drafts[payment] = draft
+            key = inbound_message_key(payment.payer, payment.payment)
+            if is_updated and step.state == "released":  # `incoming_payments` then marks it clear
+                connection.execute(update(REQUESTS).filter_by(key=key).values(is_screened=False))
+            elif is_updated and step.state == "returned":
+                delete_requests(connection, [key])
+        return valid_drafts
+
+    def _store_outcomes(
+        self,
+        connection: Connection,
+        drafts: dict[StoppedPayment, Restrict],
+        reasons: Sequence[RejectReason | None],
+    ) -> None:
+        for payment, reason in zip(drafts, reasons, strict=True):
+            if reason is None or reason is RejectReason.NO_RESTRICTION:
+                update_payment(connection, payment, refusal="")
+                continue
+            is_unfunded = reason is RejectReason.INSUFFICIENT_FUNDS
+            update_payment(
+                connection,
+                payment,
+                refusal=reason.code,
+                due_ms=self._clock_ms() + (RECHECK_MS if is_unfunded else RECHECK_MS_MAX),
+                sent_until_ms=payment.sent_until_ms,  # only an earlier block can still be ordered
+            )
+
+
+def _plan_outgoing(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
+    payment = enforcement.payment
+    if enforcement.outcome == "unordered":
+        # A payment can be ordered long after it was attested.
+        deadline_ms = payment.stopped_ms + 2 * snapshot.genesis.parameters.max_validity_ms
+        return _Step("ended") if snapshot.as_of.time_ms > deadline_ms else _Step(rechecks=True)
+    if not enforcement.lacks_block:
+        return _Step("ended", refusal="")
+    return _plan_block(enforcement) if enforcement.was_pending else _Step()
+
+
+def _plan_block(enforcement: Enforcement) -> _Step:
+    payment = enforcement.payment
+    if payment.is_waived or enforcement.placed_minor:
+        return _Step()
+    if payment.refusal == RejectReason.NOT_PERMITTED.code:  # which never changes
+        return _Step()
+    # The ledger accepts one block per payment on such an account, so a part would be final.
+    if enforcement.is_pooled and enforcement.free_minor < payment.amount_minor:
+        return _Step(rechecks=True, refusal=UNFUNDED)
+    return _Step(blocks=True)
+
+
+def _plan_incoming(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
+    state = enforcement.payment.state
+    if state in ("released", "returned"):
+        return _Step()
+    if enforcement.outcome == "settled":
+        return _Step("returned", refusal="")
+    if enforcement.outcome == "pending" or state == "return_sent":
+        return _Step("return_sent", rechecks=True)
+    if state == "return_due":
+        return _Step(rechecks=True)
+    if state == "returning":
+        if enforcement.find_return_error():
+            return _Step("held", rechecks=True)
+        return _plan_lift(snapshot, enforcement, _Step("return_due", rechecks=True, refusal=""))
+    if not enforcement.is_cleared:
+        return _plan_block(enforcement) if enforcement.lacks_block else _Step(refusal="")
+    if enforcement.seized_minor:
+        return _Step()
+    if enforcement.has_message and not _is_screened(snapshot.connection, enforcement.payment):
+        return _Step(rechecks=True)
+    return _plan_lift(snapshot, enforcement, _Step("released", refusal=""))
+
+
+def _plan_lift(snapshot: ReadSnapshot, enforcement: Enforcement, next_step: _Step) -> _Step:
+    """Return `next_step` once the amount is not blocked, and no block can still be ordered."""
+    if enforcement.blocked_minor:
+        return _Step(blocks=False)
+    may_arrive = snapshot.as_of.time_ms <= enforcement.payment.sent_until_ms
+    return _Step(rechecks=True) if may_arrive and not enforcement.placed_minor else next_step
+
+
+def _is_screened(connection: Connection, payment: StoppedPayment) -> bool:
+    """Return whether a payment's message was screened against the current lists."""
+    key = inbound_message_key(payment.payer, payment.payment)
+    digest = connection.scalar(select(REQUESTS.c.lists).filter_by(key=key, is_screened=True))
+    return digest is not None and digest == read_current_digest(connection, payment.bank)

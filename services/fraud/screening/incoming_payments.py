@@ -1,0 +1,255 @@
+"""Screens incoming payments before the gateway delivers them, and holds back those with a hit.
+
+A message arrives before its money, so most are clear by the time they settle. A match becomes a hit
+only when the payment has settled, because only then is there an amount to block. The gateway reads
+the result from the request (`compliance.screening.tables.REQUESTS`).
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from sqlalchemy import Connection, exists, select, update
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.compliance.screening import requests as screening_requests
+from tallystick.services.books.compliance.screening.hits import (
+    BlockedPayment,
+    Hit,
+    holds_back_hits,
+    list_uncleared_hits,
+)
+from tallystick.services.books.compliance.screening.requests import (
+    FOREVER_MS,
+    ScreeningRequest,
+    split_request_key,
+)
+from tallystick.services.books.compliance.screening.stopped_payments import find_stopped_payments
+from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.books.database.cursor import decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store.access_log import lock_access_log_head
+from tallystick.services.books.ethereum.digest_cache import DigestCache
+from tallystick.services.fraud.payment_record import ObservedPayment
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
+from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.fraud.screening.loaded_lists import LoadedLists
+from tallystick.services.fraud.screening.screener import Screener
+
+PAGE_SIZE: Final = 250
+"""Number of messages that are screened in one step."""
+
+_IS_INBOUND: Final = REQUESTS.c.commitment.is_not(None)
+_AWAITS_MONEY: Final = REQUESTS.c.is_clear.is_(False) & REQUESTS.c.position.is_(None)
+_IS_UNSCREENED: Final = REQUESTS.c.is_screened.is_(False) & _IS_INBOUND
+_HAS_WORK: Final = select(exists().where(_IS_UNSCREENED) | exists().where(_AWAITS_MONEY))
+
+
+class _Credit(NamedTuple):
+    """A settled incoming payment."""
+
+    position: int
+    blocked: BlockedPayment
+
+
+class IncomingScreening:
+    """Screens the messages that gateways have received and not delivered."""
+
+    def __init__(self, screener: Screener, clock_ms: Callable[[], int]) -> None:
+        self._screener = screener
+        self._books = screener.books
+        self._clock_ms = clock_ms
+        self._digests: dict[int, bytes] = {}
+        """The lists for which each bank's earlier results have been discarded."""
+
+    async def screen_messages(self) -> bool:
+        """Screen one page of each bank's messages, and return whether more are waiting."""
+        database = self._books.database
+        lists_by_bank = dict(self._screener.lists)
+        for bank, lists in lists_by_bank.items():
+            if self._digests.get(bank) != lists.digest:
+                await database.write_durably(_discard_results, bank, lists.digest)
+                self._digests[bank] = lists.digest
+        if not await database.read(lambda connection: connection.scalar(_HAS_WORK)):
+            return False
+        return any([await self._screen_page(*item) for item in lists_by_bank.items()])
+
+    async def _screen_page(self, bank: int, lists: LoadedLists) -> bool:
+        requests = await self._books.run_query(self._read_due_requests, bank)
+        if not requests:
+            return False
+        payments = [_describe_payment(request) for request in requests]
+        vault = self._screener.vault
+        parties = await self._books.run_query(read_payment_parties, vault, bank, payments)
+        findings: dict[bytes, list[Finding]] = defaultdict(list)
+        for request, request_parties in zip(requests, parties, strict=True):
+            expanded = lists.expand_free_text_parties(request_parties)
+            await lists.prefetch_matches(*expanded)
+            for party in expanded:
+                if matches := lists.find_matches(party):
+                    findings[request.key].append(Finding(bank, party, matches, request.account))
+        matched = [request for request in requests if request.key in findings]
+        credits_by_key = await self._books.run_query(_find_credits, matched, self._clock_ms())
+        database = self._books.database
+        write = database.write_durably if findings else database.write
+        await write(self._store_results, lists.digest, requests, findings, credits_by_key)
+        return len(requests) >= PAGE_SIZE
+
+    def _read_due_requests(self, snapshot: ReadSnapshot, bank: int) -> list[ScreeningRequest]:
+        """Return the requests that are unscreened, or that match and whose money has arrived."""
+        payments = snapshot.tables.payments.c
+        has_settled = exists().where(
+            payments.request == REQUESTS.c.commitment, payments.status == int(Status.SETTLED)
+        )
+        keys = select(REQUESTS.c.key).filter_by(bank=bank).limit(PAGE_SIZE)
+        connection, vault = snapshot.connection, self._screener.vault
+        matched = screening_requests.load_requests(
+            connection, vault, connection.scalars(keys.where(_AWAITS_MONEY, has_settled)).all()
+        )
+        # Another payment can carry the same commitment.
+        settled_keys = _find_credits(snapshot, matched, 0).keys()
+        due_keys = {*settled_keys, *connection.scalars(keys.where(_IS_UNSCREENED))}
+        return screening_requests.load_requests(connection, vault, due_keys)
+
+    def _store_results(
+        self,
+        connection: Connection,
+        lists_digest: bytes,
+        requests: Sequence[ScreeningRequest],
+        findings: dict[bytes, list[Finding]],
+        credits_by_key: dict[bytes, _Credit],
+    ) -> None:
+        """Record the hits of the settled payments, and mark the others' messages as clear."""
+        # The gateway stores an unreadable request again if it can still read the message.
+        unreadable_keys = [request.key for request in requests if not request.is_readable]
+        screening_requests.delete_requests(connection, unreadable_keys)
+        if credits_by_key:  # which orders a new hit and the release of its payment
+            lock_access_log_head(connection, requests[0].bank)
+        for key, credit in credits_by_key.items():
+            statement = update(REQUESTS).filter_by(key=key)
+            statement = statement.values(position=credit.position, until_ms=FOREVER_MS)
+            if connection.execute(statement).rowcount:  # otherwise the message has been delivered
+                payer, _ = split_request_key(key)
+                credit_findings = [_add_credit(item, credit, payer) for item in findings[key]]
+                record_findings(connection, self._screener.vault, credit_findings, self._clock_ms())
+        payment_ids = [split_request_key(request.key)[1] for request in requests]
+        stopped = find_stopped_payments(connection, requests[0].bank, payment_ids)
+        keys_by_result: dict[bool, list[bytes]] = defaultdict(list)
+        for request in requests:
+            if (payment := stopped.get(split_request_key(request.key))) is not None:
+                is_clear = payment.state == "released"
+            else:
+                is_clear = request.key not in findings or request.key in credits_by_key
+            keys_by_result[is_clear].append(request.key)
+        for is_clear, keys in keys_by_result.items():
+            statement = update(REQUESTS).where(REQUESTS.c.key.in_(keys))
+            connection.execute(
+                statement.values(is_screened=True, lists=lists_digest, is_clear=is_clear)
+            )
+
+
+async def screen_credited_accounts(screener: Screener, payments: Sequence[ObservedPayment]) -> None:
+    """Hold back the incoming payments from or to an account that already had an uncleared hit.
+
+    This covers payments without a message. Raises `OperationalError` or `Refused` if a database
+    fails. The call can then be repeated.
+    """
+    credits_by_bank = defaultdict(list)
+    for payment in payments:
+        if payment.went.moves_money and payment.bank != payment.payee_bank:
+            credits_by_bank[payment.payee_bank].append(payment)
+    for bank in credits_by_bank.keys() & screener.lists.keys():
+        books = screener.books
+        findings = await books.run_query(_find_account_hits, screener, bank, credits_by_bank[bank])
+        if findings:
+            now_ms = max(payment.time_ms for payment in credits_by_bank[bank])
+            await books.database.write_durably(record_findings, screener.vault, findings, now_ms)
+
+
+def _find_account_hits(
+    snapshot: ReadSnapshot, screener: Screener, bank: int, payments: Sequence[ObservedPayment]
+) -> list[Finding]:
+    connection = snapshot.connection
+    accounts = {account for payment in payments for account in (payment.payer, payment.payee)}
+    hits: dict[bytes | None, list[Hit]] = defaultdict(list)
+    for hit in list_uncleared_hits(connection, screener.vault, bank, accounts):
+        hits[hit.party.account].append(hit)
+    if not hits or not holds_back_hits(connection, bank):
+        return []
+    findings = []
+    digests, rows = DigestCache(), snapshot.tables.payments.c
+    for payment in payments:
+        for hit in (*hits[payment.payer], *hits[payment.payee]):
+            if hit.found_ms > payment.time_ms:  # the payment's message may have been delivered
+                continue
+            position = payment.position
+            id_query = select(rows.id).filter_by(position=position, leg=payment.leg)
+            blocked = BlockedPayment(
+                digest=digests.get_digest(connection, decode_position(position)),
+                payer=payment.payee,
+                payment=connection.scalars(id_query).one(),
+                asset=payment.asset,
+                amount_minor=sum(
+                    leg.amount_minor
+                    for leg in payments
+                    if (leg.position, leg.payee, leg.asset)
+                    == (position, payment.payee, payment.asset)
+                ),
+                attested_ms=payment.time_ms,
+            )
+            finding = Finding(bank, hit.party, hit.matches, payment.payee)
+            findings.append(_add_credit(finding, _Credit(position, blocked), payment.payer))
+    return findings
+
+
+def _add_credit(finding: Finding, credit: _Credit, payer: bytes) -> Finding:
+    return finding._replace(
+        payment=credit.blocked, incoming_position=credit.position, foreign_payer=payer
+    )
+
+
+def _discard_results(connection: Connection, bank: int, lists_digest: bytes) -> None:
+    """Have the bank's undelivered messages screened again, unless they were against these lists."""
+    is_outdated = REQUESTS.c.is_clear.is_not(None), REQUESTS.c.lists != lists_digest
+    statement = update(REQUESTS).filter_by(bank=bank).where(*is_outdated)
+    connection.execute(statement.values(is_screened=False))
+
+
+def _describe_payment(request: ScreeningRequest) -> PaymentToScreen:
+    payer, payment_id = split_request_key(request.key)
+    return PaymentToScreen(
+        b"", request.bank, payer, payment_id, (request.account,), "", 0, is_incoming=True
+    )
+
+
+def _find_credits(
+    snapshot: ReadSnapshot, requests: Sequence[ScreeningRequest], now_ms: int
+) -> dict[bytes, _Credit]:
+    """Return the settled payment of each of these requests that has one, by the request's key."""
+    tables = snapshot.tables
+    payments = tables.payments.c
+    payers, payees = tables.accounts.alias("payers"), tables.accounts.alias("payees")
+    query = (
+        select(payments.position, payments.amount_minor, tables.assets.c.code)
+        .join_from(tables.payments, payers, payers.c.number == payments.payer)
+        .join(payees, payees.c.number == payments.payee)
+        .join(tables.assets, tables.assets.c.number == payments.asset)
+        .where(payments.status == int(Status.SETTLED))
+        .order_by(payments.amount_minor.desc())
+    )
+    digests = DigestCache()
+    credits_by_key = {}
+    for request in requests:
+        payer, payment_id = split_request_key(request.key)
+        row = snapshot.connection.execute(
+            query.where(payments.request == request.commitment, payments.id == payment_id).where(
+                payers.c.account == payer, payees.c.account == request.account
+            )
+        ).first()
+        if row is not None:
+            digest = digests.get_digest(snapshot.connection, decode_position(row.position))
+            blocked = BlockedPayment(
+                digest, request.account, payment_id, row.code, row.amount_minor, now_ms
+            )
+            credits_by_key[request.key] = _Credit(row.position, blocked)
+    return credits_by_key

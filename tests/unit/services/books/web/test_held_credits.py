@@ -1,0 +1,373 @@
+"""An incoming payment with a sanctions hit stays blocked until officers release or return it."""
+
+import pytest
+from sqlalchemy import delete
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.transactions import Attest, Seize, Subject
+from tallystick.services.books.backup.screening_state import (
+    merge_screening_state,
+    read_lists_and_hits,
+)
+from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases.stopped_payment_queries import describe_screening
+from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
+from tallystick.services.books.compliance.screening.records import SCREENING_RECORDS
+from tallystick.services.books.compliance.screening.requests import (
+    delete_requests,
+    inbound_message_key,
+)
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
+from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
+from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.reports import notifications
+from tallystick.services.iso.reports.outbox import FolderOutbox
+from tallystick.services.iso.store import interbank_store
+from tallystick.services.personal_data.identifiers import iban_identifier
+from tallystick.services.personal_data.record_kinds import DataSubject
+from tests.books.ledgers import ALDER, BIRCH
+from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
+
+CREDITOR_IBAN = "FR1420041010050500013M02606"
+
+
+@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+def gateway(request, tmp_path_factory):
+    url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
+    with open_receiving_bank(tmp_path_factory.mktemp("credits"), url) as receiving_bank:
+        yield receiving_bank
+
+
+def hold_back(gateway, name, payee=None):
+    gateway.bank.import_name(name)
+    incoming = gateway.receive(name, payee)
+    assert not gateway.is_delivered(incoming)
+    return incoming
+
+
+def route_hubs_return(gateway, incoming):
+    """Return where the gateway would pay a pacs.004 of the payment hub, or its status."""
+    text = sample_document("pacs.004.001.09").replace(UETR, incoming.uetr)
+    router = DirectoryRouter(gateway.harness.books, gateway.vault, ALDER, lambda: 0)
+    (route,) = gateway.run(router.resolve_routes([parse_single_message(text)]))
+    return getattr(route, "payee", None) or route.status
+
+
+def seize(gateway, holder, raw):
+    scenario, bank = gateway.scenario, gateway.bank
+    seizure = scenario.make_transaction(
+        Seize,
+        bank.root,
+        holder=holder.account,
+        creditor=scenario.blocked.account,
+        by_authority=False,
+        reference=scenario.digest(raw),
+        asset="USD",
+        amount_minor=AMOUNT_MINOR,
+        cosigner=bank.reviewer.account,
+    )
+    fields = {"subject": int(Subject.ENDORSEMENT), "value": 1, "basis": bytes(32)}
+    endorsement = scenario.make_transaction(
+        Attest, bank.reviewer, id=scenario.digest(seizure), **fields
+    )
+    scenario.seal("endorsed seized", endorsement, seizure)
+
+
+def test_clean_payment_is_delivered_in_the_first_pass_after_it_settles(gateway):
+    incoming = gateway.announce("Henrike Aldous")
+    gateway.screen()
+    gateway.scenario.seal("received", incoming.raw)
+    gateway.deliver()
+    assert gateway.is_delivered(incoming)
+
+
+def test_nothing_is_delivered_or_expired_while_the_fraud_service_is_down(gateway):
+    incoming = gateway.announce("Henrike Aldous")
+    gateway.scenario.seal("received", incoming.raw)
+    for _ in range(2):
+        gateway.deliver()
+        gateway.ledger.now_ms += 2 * 3_600_000
+        gateway.ledger.seal()
+    assert not gateway.is_delivered(incoming)
+    assert route_hubs_return(gateway, incoming) == "PDNG"
+    gateway.restart()
+    gateway.work(1)
+    assert gateway.is_delivered(incoming)
+
+
+@pytest.mark.parametrize("is_racing", [False, True])
+def test_list_imported_after_screening_applies_to_undelivered_message(
+    gateway, monkeypatch, is_racing
+):
+    name = "Wystan Orlegaard" if is_racing else "Imbrel Tavoshin"
+    incoming = gateway.announce(name)
+    gateway.screen()
+    gateway.scenario.seal("received", incoming.raw)
+    if is_racing:
+        stage = gateway.delivery._folder.stage
+
+        def import_while_staging(files):
+            monkeypatch.undo()
+            gateway.bank.import_name(name)
+            stage(files)
+
+        monkeypatch.setattr(gateway.delivery._folder, "stage", import_while_staging)
+    else:
+        gateway.bank.import_name(name)
+    gateway.deliver()
+    gateway.work()
+    assert not gateway.is_delivered(incoming)
+    assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+
+
+def test_hit_is_held_back_and_blocked_until_it_is_cleared(gateway):
+    name = "Korvath Dulsimer"
+    incoming = hold_back(gateway, name)
+    assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+    assert route_hubs_return(gateway, incoming) == "PDNG"
+    assert "Confirm the hit first" in gateway.decide_payment(name, "return_payment").text
+    path, _ = gateway.bank.find_hit(name)
+    assert "Held back from your payment hub." in gateway.bank.sign_in().open(path).text
+    assert gateway.bank.decide(name, "clear_hit").headers["location"] == path
+    assert "is not released yet" in gateway.close_case(name, "false_positive").text
+    for _ in range(4):
+        gateway.restart()
+        gateway.work(1)
+    assert (gateway.is_delivered(incoming), gateway.read_blocked_minor(incoming.raw)) == (True, 0)
+    assert route_hubs_return(gateway, incoming) == gateway.birch.account
+    assert gateway.close_case(name, "false_positive").status == 303
+    gateway.bank.sign_in().send(path, action="reopen", text="News.")
+    gateway.bank.decide(name, "confirm_hit")
+    assert "still held back" in gateway.decide_payment(name, "return_payment").text
+
+
+def test_release_waits_for_a_new_list_and_keeps_the_block(gateway):
+    name = "Pellam Ixtravor"
+    incoming = hold_back(gateway, name)
+    gateway.bank.decide(name, "clear_hit")
+    gateway.bank.import_name("IXTRAVOR, Pellam", birth_dates=("1970",))
+    gateway.bank.enforce()
+    gateway.work()
+    assert not gateway.is_delivered(incoming)
+    assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+
+
+def test_return_needs_two_officers_and_names_no_party_or_reason(gateway):
+    name, write = "Zandor Quellish", gateway.database.write_durably
+    incoming = hold_back(gateway, name)
+    gateway.bank.decide(name, "confirm_hit")
+    gateway.run(write(set_dual_approval_to_clear, ALDER, True, 1))
+    try:
+        assert (
+            "application token" in gateway.decide_payment(name, "return_payment", "Alder Bank").text
+        )
+        gateway.decide_payment(name, "return_payment")
+        assert "already approved" in gateway.decide_payment(name, "return_payment").text
+        gateway.work()
+        assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+        assert gateway.decide_payment(name, "return_payment", "ben.okafor").status == 303
+    finally:
+        gateway.run(write(set_dual_approval_to_clear, ALDER, False, 2))
+    for _ in range(3):
+        gateway.restart()
+        gateway.work(1)
+    returned = gateway.read_return(incoming)
+    assert [(reason.code, reason.texts) for reason in returned.content.reasons] == [("MS03", ())]
+    assert (returned.content.amount.minor, b"<Nm>" in returned.canonical) == (AMOUNT_MINOR, False)
+    assert route_hubs_return(gateway, incoming) == gateway.birch.account
+    assert "has not settled yet" in gateway.close_case(name).text
+    gateway.bank.decide(name, "clear_hit")  # too late to release it
+    assert gateway.pay_return(incoming)
+    gateway.work()
+    assert gateway.read_payment(name)["state"] == "returned"
+    assert not gateway.is_delivered(incoming)
+
+
+def test_seizure_that_overtakes_a_return_stops_it(gateway):
+    name = "Malvern Ostrakh"
+    incoming = hold_back(gateway, name)
+    gateway.bank.decide(name, "confirm_hit")
+    gateway.decide_payment(name, "return_payment")
+    seize(gateway, gateway.account, incoming.raw)
+    gateway.work()
+    assert (gateway.read_payment(name)["state"], gateway.read_return(incoming)) == ("held", None)
+    gateway.bank.decide(name, "clear_hit")
+    gateway.work()
+    assert not gateway.is_delivered(incoming)
+    assert "was seized" in gateway.read_payment(name)["outstanding"]
+
+
+def test_credit_to_a_customers_account_is_returned_only_after_its_seizure(gateway):
+    name, customer = "Tobrin Ashkavel", gateway.ledger.open(ALDER)
+    incoming = hold_back(gateway, name, customer)
+    gateway.bank.decide(name, "confirm_hit")
+    assert "Seize the amount first" in gateway.decide_payment(name, "return_payment").text
+    seize(gateway, customer, incoming.raw)
+    gateway.work(1)
+    gateway.decide_payment(name, "return_payment")
+    gateway.work()
+    assert gateway.read_return(incoming) is not None
+
+
+def test_release_waits_for_a_block_whose_outcome_is_unknown(gateway):
+    name, bank = "Ferrox Lindqvarn", gateway.bank
+    bank.import_name(name)
+    incoming = gateway.announce(name)
+    gateway.scenario.seal("received", incoming.raw)
+    gateway.screen()
+    bank.is_cut_off = True
+    with pytest.raises(OperationalError):
+        bank.enforce()
+    bank.is_cut_off = False
+    bank.read_json("/v1/cases")
+    bank.decide(name, "clear_hit")
+    gateway.work()
+    assert not gateway.is_delivered(incoming)
+    gateway.ledger.now_ms += 60_000
+    gateway.ledger.seal()
+    gateway.work()
+    assert gateway.is_delivered(incoming)
+
+
+def test_case_says_that_the_money_was_spent_and_it_is_blocked_when_funds_arrive(tmp_path):
+    name = "Ravenko Stellmire"
+    with open_receiving_bank(tmp_path) as gateway:
+        gateway.bank.import_name(name)
+        incoming, ledger = gateway.announce(name), gateway.ledger
+        spending = ledger.make_transfer(gateway.account, gateway.birch, 1)
+        gateway.scenario.seal("received spent", incoming.raw, spending)
+        gateway.work()
+        gateway.bank.decide(name, "confirm_hit")
+        assert "was spent before it could be blocked" in gateway.close_case(name).text
+        ledger.seal(ledger.make_issue(gateway.account, 2))
+        gateway.work()
+        assert gateway.close_case(name).status == 303
+        gateway.scenario.seal(
+            "!overdrawn paid",
+            ledger.make_transfer(gateway.account, gateway.birch, 2),
+            ledger.make_transfer(gateway.account, gateway.birch, 1),
+        )
+
+
+def test_level_7_holds_the_message_back_and_the_case_says_that_nothing_is_blocked(tmp_path):
+    name = "Ravenko Stellmire"
+    with open_receiving_bank(tmp_path, level=7) as gateway:
+        hold_back(gateway, name)
+        assert "Clear or confirm" in gateway.decide_payment(name, "waive_step").text
+        gateway.bank.decide(name, "confirm_hit")
+        assert "refused to block the amount with NOT_PERMITTED" in gateway.close_case(name).text
+        gateway.decide_payment(name, "waive_step")
+        assert gateway.close_case(name).status == 303
+
+
+def test_payment_without_a_message_from_a_listed_account_is_blocked(gateway):
+    name, ledger = "Gaspard Nivelroth", gateway.ledger
+    payer = ledger.open(BIRCH)
+    gateway.bank.name(payer, name)
+    gateway.bank.publish(name)
+    raw = ledger.make_transfer(payer, gateway.account, 7_00)
+    gateway.scenario.seal("funded received", ledger.make_issue(payer, 7_00), raw)
+    gateway.harness.index_new_blocks()
+    position = gateway.scenario.places["received"].position
+    accounts = payer.account, gateway.account.account
+    fields = position, ledger.now_ms, *accounts, "USD", 7_00, PaymentResult.SETTLED
+    payment = ObservedPayment(*fields, bank=BIRCH, payee_bank=ALDER)
+    gateway.run(screen_credited_accounts(gateway.bank.screening.screener, [payment]))
+    gateway.work()
+    assert gateway.read_blocked_minor(raw) == 7_00
+    assert "came without a message" in gateway.read_payment(name)["status"]
+
+
+def test_notification_of_a_held_credit_is_booked_without_any_customer(
+    gateway, tmp_path, monkeypatch
+):
+    def notify():
+        while gateway.run(notifier.step()):
+            pass
+        return [file.read_text() for file in sorted(tmp_path.glob("*.xml"))]
+
+    gateway.harness.index_new_blocks()
+    notifier = notifications.Notifier(gateway.reporter, FolderOutbox(tmp_path))
+    gateway.run(notifier.start())
+    held = hold_back(gateway, "Ulvane Tresmark")
+    clean = gateway.announce("Henrike Aldous")
+    gateway.scenario.seal("received", clean.raw)
+    gateway.deliver()
+    (text,) = notify()  # the clean credit waits for its screening
+    assert all(part in text for part in (held.uetr, "<Cd>BOOK</Cd>", "12.50", "Unapplied funds"))
+    assert not any(part in text for part in ("Tresmark", "Boulangerie", "<CdtrAcct>", "Invoice"))
+    gateway.work(1)
+    assert [text for text in notify() if clean.uetr in text and "Boulangerie Petit" in text]
+    unscreened = gateway.announce("Henrike Aldous")
+    gateway.scenario.seal("received", unscreened.raw)
+    gateway.harness.index_new_blocks()
+    monkeypatch.setattr(notifications, "DETAILS_WAIT_S", 0)
+    (text,) = (text for text in notify() if unscreened.uetr in text)
+    assert ("Unapplied funds" in text, "Boulangerie" in text) == (True, False)
+
+
+def test_only_officers_learn_the_name_and_the_case(gateway):
+    incoming = hold_back(gateway, "Sevrin Aldakhar")
+
+    def describe(viewer, compliance=False):
+        arguments = viewer, gateway.birch.account, incoming.id, compliance
+        return gateway.run(gateway.harness.books.run_query(describe_screening, *arguments))
+
+    (officers,) = describe(Viewer("anna", participant=ALDER), True).hits
+    assert (officers.name, officers.case_number > 0) == ("Sevrin Aldakhar", True)
+    assert describe(Viewer("staff", participant=ALDER)).hits == [("open", "", None)]
+    customer = Viewer("app", participant=ALDER, accounts=frozenset({gateway.account.account}))
+    outsiders = customer, Viewer("birch", participant=BIRCH), Viewer("central", everything=True)
+    assert [describe(viewer, True) for viewer in outsiders] == [None] * 3
+
+
+def test_held_payment_prevents_the_erasure_of_its_creditor(gateway):
+    hold_back(gateway, "Norvald Espinhal")
+    mark = iban_identifier(CREDITOR_IBAN)
+    subject = DataSubject(tuple(gateway.vault.find_people(mark)), (mark,))
+    records = gateway.run(gateway.database.read(SCREENING_RECORDS.about, gateway.vault, subject))
+    assert any(record.is_open for record in records)
+
+
+@pytest.mark.parametrize(
+    ("decision", "is_store_lost"), [("return", True), ("return", False), ("release", False)]
+)
+def test_restore_neither_delivers_a_returned_payment_nor_returns_a_delivered_one(
+    tmp_path, decision, is_store_lost
+):
+    name = "Ravenko Stellmire"
+
+    def restore_earlier_store(connection):
+        replaced = read_lists_and_hits(connection)
+        for table in (HITS, BLOCKED, STOPPED, ALERTS):
+            connection.execute(delete(table))
+        interbank_store.delete_rows(connection, [incoming.message.key.raw])
+        delete_requests(connection, [inbound_message_key(gateway.birch.account, incoming.id)])
+        if not is_store_lost:
+            merge_screening_state(connection, gateway.vault, replaced)
+
+    with open_receiving_bank(tmp_path) as gateway:
+        incoming = hold_back(gateway, name)
+        if decision == "return":
+            gateway.bank.decide(name, "confirm_hit")
+            gateway.decide_payment(name, "return_payment")
+        else:
+            gateway.bank.decide(name, "clear_hit")
+        gateway.work()
+        assert decision == "release" or gateway.pay_return(incoming)
+        gateway.run(gateway.database.write_durably(restore_earlier_store))
+        gateway.restart()
+        gateway.store_message(incoming.message)  # the payer's gateway sends it again
+        gateway.bank.import_name("ANOTHER, Person")
+        gateway.work()
+        if decision == "return":
+            gateway.bank.decide(name, "clear_hit")
+            gateway.work()
+            assert gateway.read_payment(name)["state"] == "returned"
+            assert not gateway.is_delivered(incoming)
+        else:
+            gateway.bank.decide(name, "confirm_hit")
+            assert "still held back" in gateway.decide_payment(name, "return_payment").text

@@ -1,0 +1,248 @@
+"""No money of an outgoing payment with a sanctions hit returns to its payer unnoticed."""
+
+from os import urandom
+from types import SimpleNamespace
+
+import pytest
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import decode_canonical
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
+from tallystick.services.books.compliance.screening.hits import ScreenedParty
+from tallystick.services.books.compliance.screening.requests import (
+    ScreeningRequest,
+    add_requests,
+    outgoing_request_key,
+)
+from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
+from tallystick.services.fraud.screening.administration import read_bank_status
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
+from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.screening.screener import MessageScreening
+from tests.books.ledgers import ALDER, BIRCH
+from tests.books.receiving_bank import open_receiving_bank
+
+WAIT_MS = 100_000
+MAY_WAIT = int(InstructionOption.MAY_QUEUE | InstructionOption.MAY_HOLD)
+
+
+@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+def gateway(request, tmp_path_factory):
+    url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
+    with open_receiving_bank(tmp_path_factory.mktemp("stopped"), url) as receiving_bank:
+        yield receiving_bank
+
+
+def prepare_payment(gateway, creditor, amount_minor, options=MAY_WAIT):
+    """Sign a payment of the settlement account, and store its creditor as the gateway does."""
+    account, until_ms = gateway.account, gateway.ledger.now_ms + WAIT_MS
+    leg = account, gateway.birch, "USD", amount_minor
+    raw = gateway.scenario.make_instruction(account, leg, options=options, settle_by_ms=until_ms)
+    party = ScreenedParty(creditor, "creditor")
+    people = (gateway.vault.get_or_create_person(*party.marks),)
+    key = outgoing_request_key(account.account, decode_canonical(raw).id)
+    request = ScreeningRequest(key, ALDER, account.account, None, until_ms, people, (party,))
+    gateway.run(gateway.database.write_durably(add_requests, gateway.vault, [request]))
+    gateway.harness.index_new_blocks()
+    return raw
+
+
+def assess(gateway, raw):
+    """Screen a payment as for a node, and return whether it has a hit."""
+    payment, digest = decode_canonical(raw), gateway.scenario.digest(raw)
+    (leg,) = payment.legs
+    to_screen = PaymentToScreen(
+        digest, ALDER, payment.account, payment.id, (leg.creditor,), "USD", leg.amount_minor
+    )
+    screener = gateway.bank.screening.screener
+    results = gateway.run(screener.screen([to_screen], gateway.ledger.now_ms, float("inf")))
+    gateway.run(screener.flush_findings())
+    return results[digest].is_hit
+
+
+def submit_hit(gateway, name, amount_minor, label="waiting", **options):
+    gateway.bank.import_name(name)
+    raw = prepare_payment(gateway, name, amount_minor, **options)
+    assert assess(gateway, raw)
+    gateway.scenario.seal(f"assessed {label}", gateway.flag(raw), raw)
+    gateway.work()
+    return raw
+
+
+def fund(gateway, amount_minor):
+    gateway.ledger.seal(gateway.ledger.make_issue(gateway.account, amount_minor))
+
+
+def pass_deadline(gateway):
+    gateway.ledger.now_ms += 3 * WAIT_MS
+    for _ in range(2):
+        gateway.ledger.seal()
+
+
+def report_rejection(gateway, raw, screening=None):
+    """Return the status that the payment hub gets for a payment that the ledger has rejected."""
+    row = SimpleNamespace(number=1, key=decode_canonical(raw).id)
+    withhold = (screening or gateway.screening).withhold_rejections
+    return gateway.run(withhold(gateway.account.account, [row], {1: Verdict("RJCT")}))[1].status
+
+
+def test_confirming_blocks_a_held_payments_amount_and_nothing_else(gateway):
+    name, ledger = "Halvard Isenkrau", gateway.ledger
+    fund(gateway, 10_00)
+    raw = submit_hit(gateway, name, 8_00)
+    gateway.bank.decide(name, "confirm_hit")
+    assert "still pending on the ledger" in gateway.close_case(name).text
+    gateway.work()
+    assert gateway.read_blocked_minor(raw) == 8_00
+    gateway.scenario.seal(
+        "!overdrawn paid",
+        ledger.make_transfer(gateway.account, gateway.birch, 2_01),
+        ledger.make_transfer(gateway.account, gateway.birch, 2_00),
+    )
+    assert gateway.close_case(name).status == 303
+
+
+def test_unfunded_possible_match_is_blocked_once_it_is_confirmed_and_funded(gateway):
+    name = "Odalric Vemmerstad"
+    raw = submit_hit(gateway, name, 20_00)
+    recall = gateway.scenario.make_resolve(gateway.account, raw, ResolveAction.CANCEL, 20_00)
+    gateway.scenario.seal("!recalled", recall)
+    gateway.bank.decide(name, "confirm_hit")
+    gateway.work()
+    assert "The account lacks the funds" in gateway.close_case(name).text
+    fund(gateway, 20_00)
+    gateway.work()
+    assert gateway.read_blocked_minor(raw) == 20_00
+    assert gateway.close_case(name).status == 303
+
+
+@pytest.mark.parametrize(
+    ("name", "is_queued"), [("Brisca Nolvaren", False), ("Edvane Kurtoglin", True)]
+)
+def test_expiry_blocks_the_amount_and_the_hub_refunds_nothing_until_the_decision(
+    gateway, name, is_queued
+):
+    if not is_queued:
+        fund(gateway, 30_00)
+    raw = submit_hit(gateway, name, 30_00)
+    if is_queued:
+        fund(gateway, 30_00)
+    pass_deadline(gateway)
+    gateway.restart()
+    gateway.work()
+    assert (gateway.read_blocked_minor(raw), report_rejection(gateway, raw)) == (30_00, "PDNG")
+    as_before = MessageScreening(gateway.database, gateway.vault, ALDER, lambda: 0)
+    assert report_rejection(gateway, raw, as_before) == "RJCT"
+    gateway.bank.decide(name, "clear_hit")
+    assert report_rejection(gateway, raw) == "RJCT"
+
+
+def test_rejection_waits_for_screening_and_for_a_hit_on_a_payment_that_was_never_ordered(gateway):
+    gateway.bank.import_name("Lorcan Theviade")
+    listed = prepare_payment(gateway, "Lorcan Theviade", 1)
+    clean = prepare_payment(gateway, "Henrike Aldous", 1)
+    down = MessageScreening(gateway.database, gateway.vault, ALDER, lambda: 2**60, True)
+    assert [report_rejection(gateway, raw, down) for raw in (listed, clean)] == ["PDNG", "PDNG"]
+    gateway.screen()
+    assert [report_rejection(gateway, raw) for raw in (listed, clean)] == ["PDNG", "RJCT"]
+
+
+def test_case_says_that_a_declined_payment_was_blocked_only_in_part(gateway):
+    name = "Ysmay Corbelane"
+    fund(gateway, 1_00)
+    raw = submit_hit(gateway, name, 5_00, "!declined", options=0)
+    gateway.bank.decide(name, "confirm_hit")
+    assert "blocked only a part of its amount" in gateway.close_case(name).text
+    fund(gateway, 4_00)
+    block = {"reference": gateway.scenario.digest(raw), "asset": "USD", "amount_minor": 5_00}
+    by_hand = gateway.scenario.make_restriction(
+        gateway.bank.reviewer, gateway.account, RestrictionFlag.BLOCK_AMOUNT, **block
+    )
+    gateway.scenario.seal("blocked", by_hand)
+    gateway.harness.index_new_blocks()
+    assert gateway.close_case(name).status == 303
+
+
+@pytest.mark.parametrize(
+    ("name", "has_expired"), [("Anselm Drakovitz", False), ("Merrit Solvaine", True)]
+)
+def test_hold_from_an_outage_is_paused_or_blocked_afterwards(gateway, name, has_expired):
+    bank, scenario, ledger = gateway.bank, gateway.scenario, gateway.ledger
+    payer, payee = bank.customer(), ledger.open(BIRCH)
+    bank.name(payee, name)
+    bank.import_name(name)
+    held = ledger.make_holdable_payment(payer, payee, 7_00, valid_for_ms=WAIT_MS)
+    review = scenario.make_restriction(bank.root, payer, RestrictionFlag.REVIEW)
+    scenario.seal("review held", review, held)
+    if has_expired:
+        pass_deadline(gateway)
+    gateway.harness.index_new_blocks()
+    fields = scenario.places["held"].position, 0, payer.account, payee.account, "USD", 7_00
+    observed = ObservedPayment(*fields, PaymentResult.WAITS, bank=ALDER)
+    gateway.run(screen_ordered_payments(bank.screening.screener, [observed]))
+    gateway.work()
+    pass_deadline(gateway)
+    assert gateway.read_blocked_minor(held) == 7_00
+
+
+def test_case_says_why_the_ledger_refused_a_freeze(gateway, monkeypatch):
+    name, bank = "Caspian Murdevale", gateway.bank
+
+    async def refuse(drafts):
+        return [RejectReason.TOO_MANY_RESTRICTIONS] * len(drafts)
+
+    bank.name(bank.customer(), name)
+    bank.publish(name)
+    bank.decide(name, "confirm_hit")
+    monkeypatch.setattr(bank.enforcement, "_submit", refuse)
+    with pytest.raises(OperationalError):
+        bank.enforce()
+    monkeypatch.undo()
+    assert "refused it with TOO_MANY_RESTRICTIONS" in gateway.close_case(name).text
+    bank.enforce()
+    assert gateway.close_case(name).status == 303
+
+
+def is_in_force(gateway):
+    gateway.harness.index_new_blocks()
+    gateway.run(gateway.bank.screening.run_until_idle())
+    return gateway.run(gateway.database.read(read_bank_status, ALDER)).is_in_force
+
+
+def test_list_is_in_force_only_after_attested_and_pending_payments_are_checked(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        bank, ledger = gateway.bank, gateway.ledger
+        pass_deadline(gateway)
+        pass_deadline(gateway)  # for the attestations of the process before the restart
+        gateway.work(1)
+        assert is_in_force(gateway)
+        in_flight = prepare_payment(gateway, "Halvard Isenkrau", 5_00)
+        assert not assess(gateway, in_flight)
+        bank.import_name("Halvard Isenkrau")
+        gateway.work()
+        assert not is_in_force(gateway)
+        gateway.scenario.seal("queued", in_flight)
+        assert not is_in_force(gateway)
+        bank.is_cut_off = True
+        with pytest.raises(OperationalError):
+            bank.enforce()
+        assert not is_in_force(gateway)
+        bank.is_cut_off = False
+        gateway.work(2)
+        assert is_in_force(gateway)
+        fund(gateway, 5_00)
+        ledger.seal()
+        assert ledger.balance(gateway.account) == 5_00
+
+        # A restart forgets which payments were attested, so they must expire.
+        assert not assess(gateway, prepare_payment(gateway, "Henrike Aldous", 1))
+        gateway.restart()
+        bank.import_name(urandom(8).hex())
+        gateway.work()
+        assert not is_in_force(gateway)
+        pass_deadline(gateway)
+        pass_deadline(gateway)
+        assert is_in_force(gateway)
