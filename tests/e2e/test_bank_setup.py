@@ -21,13 +21,14 @@ from uuid import uuid4
 import pytest
 from typer.testing import CliRunner
 
-from tallystick import BlockingWallet, LocalSigner
+from tallystick import BlockingWallet, LocalSigner, open_signer
 from tallystick.__main__ import app
 from tallystick.cli.bank import setup_run
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.services.fraud.config import load_config as load_fraud_config
 from tallystick.services.fraud.monitoring.rule_file import parse_rules
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
+from tallystick.services.iso.config import load_config as load_gateway_config
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
 from tests.e2e.ceremony import Ceremony, wait_until
@@ -367,3 +368,22 @@ def test_newer_bank_file_stays_in_force_until_the_bank_is_removed(banks) -> None
     assert beta.set_up()["plan"] == []
     beta.edit('banks = ["alpha"]', 'banks = ["beta"]')
     assert beta.set_up()["plan"] == ["Stop paying Alpha Savings (BANKDEFF)."]
+
+
+def test_keys_move_to_an_hsm_with_one_line(banks, hsm) -> None:
+    _, beta = banks
+    before = beta.set_up("--dry-run")["accounts"]
+    uri = hsm.uri("bank", "KEY").replace(";object=KEY", "")
+    beta.edit("# hsm = ", f'hsm = "{uri}"  # ')
+    report = beta.set_up(*beta.unlock("Ben"))
+    assert hsm.pin_file("bank").read_text().strip() not in json.dumps(report)
+    assert report["accounts"]["settlement-account"] == before["settlement-account"]
+    assert report["accounts"]["attester"] != before["attester"]
+    gateway = load_gateway_config(beta.folder / "iso/iso.toml")
+    assert gateway.password is None
+    with beta.connect() as wallet:
+        assert open_signer(gateway.keystore).key in wallet.balance(gateway.account).keys
+        assert wallet.signing_limits(gateway.account)
+    opener = "--network", beta.folder, "--as", "account-opener"
+    run("account", "open", "--key", beta.create_key("customer"), *opener)
+    assert beta.set_up()["plan"] == []
