@@ -176,9 +176,11 @@ class _Planner:
     async def _plan_blocked_account(self) -> None:
         root = self._root
         account = await self._fetch_account(bytes.fromhex(self._recorded.get(BLOCKED, "")))
-        account = self._accounts[BLOCKED] = account or await self._find_or_open(
-            BLOCKED, "blocked", root.keys, [], root.threshold, BLOCKED_TIER
-        )
+        if account is None:
+            account = await self._find_or_open(
+                BLOCKED, "blocked", root.keys, [], root.threshold, BLOCKED_TIER
+            )
+        self._accounts[BLOCKED] = account
         if account.is_new or not (await self._wallet.controls(account.id)).restrictions:
             transaction = control_builder.build_restrict_transaction(
                 self._terms,

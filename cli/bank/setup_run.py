@@ -261,7 +261,7 @@ class SetupRun:
 
         Return False if an account got another id than planned, which outdates the later steps.
         """
-        waiting_senders = set()
+        waiting_senders: set[bytes] = set()
         for step in list(self.approval.steps):
             sender = step.approval.transaction.account
             if step.approval.missing and step.opens:

@@ -3,12 +3,12 @@
 It writes to the database directly, so the services need not have run yet.
 """
 
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from sqlalchemy import Connection, inspect
 
@@ -60,6 +60,10 @@ class Store:
     async def read(self, work: Callable[[Connection, int], T], default: T) -> T:
         """Return `work(connection, bank)`, or `default` if the database is empty."""
         return await self.database.read(work, self.context.bank) if self.is_ready else default
+
+    def defer(self, work: Callable[..., object], *args: object) -> Callable[[], Awaitable[object]]:
+        """Return an action that durably runs `work(connection, bank, *args, now_ms)`."""
+        return lambda: self.database.write_durably(work, self.context.bank, *args, unix_ms())
 
     async def prepare(self) -> None:
         genesis = self.context.wallet.network.genesis
@@ -130,7 +134,7 @@ async def _has_tables(store: Store, database: Database) -> bool:
 async def plan_screening(store: Store) -> list[Change]:
     """Plan the database's tables, the sanctions lists, the embargoes and dual clearing."""
     context = store.context
-    settings, bank, write = context.settings, context.bank, store.database.write_durably
+    settings = context.settings
     changes = [] if store.is_ready else [Change("Create the books database.", store.prepare)]
     no_versions: list[ListVersion] = []
     versions = {version.name: version for version in await store.read(list_versions, no_versions)}
@@ -145,15 +149,15 @@ async def plan_screening(store: Store) -> list[Change]:
             countries = embargoes.parse_countries(settings.screening.embargoes)
             is_restored = EMBARGO_LIST in versions and versions[EMBARGO_LIST].needs_import
             if is_restored or countries != await store.read(embargoes.read_embargoes, [""]):
-                action = partial(write, embargoes.replace_embargoes, bank, countries, unix_ms())
+                action = store.defer(embargoes.replace_embargoes, countries)
                 changes.append(Change(f"Embargo {', '.join(countries)}.", action))
     for name in sorted(versions.keys() & set(context.state.lists) - set(names)):
-        removal = partial(write, list_import.remove_list, bank, name, unix_ms())
+        removal = store.defer(list_import.remove_list, name)
         changes.append(Change(f"Stop screening against the list {name}.", removal))
     is_dual = settings.screening.dual_clearing
     if is_dual != await store.read(hits.requires_dual_approval_to_clear, False):
         description = f"Require {'two reviewers' if is_dual else 'one reviewer'} to clear a hit."
-        switch = partial(write, hits.set_dual_approval_to_clear, bank, is_dual, unix_ms())
+        switch = store.defer(hits.set_dual_approval_to_clear, is_dual)
         changes.append(Change(description, switch))
 
     def record_lists() -> None:
@@ -185,8 +189,7 @@ def _plan_import(
             )
         if not is_changed and date == current.published and not current.needs_import:
             return []
-    arguments: tuple[Any, ...] = (context.bank, name, content, unix_ms())
-    action = partial(store.database.write_durably, list_import.import_list, *arguments)
+    action = store.defer(list_import.import_list, name, content)
     return [Change(f"Import the list {name}. Entries: {len(content.entries):,}.", action)]
 
 

@@ -267,6 +267,7 @@ def test_setup_ignores_an_altered_bank_file_and_waits_for_a_valid_one(banks) -> 
     assert any("was altered" in warning for warning in report["warnings"])
     threading.Timer(2, (beta.root / "exchange/attachment (1).txt").write_text, [original]).start()
     assert alpha.set_up("--timeout", 120)["status"] == "complete"
+    assert beta.set_up()["plan"][-1].startswith("Publish BANKFRPP")
 
 
 def test_daily_work_needs_no_root_key(banks) -> None:
