@@ -137,6 +137,12 @@ class Bank:
                 process.terminate()
 
 
+def unlock_root(bank: Bank) -> tuple[object, ...]:
+    """Return the options for a generated root key that has been moved offline."""
+    key = bank.root / "vault" / bank.name
+    return "--keystore", f"{key}.keystore.json", "--password-file", f"{key}.password"
+
+
 @pytest.fixture(scope="module")
 def banks(tmp_path_factory) -> Iterator[tuple[Bank, Bank]]:
     root = tmp_path_factory.mktemp("banks")
@@ -291,6 +297,18 @@ def test_daily_work_needs_no_root_key(banks) -> None:
         wait_until(is_settled)
         wait_until(lambda: bool(list(beta.folder.glob("iso/messages/received/*.xml"))))
 
+        # Money that was paid to the root account by mistake needs the root key once.
+        run(
+            "issue",
+            alpha.read("bank", "show", "alpha")["root_account"],
+            "7",
+            "EUR",
+            *as_alpha,
+            "issuer",
+        )
+        assert "root account holds 7.00 EUR" in alpha.set_up()["warnings"][0]
+        run("pay", alpha.public_file, "7", "EUR", *as_alpha, "alpha", *unlock_root(alpha))
+
         token = (alpha.folder / "tokens/ben.jwt").read_text()
         (alpha.folder / "tokens/ben.jwt").unlink()  # it was handed to its owner
         assert alpha.request_status(token) == 200
@@ -313,13 +331,7 @@ def test_approver_signs_changes_of_the_settlement_account(banks) -> None:
 
 def test_offline_root_key_signs_a_new_reviewer_and_a_new_asset(banks) -> None:
     alpha, _ = banks
-    vault = alpha.root / "vault"
-    root_key = (
-        "--keystore",
-        vault / "alpha.keystore.json",
-        "--password-file",
-        vault / "alpha.password",
-    )
+    root_key = unlock_root(alpha)
     change = alpha.root / "asset.toml"
     change.write_text(NEW_ASSET)
     run("change", change, "--yes", "--network", alpha.folder, "--as", "alpha", *root_key)
