@@ -50,7 +50,7 @@ if TYPE_CHECKING:
         Untrusted,
         WalletError,
     )
-    from tallystick.wallet.history.approvals import ApprovalPending, ListedApproval
+    from tallystick.wallet.history.approvals import ApprovalBatch, ApprovalPending, ListedApproval
     from tallystick.wallet.history.entries import Entry, Statement
     from tallystick.wallet.history.pending_events import PendingEvent
     from tallystick.wallet.keys.external import ExternalSigner, open_signer
@@ -109,7 +109,7 @@ _HOMES = {
         "receipt_from_bytes",
         "verify_receipt",
     ),
-    "tallystick.wallet.history.approvals": ("ApprovalPending", "ListedApproval"),
+    "tallystick.wallet.history.approvals": ("ApprovalBatch", "ApprovalPending", "ListedApproval"),
     "tallystick.wallet.history.entries": ("Entry", "Statement"),
     "tallystick.wallet.history.pending_events": ("PendingEvent",),
     "tallystick.wallet.transport.network_file": ("NetworkFile", "load_genesis"),
@@ -133,6 +133,7 @@ __all__ = [
     "Absence",
     "Accepted",
     "AppToken",
+    "ApprovalBatch",
     "ApprovalPending",
     "Authorization",
     "Badge",

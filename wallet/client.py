@@ -27,6 +27,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet._api.approval_batches import ApprovalBatchesMixin
 from tallystick.wallet._api.approvals import REQUEST_EXPIRIES_MAX, ApprovalsMixin
 from tallystick.wallet._api.authorizations import AuthorizationsMixin
 from tallystick.wallet._api.bank_queries import BankQueriesMixin
@@ -101,6 +102,7 @@ _OVERRIDABLE_EARLIER_NAMES = (
 
 
 class Wallet(
+    ApprovalBatchesMixin,
     ApprovalsMixin,
     AuthorizationsMixin,
     BankQueriesMixin,

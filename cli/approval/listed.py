@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from tallystick.cli.approval.batches import format_batch_title, report_results, show_batch
 from tallystick.cli.wallet_support.approval_output import (
     build_approval_document,
     describe_approval,
@@ -17,19 +18,25 @@ from tallystick.cli.wallet_support.options import TIMEOUT_S, Holder, Json, Reade
 from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
     EXIT_USAGE,
+    Finished,
     exit_with_error,
     format_timestamp,
     is_interactive,
     show_json,
     show_table,
 )
+from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome
-from tallystick.wallet.errors import DecisionUnknown, WalletError
+from tallystick.wallet.errors import DecisionUnknown, NotFound, WalletError
+from tallystick.wallet.history.approvals import ApprovalBatch, ListedApproval
 
 ApprovalId = Annotated[
-    str, typer.Argument(metavar="ID", help="The approval's id, from `tallystick approval list`.")
+    str,
+    typer.Argument(
+        metavar="ID", help="The id of an approval or a batch, from `tallystick approval list`."
+    ),
 ]
 
 
@@ -46,9 +53,11 @@ def list_approvals(
 
     async def print_approvals(wallet: Wallet) -> None:
         # Fetch one extra approval to detect whether there are more.
-        approvals = await wallet.list_approvals(limit=limit + 1)
+        approvals = await wallet.list_approvals(limit=limit + 1, grouped=not json)
         if includes_ended and len(approvals) <= limit:
-            approvals += await wallet.list_approvals(ended=True, limit=limit + 1 - len(approvals))
+            approvals += await wallet.list_approvals(
+                ended=True, limit=limit + 1 - len(approvals), grouped=not json
+            )
         has_more = len(approvals) > limit
         approvals = approvals[:limit]
         with suppress(WalletError):  # without the names, the accounts appear as ids
@@ -61,9 +70,7 @@ def list_approvals(
         else:
             rows = [
                 [
-                    approval.id[:16],
-                    approval.state,
-                    describe_approval(approval, wallet).title,
+                    *_summarize(approval, wallet),
                     ", ".join(dict.fromkeys(step.user for step in approval.history)),
                     format_timestamp(approval.transaction.valid_until_ms)[:16],
                 ]
@@ -76,11 +83,50 @@ def list_approvals(
     reader.run(print_approvals, key=False)
 
 
+def _summarize(approval: ListedApproval, wallet: Wallet) -> tuple[str, str, str]:
+    """Return the id, state and title under which a grouped list shows an approval or its batch."""
+    state = approval.state
+    if approval.batch and (approval.file_name or approval.batch_size > 1):
+        if state != "waiting" and (approval.message or not approval.missing):
+            state = "decided" if approval.message else "approved"  # outcomes differ by payment
+        return (
+            approval.batch[:16],
+            state,
+            format_batch_title(approval.file_name, approval.batch_size),
+        )
+    description = describe_approval(approval, wallet)
+    facts, title = dict(description.facts), description.title
+    if "Debtor" in facts:
+        title += f", {facts['Debtor']} → {facts.get('Creditor', '')}"
+    return (
+        approval.id[:16],
+        state,
+        f"{title} ({facts['Reference']})" if "Reference" in facts else title,
+    )
+
+
+async def _fetch(wallet: Wallet, id_text: str) -> ListedApproval | ApprovalBatch:
+    """Return the approval or the batch that has this id."""
+    try:
+        return await wallet.fetch_approval(id_text)
+    except NotFound:
+        with suppress(NotFound):
+            return await wallet.fetch_approval_batch(id_text)
+        raise
+
+
+def _show(listed: ListedApproval | ApprovalBatch, wallet: Wallet, json: bool) -> None:
+    if isinstance(listed, ApprovalBatch):
+        show_batch(listed, wallet, json)
+    else:
+        show_approval(listed, wallet, json)
+
+
 def show_status(approval_id: ApprovalId, *, reader: Reader, json: Json = False) -> None:
-    """Show a listed approval's terms, state and history."""
+    """Show a listed approval's terms, state and history, or every payment of a batch."""
 
     async def call(wallet: Wallet) -> None:
-        show_approval(await wallet.fetch_approval(approval_id), wallet, json)
+        _show(await _fetch(wallet, approval_id), wallet, json)
 
     reader.run(call, key=False)
 
@@ -93,22 +139,33 @@ def approve(
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
-    """Sign a listed approval with your own key, and send it if yours is the last signature.
+    """Sign a listed approval or batch with your key, and send it if yours is the last signature.
 
     The preparer cannot approve. Repeating the command never pays twice. The exit codes are those
     of `pay`; 3 also means that more signatures are required.
     """
 
     async def call(wallet: Wallet) -> Outcome:
-        approval = await wallet.fetch_approval(approval_id)
+        listed = await _fetch(wallet, approval_id)
         if not json:
-            show_approval(approval, wallet, json)
-            should_ask = approval.state == "waiting" and not yes and is_interactive()
+            _show(listed, wallet, json)
+            is_waiting = (
+                listed.waiting if isinstance(listed, ApprovalBatch) else listed.state == "waiting"
+            )
+            should_ask = is_waiting and not yes and is_interactive()
             if should_ask and not typer.confirm("Approve?", err=True):
                 typer.echo("Nothing was signed or sent.", err=True)
                 raise typer.Exit(EXIT_USAGE)
             typer.echo()
-        return await wallet.approve(approval, timeout_s=timeout)
+        if isinstance(listed, ListedApproval):
+            return await wallet.approve(listed, timeout_s=timeout)
+        try:
+            results = await wallet.approve_batch(listed, timeout_s=timeout)
+        except DecisionUnknown as error:
+            exit_with_error(error, json, EXIT_NOT_FINAL)
+        exit_code = report_results(listed, results, wallet, json)
+        SENT_RECORD.finish(exit_code)
+        raise Finished(exit_code)
 
     send_and_report(holder, call, json)
 
@@ -120,12 +177,14 @@ def decline(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Decline a listed approval, or withdraw your own. It needs no key."""
+    """Decline a listed approval or batch, or withdraw your own. It needs no key."""
 
     async def call(wallet: Wallet) -> None:
-        approval = await wallet.fetch_approval(approval_id)
-        declined_approval = await wallet.decline_approval(approval, reason)
-        show_approval(declined_approval, wallet, json)
+        listed = await _fetch(wallet, approval_id)
+        if isinstance(listed, ApprovalBatch):
+            show_batch(await wallet.decline_approval_batch(listed, reason), wallet, json)
+        else:
+            show_approval(await wallet.decline_approval(listed, reason), wallet, json)
 
     try:
         reader.run(call, key=False)

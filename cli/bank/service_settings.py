@@ -102,6 +102,7 @@ def _build_gateway_settings(
         "valid_for_s": min(_VALID_FOR_S, context.wallet.terms.max_validity_ms // 1_000),
         "may_wait": True,
         "hold_back_hits": True,
+        "request_approval": True,
         "customer_limit": [
             {name: value for name, value in asdict(limit).items() if value}
             for limit in settings.customer_limit

@@ -95,7 +95,8 @@ def pay(
     again: Annotated[
         bool,
         typer.Option(
-            "--again", help="Pay a request although its last payment was voided or cancelled."
+            "--again",
+            help="Pay a request although its last payment was voided or cancelled, or prepare a file again that was declined.",
         ),
     ] = False,
     payer: Payer,
@@ -121,8 +122,10 @@ def pay(
       130 interrupted before anything was sent
     """
     review_time = None if review_days is None else timedelta(days=review_days)
-    if again and (job is not None or not _is_payment_request(creditor, asset)):
-        raise typer.BadParameter("--again applies only to a payment request; use a new --id")
+    if again and job is None and not _is_payment_request(creditor, asset):
+        raise typer.BadParameter(
+            "--again applies only to a payment request or a file; use a new --id"
+        )
     if job is not None:
         if creditor or amount or asset or id_ or payer.approvals or review_time:
             raise typer.BadParameter(
@@ -133,7 +136,9 @@ def pay(
             raise typer.BadParameter(
                 "--keep and --wait do not apply to --file, which has its own journal; remove them"
             )
-        job = replace(job, valid_for_s=valid_for, timeout_s=timeout, allow_hold=allow_hold)
+        job = replace(
+            job, valid_for_s=valid_for, timeout_s=timeout, allow_hold=allow_hold, again=again
+        )
         _pay_file(payer, job, json)
         return
     if _is_payment_request(creditor, asset):

@@ -27,7 +27,13 @@ def describe_approval(approval: "ListedApproval", wallet: "Wallet") -> Descripti
     describer = TransactionDescriber(
         wallet.terms, lambda account: names.get(account, ""), format_timestamp
     )
-    return describer.describe(approval.transaction)
+    description = describer.describe(approval.transaction)
+    if approval.message is not None:
+        from tallystick.wallet.history import approval_messages
+
+        summary = approval_messages.summarize_message(approval.message)
+        return approval_messages.add_message_facts(description, summary)
+    return description.with_reference(approval.reference_text or "")
 
 
 def build_approval_document(approval: "ListedApproval", wallet: "Wallet") -> dict[str, Any]:
@@ -37,7 +43,9 @@ def build_approval_document(approval: "ListedApproval", wallet: "Wallet") -> dic
         "id": approval.id,
         "state": approval.state,
         "title": description.title,
-        "terms": dict(description.facts),
+        "terms": dict(description.facts) | {"ID": approval.transaction.id.hex()},
+        "batch": approval.batch,
+        "message": None if approval.message is None else approval.message.decode(),
         "threshold": approval.threshold,
         "missing": approval.missing,
         "history": approval.history,

@@ -82,6 +82,45 @@ export interface PaymentRequest {
   split: { account: string; amountMinor: bigint }[];
 }
 
+/** A transaction that needs several signatures, as the books service reports it without proof. */
+export interface Approval {
+  id: string;
+  /** "approved" has all signatures and may still settle. "closing" is not final either. */
+  state: "waiting" | "approved" | "pending" | "closing" | "settled" | "rejected" | "declined" | "expired" | "outdated" | "superseded";
+  /** True until the approval has a result. */
+  open: boolean;
+  /** The payer, and the id for `outcomeOf`. Null from a books service before 0.4. */
+  account: string | null;
+  paymentId: string | null;
+  reference: string | null;
+  /** The batch of the payments that came in the same file. */
+  batch: string | null;
+  threshold: number;
+  /** The number of signatures that are still required. */
+  missing: number;
+  place: string | null;
+  history: { action: "prepared" | "approved" | "declined" | "outdated"; user: string; timeMs: number; reason: string | null }[];
+}
+
+/** The body of a webhook request for the event kind "approval". */
+export interface ApprovalEvent {
+  type: `approval.${"waiting" | "signed" | "approved" | "declined" | "expired" | "outdated"}`;
+  time: string;
+  timestamp: number;
+  data: {
+    approval: string;
+    batch: string | null;
+    account: string;
+    id: string;
+    uetr: string | null;
+    /** Decimal amounts by asset. */
+    amounts: Record<string, string>;
+    valid_until_ms: number;
+    threshold: number;
+    missing: number;
+  };
+}
+
 export class Network {
   readonly account: string;
   pay(payee: string, amount: string, asset: string, options: HoldOptions & { validForMs?: number }): Promise<Outcome | Interim>;
@@ -99,6 +138,13 @@ export class Network {
   waitForOutcome(payment: Outcome | Interim | string, options?: { timeoutMs?: number }): Promise<Outcome>;
   /** Cancels a held payment and returns its final outcome, which is SETTLED if it was released first. */
   cancel(payment: Outcome | Interim | string): Promise<Outcome>;
+  readonly approvals: {
+    /** The approvals that await signatures, or with `ended` the others, newest first. */
+    list(options?: { ended?: boolean; limit?: number }): Promise<Approval[]>;
+    fetch(approval: Approval | string): Promise<Approval>;
+    /** Waits until `open` is false. Throws `OutcomeUnknown` after `timeoutMs`. */
+    waitFor(approval: Approval | string, options?: { timeoutMs?: number }): Promise<Approval>;
+  };
   /**
    * Verifies a request against the current keys of the payee's bank. Show the result before paying.
    */

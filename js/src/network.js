@@ -6,6 +6,7 @@
 // a new payment each time, so their errors carry the id with which to retry.
 
 import { formatDecimal, parseAmount } from "./amounts.js";
+import { createApprovalsClient } from "./approvals.js";
 import { deriveRootAccount } from "./banks.js";
 import { encodeUtf8, fromHex, toHex } from "./bytes.js";
 import { encodeTransaction, parseGenesis, parseProof } from "./document.js";
@@ -63,6 +64,7 @@ export class Network {
     // configured.
     this.needed = Math.max(1, Math.min(Math.floor((this.network.members.count - 1) / 3) + 1, nodes.length));
     this.#servers = new ServerClient(this);
+    this.approvals = createApprovalsClient(books);
     this.rootKeys = new RootKeys(this.network, nodes, this.needed);
   }
 

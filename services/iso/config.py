@@ -102,6 +102,10 @@ class IsoConfig:
     """Whether an incoming payment is delivered only after the fraud service has screened it, and a
     rejection is reported only after the payment's sanctions hits are decided.
     """
+    request_approval: bool = False
+    """Whether a payment above the signing limits of the gateway's key waits for a second person
+    under Approvals. If false, it is rejected with AM14.
+    """
     hold_for_s: int = 0
     """Seconds after which a held payment expires. With 0, it is held as long as the network
     allows.

@@ -63,6 +63,7 @@ from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.monitor import Monitor
+from tallystick.services.iso.payment.approval_requests import PaymentApprovals
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
@@ -71,6 +72,7 @@ from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment.payment_signer import PaymentSigner, longest_hold_ms
+from tallystick.services.iso.payment.pending_cancellation import PendingCanceller
 from tallystick.services.iso.payment.pending_watch import PendingWatch
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver
@@ -348,10 +350,14 @@ def _build_ledger_components(
     books = reporter.books
     rules = NetworkRules(wallet, reporter.bank)
     duplicate_check = DuplicateCheck(wallet, books)
-    refusals = RefusalRecorder(wallet, duplicate_check, valid_for_ms)
     agent = reporter.by.agent
     customers = CustomerCheck(books, vault, reporter.bank, agent, config.limits, wallet.now_ms)
     customers.warn_of_unknown_assets(wallet.terms.exponents)
+    approvals = PaymentApprovals(
+        wallet, books.database, vault, reporter.bank, config.request_approval
+    )
+    canceller = PendingCanceller(wallet, books.database, approvals)
+    refusals = RefusalRecorder(wallet, duplicate_check, valid_for_ms, canceller)
     return Ledger(
         wallet,
         duplicate_check,
@@ -370,6 +376,7 @@ def _build_ledger_components(
         rules,
         CustomerRestrictions(wallet, books, reporter.bank),
         customers,
+        approvals,
     )
 
 

@@ -2,6 +2,7 @@
 
 import json
 import re
+from contextlib import suppress
 from dataclasses import dataclass, field
 from html import unescape
 from pathlib import Path
@@ -54,6 +55,12 @@ class LedgerNodes:
 
     async def reviewers(self, *_: object) -> tuple[bytes, ...]:
         return ()
+
+    async def send_many(self, transactions: list[Signed], token: str) -> int:
+        for signed in transactions:
+            with suppress(OutcomeUnknown):
+                await self.send(signed, token)
+        return 0
 
     async def send(self, signed: Signed, _token: str) -> Any:
         self.credential = get_attached_credential()
@@ -108,7 +115,7 @@ class ApprovingBank:
     def sign_in(self, person: int) -> PageClient:
         return PageClient(self.pages).sign_in(self.token(person))
 
-    def post(self, path: str, person: int, **fields: str) -> Any:
+    def post(self, path: str, person: int, **fields: Any) -> Any:
         body, headers = json.dumps(fields).encode(), {"Content-Type": "application/json"}
         return self.pages.edge.call("POST", path, body, self.token(person), headers)
 

@@ -19,7 +19,7 @@ from tallystick.services.iso.config import load_config
 from tallystick.services.iso.service import RunningGateway, open_gateway
 from tallystick.services.iso.store import message_store
 from tallystick.testing import RunningNetwork
-from tests.unit.network.iso20022.samples import UETR, sample_document
+from tests.unit.network.iso20022.samples import UETR, agent_xml, sample_document
 
 
 def build_message(uetr: str, name: str = "pacs.008.001.08", amount: str = "1.00") -> str:
@@ -101,3 +101,15 @@ def read_statuses(hub: LocalGateway) -> dict[str, list[str]]:
                 payment_status.status or ""
             )
     return statuses_by_uetr
+
+
+def build_customer_file(message_id: str, *amounts: str) -> str:
+    """Return a pain.001 with one order without a UETR for each amount."""
+    file = build_message("", "pain.001.001.09").replace("M-1", message_id)
+    template, *_ = orders = re.findall("<CdtTrfTxInf>.*?</CdtTrfTxInf>", file, re.DOTALL)
+    template = template.replace("<Cdtr>", agent_xml("CdtrAgt", "BANKFRPP") + "<Cdtr>")
+    new_orders = "".join(
+        re.sub(r'(Ccy="EUR">)[0-9.]+', rf"\g<1>{amount}", template) for amount in amounts
+    )
+    file = re.sub("<CtrlSum>.*?</CtrlSum>", "", file.replace("".join(orders), new_orders))
+    return re.sub("<NbOfTxs>[0-9]+<", f"<NbOfTxs>{len(amounts)}<", file)

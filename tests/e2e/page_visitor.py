@@ -1,5 +1,6 @@
 """Opens the books service's pages in a browser, checks each one, and records which were opened."""
 
+import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -10,6 +11,7 @@ from playwright.sync_api import Browser, Page, Response, expect
 
 from tallystick.services.books.web.request_context import WEB_DEPENDENCIES
 from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.keys import keystore
 from tests.books.page_client import PagesHarness
 from tests.e2e.browser import AXE, PHONE, WALLET_SCRIPT, BrowserWallet, find_axe_violations
 from tests.sim.crypto import derive_spend_key
@@ -63,6 +65,15 @@ class Visitor:
                 field.select_option(value)
             else:
                 field.fill(value)
+
+    def choose_file(self, field: str, name: str, content: bytes) -> None:
+        file = {"name": name, "mimeType": "application/octet-stream", "buffer": content}
+        self.tab.locator(f"#{field}").set_input_files(file)
+
+    def choose_keystore(self, key: int) -> None:
+        document = keystore.encrypt(derive_spend_key(key).secret, "a password", fast=True)
+        self.choose_file("keystore", "key.json", json.dumps(document).encode())
+        self.fill(**{"keystore-password": "a password"})
 
     def press(self, button: str, template: str, status: int = 200) -> None:
         if self.tab.locator("#sign").count():

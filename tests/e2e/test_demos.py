@@ -38,6 +38,7 @@ SUMMARIES = {
         "return": "ACSC",
         "recall": "CNCL",
         "rejection": ["RJCT", "RC04"],
+        "large payment": "ACSC",
         "customer": "12.50 EUR",
         "structuring": ["Jonas Achterberg"],
         "reconciled": ["bank-a", "bank-b"],

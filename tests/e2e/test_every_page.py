@@ -312,6 +312,27 @@ def approve(site: Site) -> None:
         user.open(user.find_link("/approvals/"), "approval")
         user.press("Sign and approve", "approval")
     assert bank.paid_minor() == 25_00
+    approve_file(site)
+
+
+def approve_file(site: Site) -> None:
+    bank = site.approving_bank
+    lines = [f"Invoice {number},{bank.payee.account.hex()},1.50,USD" for number in (1, 2)]
+    content = "\n".join(["id,creditor,amount,asset", *lines]).encode()
+    with sign_in(site.browser, site.log, bank.pages, bank.token(ANNA), ANNA) as user:
+        user.open("/pay/file/sign", "batch_upload")
+        user.open("/pay/file", "batch_upload")
+        user.fill(payer=bank.root.account.hex())
+        user.choose_file("file", "invoices.csv", content)
+        user.press("Review file", "batch_prepare")
+        user.choose_keystore(ANNA)
+        user.press("Sign and request approval", "batch")
+    with sign_in(site.browser, site.log, bank.pages, bank.token(BEN), BEN) as user:
+        user.open("/approvals", "approvals")
+        user.open(user.find_link("/approval-batches/"), "batch")
+        user.choose_keystore(BEN)
+        user.press("Sign and approve 2 payments", "batch")
+    assert bank.paid_minor() == 28_00
 
 
 def meet_errors(site: Site) -> None:

@@ -3,12 +3,15 @@ command line, the SDK, and a browser on a desktop and a phone.
 """
 
 import json
+import re
 import time
+import unicodedata
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from urllib.parse import parse_qs, unquote_plus
 
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
@@ -24,8 +27,9 @@ from tallystick.wallet.keys import keystore
 from tests.e2e.browser import AXE, DESKTOP, PHONE, WALLET_SCRIPT, BrowserWallet, find_axe_violations
 from tests.unit.wallet.cli_harness import make_wallet_app
 from tests.verifier.conftest import chromium
+from tests.verifier.npm_package import app, run_command
 
-__all__ = ["chromium"]
+__all__ = ["app", "chromium"]
 
 
 SECRETS = {"anna": bytes([21]) * 32, "ben": bytes([22]) * 32}
@@ -104,6 +108,9 @@ def test_payment_command_requires_approval_only_above_the_limit(treasury: Treasu
     assert "The preparer cannot approve" in treasury.run(
         "anna", "approval", "approve", approval, code=4
     )
+    status = treasury.run("ben", "approval", "status", approval, has_key=False)
+    assert re.search(r"^reference +invoice-1$", status, re.MULTILINE)
+    assert "bank-a (invoice-1)" in treasury.run("ben", "approval", "list", has_key=False)
     assert treasury.balance_minor() == before_minor - 10_000
     for _ in range(2):
         treasury.run("ben", "approval", "approve", approval[:16])
@@ -163,6 +170,125 @@ def test_payment_request_is_paid_with_an_approval_file(treasury: Treasury, tmp_p
     for _ in range(2):
         treasury.run("ben", "approval", "send", file, has_key=False)
     assert treasury.balance_minor() == before_minor - 15_000
+
+
+def write_payment_file(treasury: Treasury, name: str, amounts: dict[str, str]) -> str:
+    payee = treasury.network.account("bank-a").hex()
+    lines = [f"{id_},{payee},{amount},USD" for id_, amount in amounts.items()]
+    (treasury.folder / name).write_text("\n".join(["id,creditor,amount,asset", *lines]))
+    return str(treasury.folder / name)
+
+
+def prepare_file(treasury: Treasury, file: str, *options: str) -> str:
+    results = json.loads(treasury.run("anna", "pay", "--file", file, "--json", *options, code=3))
+    assert {row["outcome"] for row in results["results"]} == {"awaits approval"}
+    (batch,) = {row["batch"] for row in results["results"]}
+    return batch
+
+
+def test_payment_file_is_approved_as_a_whole(treasury: Treasury) -> None:
+    before_minor = treasury.balance_minor()
+    file = write_payment_file(treasury, "wages.csv", {"0001": "5.00", "Miete März": "150.00"})
+    batch = prepare_file(treasury, file)
+    assert f"approval approve {batch[:16]}" in treasury.run("anna", "pay", "--file", file, code=3)
+    assert "wages.csv: 2 payments" in treasury.run("ben", "approval", "list", has_key=False)
+    review = treasury.run("ben", "approval", "status", batch[:16], has_key=False)
+    assert "155.00 USD in 2 payments" in review
+    assert "Miete März" in review
+    resaved = write_payment_file(treasury, "resaved.csv", {"1": "5.00", "other": "150.00"})
+    assert "was '0001'" in treasury.run("anna", "pay", "--file", resaved, code=4)
+    assert "preparer cannot approve" in treasury.run("anna", "approval", "approve", batch, code=4)
+    assert treasury.balance_minor() == before_minor
+    for _ in range(2):
+        assert re.search(r"settled +2", treasury.run("ben", "approval", "approve", batch[:16]))
+    assert "already paid" in treasury.run("anna", "pay", "--file", file)
+    assert treasury.balance_minor() == before_minor - 15_500
+
+
+def test_declined_file_is_prepared_again_only_if_corrected_or_asked(treasury: Treasury) -> None:
+    file = write_payment_file(treasury, "rent.csv", {"rent": "900.00"})
+    decline = "--reason", "Too much"
+    treasury.run(
+        "ben", "approval", "decline", prepare_file(treasury, file), *decline, has_key=False
+    )
+    assert "ben declined the file (Too much)" in treasury.run("anna", "pay", "--file", file, code=4)
+    again = prepare_file(treasury, file, "--again")
+    treasury.run("ben", "approval", "decline", again, *decline, has_key=False)
+    corrected = prepare_file(treasury, write_payment_file(treasury, "rent.csv", {"rent": "190.00"}))
+    treasury.run("ben", "approval", "approve", corrected)
+
+
+def test_file_within_the_signing_limits_needs_no_approval(treasury: Treasury) -> None:
+    file = write_payment_file(treasury, "small.csv", {"small-1": "1.00", "small-2": "2.00"})
+    assert re.search(r"settled +2", treasury.run("anna", "pay", "--file", file))
+
+
+def test_keystore_signs_in_the_browser_and_is_never_uploaded(
+    treasury: Treasury, chromium: str
+) -> None:
+    before_minor, password = treasury.balance_minor(), "Grüße an alle"
+    document = keystore.encrypt(SECRETS["ben"], password, fast=True)
+    payee = treasury.network.account("bank-a").hex()
+    approval = treasury.prepare("pay", payee, "120.00", "USD")
+    requests: list[str] = []
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
+        tab = browser.new_context(ignore_https_errors=True).new_page()  # it has no wallet
+        tab.on(
+            "request", lambda sent: requests.append(f"{sent.url} {sent.headers} {sent.post_data}")
+        )
+        tab.goto(f"{treasury.network.file.books[0].url}/sign-in?next=/approvals/{approval}")
+        tab.fill("#token", treasury.token("ben"))
+        tab.click("main button")
+
+        def sign(content: bytes, typed_password: str) -> None:
+            file = {"name": "ben.json", "mimeType": "application/json", "buffer": content}
+            tab.get_by_label("Keystore file").set_input_files(file)
+            tab.get_by_label("Keystore password").fill(typed_password)
+            tab.get_by_role("button", name="Sign and approve").click()
+
+        costly = json.dumps(document).replace('"n": 4096', '"n": 1073741824').encode()
+        for content, typed_password, message in (
+            (b"id,amount", password, "not a keystore"),
+            (costly, password, "too much time or memory"),
+            (json.dumps(document).encode(), "another", "the password is wrong"),
+        ):
+            sign(content, typed_password)
+            expect(tab.locator("#said")).to_contain_text(message, timeout=60_000)
+        sign(json.dumps(document).encode("utf-16"), unicodedata.normalize("NFD", password))
+        expect(tab.locator("main")).to_contain_text("It settled in block", timeout=60_000)
+        browser.close()
+    assert treasury.balance_minor() == before_minor - 12_000
+    (form,) = [text.rpartition(" ")[2] for text in requests if "signature=" in text]
+    assert parse_qs(form).keys() == {"mark", "signature"}
+    for secret in (document["crypto"]["ciphertext"], SECRETS["ben"].hex(), "an alle", "another"):
+        assert secret not in unquote_plus(" ".join(requests))
+
+
+def test_javascript_package_reports_approvals(treasury: Treasury, app: Path) -> None:
+    (app / "approval.js").write_text(
+        """import { open } from "tallystick";
+        const [folder, token, account, id, timeout] = process.argv.slice(2);
+        const bank = await open(folder, { token, account, secret: "15".repeat(32) });
+        const isListed = (await bank.approvals.list()).some((approval) => approval.id === id);
+        const result = await bank.approvals.waitFor(id, { timeoutMs: +timeout }).catch((error) => error.message);
+        const outcome = result.paymentId ? await bank.outcomeOf(result.paymentId) : null;
+        console.log(JSON.stringify([isListed, result.state ?? result, outcome?.paid ?? null]));"""
+    )
+    payment = "pay", treasury.network.account("bank-a").hex(), "130.00", "USD"
+    approved, declined = treasury.prepare(*payment), treasury.prepare(*payment)
+
+    def report(approval: str, timeout_ms: str = "0") -> Any:
+        arguments = str(treasury.network.folder), treasury.token("anna"), treasury.account.hex()
+        return json.loads(
+            run_command("node", "approval.js", *arguments, approval, timeout_ms, folder=app)
+        )
+
+    assert report(approved) == [True, "the approval has no result yet (it is waiting)", None]
+    treasury.run("ben", "approval", "approve", approved)
+    treasury.run("ben", "approval", "decline", declined, "--reason", "Twice", has_key=False)
+    assert report(declined) == [False, "declined", None]
+    assert report(approved, "60000") == [False, "settled", True]
 
 
 def open_tab(browser: Browser, treasury: Treasury, person: str, viewport: Any, path: str) -> Page:

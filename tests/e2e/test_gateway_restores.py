@@ -5,10 +5,9 @@ The order keeps a single final status. Money moves once if that status is ACSC, 
 
 import re
 import shutil
-import sqlite3
 import uuid
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import cache
 from itertools import count
 from pathlib import Path
@@ -29,13 +28,17 @@ from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, unkn
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.store import message_store
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.e2e.gateway import GatewayDriver, build_message, fetch_payee_balance, run_gateway
+from tests.e2e.gateway import (
+    GatewayDriver,
+    build_customer_file,
+    build_message,
+    fetch_payee_balance,
+    run_gateway,
+)
+from tests.e2e.gateway_crashes import CrashingGatewayRun, Killed, back_up_store, restore_store
 from tests.unit.network.iso20022.samples import account_xml, agent_xml
 
-DURABLE_WRITES = ("release_file", "store_signed", "add_final_responses")
-"""The store writes that change the contents of a backup."""
 RECALL, STATUS_REQUEST = "camt.056.001.08", "pacs.028.001.03"
 
 
@@ -51,66 +54,6 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 def gateway_dir(net: RunningNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(LocalSigner, "from_keystore", cache(LocalSigner.from_keystore))
     return Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "gateway"))
-
-
-class Killed(BaseException):
-    """Raised to simulate the death of the gateway process."""
-
-
-def back_up_store(gateway_dir: Path) -> dict[Path, bytes]:
-    """Copy the store and its keys while the gateway runs."""
-    copies = {}
-    for file in gateway_dir.glob("*.sqlite"):
-        with closing(sqlite3.connect(file)) as database:
-            copies[file] = database.serialize()
-    return copies
-
-
-def restore_store(backup: dict[Path, bytes]) -> None:
-    for file, content in backup.items():
-        for path in file.parent.glob(f"{file.name}*"):
-            path.unlink()
-        file.write_bytes(content)
-
-
-class CrashingGatewayRun:
-    """One run of a gateway process. Each durable write and each submission counts as a step."""
-
-    def __init__(
-        self, hub: GatewayDriver, gateway_dir: Path, steps: int, patch: pytest.MonkeyPatch
-    ) -> None:
-        self.gateway_dir, self.steps_left = gateway_dir, steps
-        self.backups = [back_up_store(gateway_dir)]
-        self.in_flight = []
-        """Transactions that were sent as the process died and have not been ordered yet."""
-        original_write, original_submit = hub.database.write_durably, Wallet.submit_many
-
-        async def write_with_crash(work, *arguments):
-            if self.steps_left < 0:
-                raise Killed
-            result = await original_write(work, *arguments)
-            if work.__name__ in DURABLE_WRITES:
-                self.backups.append(back_up_store(gateway_dir))
-                self.count_step()
-            return result
-
-        async def submit_with_crash(wallet, transactions, **options):
-            self.in_flight = list(transactions)
-            self.count_step()
-            self.in_flight = []
-            results = await original_submit(wallet, transactions, **{**options, "ended": None})
-            self.count_step()
-            for position, result in enumerate(results):
-                (options.get("ended") or (lambda *_: None))(position, result)
-            return results
-
-        patch.setattr(hub.database, "write_durably", write_with_crash)
-        patch.setattr(Wallet, "submit_many", submit_with_crash)
-
-    def count_step(self) -> None:
-        self.steps_left -= 1
-        if self.steps_left < 0:
-            raise Killed
 
 
 def patch_router(patch: pytest.MonkeyPatch, verdict: Verdict) -> None:
@@ -270,18 +213,6 @@ async def test_order_paid_under_legacy_id_is_not_paid_again(net, gateway_dir):
         balance = await fetch_payee_balance(net)
         assert await hub.answers(file) == ["ACSC"] * 2
         assert await fetch_payee_balance(net) == balance
-
-
-def build_customer_file(message_id: str, *amounts: str) -> str:
-    """Return a pain.001 with one order without a UETR for each amount."""
-    file = build_message("", "pain.001.001.09").replace("M-1", message_id)
-    template, *_ = orders = re.findall("<CdtTrfTxInf>.*?</CdtTrfTxInf>", file, re.DOTALL)
-    template = template.replace("<Cdtr>", agent_xml("CdtrAgt", "BANKFRPP") + "<Cdtr>")
-    new_orders = "".join(
-        re.sub(r'(Ccy="EUR">)[0-9.]+', rf"\g<1>{amount}", template) for amount in amounts
-    )
-    file = re.sub("<CtrlSum>.*?</CtrlSum>", "", file.replace("".join(orders), new_orders))
-    return re.sub("<NbOfTxs>[0-9]+<", f"<NbOfTxs>{len(amounts)}<", file)
 
 
 @pytest.mark.parametrize("amounts", [("1.00", "2.00", "4.00"), ("4.00", "1.00", "2.00"), ("1.00",)])

@@ -38,5 +38,5 @@ async def test_payment_above_the_limit_is_rejected_at_once(network: RunningNetwo
         for amount, status in (("2.01", "RJCT AM14"), ("2.00", "ACSC"), ("0.01", "RJCT AM14")):
             message = build_message(str(uuid.uuid4()), amount=amount)
             assert await gateway.answers(message) == [status], gateway.responses[0]
-        assert "Two people must approve it" in gateway.responses[0]
+        assert "Set request_approval in iso.toml" in gateway.responses[0]
     assert await fetch_payee_balance(network) == 200

@@ -97,8 +97,9 @@ def test_unusual_parameters_never_cause_server_error(
         place="14-0",
         commitment="cd" * 32,
         table="alerts",
+        batch="ef" * 32,
     )
-    is_for_banks = path in ("/v1/payees", "/v1/approvals")
+    is_for_banks = path == "/v1/payees" or path.startswith("/v1/approval")
     token = harness.bank(scenario.bob) if is_for_banks else harness.supervisor
     if for_officers:
         token = harness.token("read:own compliance", scenario.bob.bank)

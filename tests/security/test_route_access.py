@@ -143,7 +143,7 @@ def _parse_route(route: str) -> tuple[str, str]:
 def _fill_placeholders(text: str, server: RunningServer, token: str = "") -> str:
     """Replace `{name}` and `$name` with the server's values."""
     values = {**server.values, "account": server.account.hex(), "token": token or "a.b.c"}
-    values["approval"] = "00" * 32
+    values["approval"] = values["batch"] = "00" * 32
     return re.sub(r"\{(\w+)\}|\$(\w+)", lambda match: values[match[1] or match[2]], text)
 
 

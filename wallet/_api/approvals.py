@@ -5,10 +5,12 @@ the transaction, and verifies its receipt.
 """
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 from msgspec import structs
 
+from tallystick.network.proofs.payment_refs import get_payment_reference, is_marker
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
@@ -36,11 +38,19 @@ LOOKUP_TIMEOUT_S: Final = 3.0
 """How long a wallet that prepares approvals waits to learn how many signatures are required."""
 REQUEST_EXPIRIES_MAX: Final = 10_000
 """Maximum number of request expiries that a wallet remembers, each for the length of one call."""
+GATEWAY_TIMEOUT_S: Final = 30.0
+"""How long an approver waits by default for the gateway to submit an approved payment."""
+GATEWAY_POLL_S: Final = 0.5
 _CLOSED_MESSAGES: Final = {
     "declined": "the approval was declined",
     "expired": "the approval has expired",
     "outdated": "the account's keys changed after the approval was prepared",
 }
+_REASONS_NOT_USING_ID: Final = (
+    RejectReason.WRONG_KEYS,
+    RejectReason.UNKNOWN_ACCOUNT,
+    RejectReason.ID_TAKEN,
+)
 
 
 class ApprovalsMixin(WalletBase):
@@ -83,13 +93,14 @@ class ApprovalsMixin(WalletBase):
         return approval
 
     async def list_approvals(
-        self, *, ended: bool = False, limit: int = 100
+        self, *, ended: bool = False, limit: int = 100, grouped: bool = False
     ) -> list[ListedApproval]:
         """List the approvals of the token's bank, or of the accounts that it is bound to.
 
         Args:
             ended: List those that no longer accept signatures, instead of the open ones.
             limit: The maximum number of approvals.
+            grouped: List only the last approval of each batch, with `batch_size`.
 
         Returns:
             The approvals, newest first.
@@ -99,7 +110,7 @@ class ApprovalsMixin(WalletBase):
             Denied: The token is invalid or does not permit this request.
             Unreachable: The books service did not respond.
         """
-        return await self._approvals.fetch_approvals(ended, limit)
+        return await self._approvals.fetch_approvals(ended, limit, grouped)
 
     async def fetch_approval(self, approval_id: str) -> ListedApproval:
         """Return one approval.
@@ -120,7 +131,8 @@ class ApprovalsMixin(WalletBase):
     async def approve(self, approval: ListedApproval, *, timeout_s: float | None = None) -> Outcome:
         """Sign an approval with the wallet's key, and submit it if it then has all signatures.
 
-        Approving again resends the same transaction, which takes effect at most once.
+        Approving again resends the same transaction, which takes effect at most once. A gateway
+        payment is submitted by the gateway, and this call waits up to 30 seconds for that.
 
         Args:
             approval: The approval that the user has reviewed.
@@ -141,6 +153,8 @@ class ApprovalsMixin(WalletBase):
             signed = await self._sign_and_notify(approval.transaction, on_signed=None)
             (witness,) = decode(signed.raw).witnesses
             body = {"key": witness.key.hex(), "signature": witness.signature.hex()}
+            if approval.message is not None:
+                body["commitment"] = get_payment_reference(approval.transaction).hex()
             try:
                 approval = await self._approvals.post_signature_or_decline(
                     approval.id, "signatures", body
@@ -177,6 +191,8 @@ class ApprovalsMixin(WalletBase):
         """Submit an approval that has all its signatures."""
         if approval.missing and approval.state == "waiting":
             raise ApprovalPending(approval)
+        if approval.message is not None:
+            return await self._wait_for_gateway(approval, timeout_s)
         if approval.missing and approval.state in _CLOSED_MESSAGES:
             message = _CLOSED_MESSAGES[approval.state]
             raise NotAccepted(RejectReason.BAD_FIELD, message, hint="Nothing was signed or sent.")
@@ -203,6 +219,28 @@ class ApprovalsMixin(WalletBase):
                 signed.reference,
                 hint=f"Send it again with `tallystick approval approve {approval.id[:16]}`.",
             ) from None
+
+    async def _wait_for_gateway(self, approval: ListedApproval, timeout_s: float | None) -> Outcome:
+        """Return the outcome of a payment that only the gateway submits or stops."""
+        reference, loop = approval.reference, asyncio.get_running_loop()
+        deadline_s = loop.time() + (GATEWAY_TIMEOUT_S if timeout_s is None else timeout_s)
+        while True:
+            outcome = None
+            with suppress(WalletError):
+                outcome = await self.reader.resolve(reference.account, reference.id, None)
+            if outcome is not None and (receipt := getattr(outcome, "receipt", None)) is not None:
+                if is_marker(decode(receipt.transaction)):
+                    message = "the payment was declined, recalled, rejected or has expired"
+                    raise NotAccepted(RejectReason.ID_TAKEN, message, hint="Nothing was paid.")
+                if getattr(outcome, "reason", None) not in _REASONS_NOT_USING_ID:
+                    return outcome
+            if approval.state == "outdated" or loop.time() >= deadline_s:
+                raise OutcomeUnknown(
+                    f"The approval is {approval.state}, and the gateway has not ended the payment.",
+                    reference,
+                    hint="The gateway reports the outcome to the payment hub. Do not pay again.",
+                )
+            await asyncio.sleep(GATEWAY_POLL_S)
 
     async def _redirect_to_approval(
         self, signed: Signed, timeout_s: float | None, *, was_refused: bool = False

@@ -5,7 +5,7 @@ is declared here as an abstract method.
 """
 
 from abc import abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TypeAlias, TypeVar
 
@@ -29,7 +29,14 @@ from tallystick.wallet.core.authorization import Authorization
 from tallystick.wallet.core.change_description import GovernanceState, NamedKeys, SetKey
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.instruction_builder import PendingKey
-from tallystick.wallet.core.outcomes import Interim, Outcome, Proven, ReceiptOutcome, Reference
+from tallystick.wallet.core.outcomes import (
+    FinalOutcome,
+    Interim,
+    Outcome,
+    Proven,
+    ReceiptOutcome,
+    Reference,
+)
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
@@ -44,11 +51,13 @@ from tallystick.wallet.errors import (
     Unreachable,
     WalletError,
 )
+from tallystick.wallet.history.approvals import ApprovalsClient, ListedApproval
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.history.pending_instructions import PendingInstructions
 from tallystick.wallet.reads.bank_lookup import BankLookup
 from tallystick.wallet.reads.node_reader import Balance, Reader
 from tallystick.wallet.reads.protocol_level import NetworkLevel
+from tallystick.wallet.submission.bulk import BulkWait
 from tallystick.wallet.submission.idempotency import IdempotencyCheck
 from tallystick.wallet.submission.merged_requests import SubmissionMerger
 from tallystick.wallet.submission.retry import Wait
@@ -372,6 +381,36 @@ class WalletBase:
     async def send_idempotent(
         self, signed: Signed, timeout_s: float | None = None, *, wait: Wait = "final"
     ) -> Outcome: ...
+
+    @property
+    @abstractmethod
+    def _approvals(self) -> ApprovalsClient: ...
+
+    @abstractmethod
+    def _approval_deadline_ms(self, transaction: Transaction, now_ms: int) -> int: ...
+
+    @abstractmethod
+    async def _submit_approval(
+        self, approval: ListedApproval, timeout_s: float | None
+    ) -> Outcome: ...
+
+    @abstractmethod
+    def sign(self, transaction: Transaction) -> Signed: ...
+
+    @abstractmethod
+    async def find_original_outcome(
+        self, transaction: Transaction, outcome: T
+    ) -> T | FinalOutcome: ...
+
+    @abstractmethod
+    async def submit_many(
+        self,
+        transactions: Sequence[Signed | Transaction],
+        *,
+        sent_before: frozenset[int] = frozenset(),
+        timeout_s: float | None = None,
+        wait: BulkWait = "final",
+    ) -> list[FinalOutcome | WalletError]: ...
 
     @abstractmethod
     async def signatures_required(self, transaction: Transaction) -> int: ...

@@ -4,7 +4,7 @@ An approver must see what they sign, so the description is derived from the tran
 books service's pages and the command line share it.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, TypeAlias, assert_never
 
@@ -47,6 +47,8 @@ restrictions and seeds, for example, must not be shown to all of a bank's staff.
 Fact: TypeAlias = tuple[str, str]
 """A label and its value."""
 
+BATCH_MAX: Final = 5_000
+"""Maximum number of approvals in a batch, whose transactions must fit in one request."""
 CLOCK_SKEW_MARGIN_MS: Final = 60_000
 """Margin for clock skew, subtracted from the network's maximum validity period."""
 
@@ -87,6 +89,19 @@ def approval_deadline_ms(
     return min(deadlines)
 
 
+def format_totals(transactions: Iterable[Transaction], terms: Terms) -> list[str]:
+    """Return what transactions pay in each asset, such as "2,231.25 USD in 2 payments"."""
+    amounts: dict[str, list[int]] = {}
+    for transaction in transactions:
+        for asset, amount_minor in transaction.totals_by_asset().items():
+            amounts.setdefault(asset, []).append(amount_minor)
+    return [
+        f"{format_grouped_amount(sum(parts), asset, terms)} in {len(parts):,} "
+        f"payment{'' if len(parts) == 1 else 's'}"
+        for asset, parts in sorted(amounts.items())
+    ]
+
+
 def list_named_accounts(transaction: Approvable) -> set[bytes]:
     """Return the accounts that a transaction's description mentions."""
     parts = transaction, *(transaction.legs if isinstance(transaction, Instruction) else ())
@@ -100,6 +115,13 @@ class Description:
 
     title: str
     facts: tuple[Fact, ...]
+
+    def with_reference(self, reference: str) -> "Description":
+        """Show the text whose hash is the transaction's id, if there is one, in place of the id."""
+        if not reference:
+            return self
+        facts = (fact for fact in self.facts if fact[0] != "ID")
+        return Description(self.title, (("Reference", reference), *facts))
 
 
 @dataclass(frozen=True, slots=True)

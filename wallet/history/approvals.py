@@ -1,22 +1,27 @@
 """Client for the books service's list of approvals.
 
 The service is not trusted with the terms. An approval's id must be the digest of its transaction,
-and descriptions are derived from that transaction locally.
+a reference or a message must have the hash that the transaction contains, and descriptions are
+derived from them locally.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Annotated, Final, TypeVar
 from urllib.parse import quote, urlencode
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
+from tallystick.network.iso20022.canonical_form import content_hash
+from tallystick.network.iso20022.message_commitment import message_root
+from tallystick.network.proofs.payment_details import is_free_text_reference, to_payment_id
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.approval_terms import Approvable
+from tallystick.wallet.core.approval_terms import BATCH_MAX, Approvable
 from tallystick.wallet.errors import (
     BadFile,
     DecisionUnknown,
@@ -66,12 +71,17 @@ class ListedApproval:
         state: As reported by the books service, without proof: "waiting" for signatures,
             "approved" with no known outcome, "pending", "settled", "rejected", "expired",
             "declined", "outdated" after a change of keys, or "superseded" by another transaction
-            with the same id.
+            with the same id. A gateway payment is "closing" until its decline or expiry is final.
         transaction: The transaction. It has signatures only once it has all of them.
         threshold: The number of signatures required.
         missing: The number of signatures still required.
         history: The steps so far, oldest first.
         payee_credential: For a payment request, what is submitted with the transaction.
+        reference_text: The text whose hash is the transaction's id, if it is known.
+        message: The ISO 20022 message to which a gateway payment's transaction commits.
+        batch: The id of the batch of the payments that came in the same file.
+        batch_size: In a grouped list, how many of the batch's approvals this one stands for.
+        file_name: The payment file, if this is one of its lines. They are approved as a batch.
     """
 
     id: str
@@ -81,6 +91,11 @@ class ListedApproval:
     missing: int
     history: tuple[ApprovalStep, ...]
     payee_credential: str | None = None
+    reference_text: str | None = None
+    message: bytes | None = None
+    batch: str | None = None
+    batch_size: int = 1
+    file_name: str | None = None
 
     @property
     def reference(self) -> Reference:
@@ -88,6 +103,26 @@ class ListedApproval:
         account = AccountId(self.transaction.account)
         id_ = PaymentId(self.transaction.id)
         return Reference(account, id_, TxDigest(bytes.fromhex(self.id)), BodyId(b""))
+
+
+@dataclass(frozen=True, slots=True)
+class ApprovalBatch:
+    """The approvals of a payment file, or of the large payments in a hub's file.
+
+    Attributes:
+        id: The batch's id, in hex.
+        file_name: The payment file's name, or None for a hub's file.
+        approvals: One approval for each payment, in the file's order.
+    """
+
+    id: str
+    file_name: str | None
+    approvals: tuple[ListedApproval, ...]
+
+    @property
+    def waiting(self) -> tuple[ListedApproval, ...]:
+        """The approvals that still accept signatures."""
+        return tuple(approval for approval in self.approvals if approval.state == "waiting")
 
 
 class ApprovalPending(OutcomeUnknown):
@@ -99,14 +134,24 @@ class ApprovalPending(OutcomeUnknown):
     """The approval as the books service lists it."""
 
     def __init__(self, approval: ListedApproval) -> None:
+        listed_id = approval.batch if approval.file_name and approval.batch else approval.id
         super().__init__(
             f"Not sent yet: it has {approval.threshold - approval.missing} of "
             f"{approval.threshold} signatures.",
             approval.reference,
             hint="Do not prepare it again with a new id. Another person approves it on the "
-            f"Approvals page, or with `tallystick approval approve {approval.id[:16]}`.",
+            f"Approvals page, or with `tallystick approval approve {listed_id[:16]}`.",
         )
         self.approval = approval
+
+
+class _Message(Struct, frozen=True):
+    document: str
+    salt: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
+
+
+class _BatchId(Struct, frozen=True):
+    batch: str
 
 
 class _ApprovalResponse(Struct, frozen=True):
@@ -117,6 +162,11 @@ class _ApprovalResponse(Struct, frozen=True):
     missing: int
     history: tuple[ApprovalStep, ...]
     payee_credential: str | None = None
+    reference: str | None = None
+    message: _Message | None = None
+    batch: str | None = None
+    batch_size: int = 1
+    file_name: str | None = None
 
 
 class _ApprovalPage(Struct, frozen=True):
@@ -130,12 +180,21 @@ class ApprovalsClient:
     def __init__(self, books: Endpoints, digester: Digester) -> None:
         self._books, self._digester = books, digester
 
-    async def fetch_approvals(self, ended: bool, limit: int) -> list[ListedApproval]:
+    async def fetch_approvals(
+        self, ended: bool, limit: int, grouped: bool = False
+    ) -> list[ListedApproval]:
         """Return up to `limit` approvals, newest first."""
         approvals: list[ListedApproval] = []
         query = {"ended": "true" if ended else "false"}
+        if grouped:
+            query["grouped"] = "true"
         for _ in range(limit):
-            page = await self._request(f"/v1/approvals?{urlencode(query)}", _ApprovalPage)
+            try:
+                page = await self._request(f"/v1/approvals?{urlencode(query)}", _ApprovalPage)
+            except NotAccepted:
+                if not grouped:
+                    raise
+                return await self.fetch_approvals(ended, limit)  # an earlier release has no batches
             approvals += map(self._verify_approval, page.approvals)
             if page.next is None or len(approvals) >= limit:
                 break
@@ -161,6 +220,30 @@ class ApprovalsClient:
         response = await self._request(f"/v1/approvals/{id_}/{step}", _ApprovalResponse, body)
         return _require_matching_id(self._verify_approval(response), id_)
 
+    async def fetch_batch(self, id_text: str) -> ApprovalBatch:
+        """Return the batch whose id starts with `id_text`."""
+        prefix = id_text.strip().lower().removeprefix("0x")
+        path = f"/v1/approval-batches/{quote(prefix, safe='') or '-'}"
+        approvals: list[ListedApproval] = []
+        cursor: str | None = "0"
+        while cursor is not None and len(approvals) < BATCH_MAX:
+            page = await self._request(f"{path}?{urlencode({'cursor': cursor})}", _ApprovalPage)
+            approvals += map(self._verify_approval, page.approvals)
+            cursor = page.next if page.approvals else None
+        owners = {(approval.batch or "", approval.transaction.account) for approval in approvals}
+        if len(owners) != 1 or not (batch_id := owners.pop()[0]).startswith(prefix):
+            raise Untrusted("the books service returned another batch than the requested one")
+        return ApprovalBatch(batch_id, approvals[0].file_name, tuple(approvals))
+
+    async def post_to_batches(self, path: str, body: Mapping[str, object]) -> ApprovalBatch:
+        """Prepare, sign or decline a batch, and return it as it is afterwards."""
+        response = await self._request(f"/v1/approval-batches{path}", _BatchId, body)
+        try:
+            return await self.fetch_batch(response.batch)
+        except WalletError as error:
+            message = f"the step was recorded, but its result cannot be read: {error.message}"
+            raise DecisionUnknown(message, hint=_UNKNOWN_HINT) from None
+
     def _verify_approval(self, response: _ApprovalResponse) -> ListedApproval:
         try:
             transaction = decode(bytes.fromhex(response.transaction))
@@ -170,10 +253,19 @@ class ApprovalsClient:
             raise Untrusted("the books service listed a transaction that this release cannot show")
         if self._digester.digest(transaction).hex() != response.id:
             raise Untrusted("the books service returned other terms than the approval's id covers")
-        return ListedApproval(**msgspec.structs.asdict(response) | {"transaction": transaction})
+        fields = msgspec.structs.asdict(response) | {"transaction": transaction}
+        text = fields["reference_text"] = fields.pop("reference")
+        if text and not (is_free_text_reference(text) and to_payment_id(text) == transaction.id):
+            raise Untrusted("the books service returned a reference that the transaction lacks")
+        if response.message is not None:
+            document = fields["message"] = response.message.document.encode()
+            root = message_root(bytes.fromhex(response.message.salt), content_hash(document))
+            if root != get_payment_reference(transaction):
+                raise Untrusted("the books service returned another message than the signed one")
+        return ListedApproval(**fields)
 
     async def _request(
-        self, path: str, response_type: type[T], fields: Mapping[str, str] | None = None
+        self, path: str, response_type: type[T], fields: Mapping[str, object] | None = None
     ) -> T:
         """Return the first response of any books instance. `fields` makes the request a POST."""
         if not self._books.all:

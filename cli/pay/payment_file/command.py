@@ -18,6 +18,7 @@ from dataclasses import dataclass, field, replace
 
 import typer
 
+from tallystick.cli.pay.payment_file.approval import request_approvals
 from tallystick.cli.pay.payment_file.dry_run import find_payer_without_key, show_preview
 from tallystick.cli.pay.payment_file.duplicate_detection import register_journal
 from tallystick.cli.pay.payment_file.journal import Journal
@@ -280,6 +281,9 @@ async def _submit_lines(
         if index not in signed_earlier and 0 < line.settle_by_ms < now_ms:
             message = "not sent: settle_by has passed"
             run_progress.results[index] = NotAccepted(RejectReason.SETTLE_BY_PASSED, message)
+    known_indexes = run_progress.results.keys() | signed_earlier.keys()
+    new_indexes = [index for index in range(len(lines)) if index not in known_indexes]
+    run_progress.results |= await request_approvals(wallet, loader.job, lines, new_indexes, now_ms)
     unsent_indexes = [index for index in range(len(lines)) if index not in run_progress.results]
     to_send = _sign_and_journal_lines(loader, lines, unsent_indexes, signed_earlier, now_ms)
     await submit_batch(to_send, len(lines) - len(unsent_indexes))

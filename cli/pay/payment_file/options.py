@@ -41,6 +41,8 @@ class FileJob:
     """Whether a payment that breaches an AML rule is held for manual review instead of being
     rejected.
     """
+    again: bool = False
+    """Whether a file that was declined is listed for approval again."""
 
     @property
     def journal(self) -> Path:

@@ -40,6 +40,7 @@ from tallystick.wallet.core.payment_table import read_tables
 from tallystick.wallet.core.retry_ids import line_as_sent
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile, NotAccepted, OutcomeUnknown, WalletError
+from tallystick.wallet.history.approvals import ApprovalPending
 from tallystick.wallet.tabular.rows import strip_cell
 from tallystick.wallet.tabular.spreadsheet_writer import (
     Cell,
@@ -104,7 +105,7 @@ def build_payment_row(line: Line, terms: Terms) -> dict[str, Any]:
 def build_result_row(line: Line, result: PaymentResult, terms: Terms) -> dict[str, Any]:
     """Return the results row for one payment.
 
-    Its `outcome` is settled, rejected, expired, held, unknown, refused or error.
+    Its `outcome` is settled, rejected, expired, held, awaits approval, unknown, refused or error.
     """
     row = build_payment_row(line, terms)
     if isinstance(result, Held):
@@ -116,6 +117,9 @@ def build_result_row(line: Line, result: PaymentResult, terms: Terms) -> dict[st
             "height": hold.height,
             "digest": hold.reference.digest.hex(),
         }
+    if isinstance(result, ApprovalPending):
+        pending = {"reason": result.code, "detail": result.hint, "batch": result.approval.batch}
+        return row | {"outcome": "awaits approval"} | pending
     if isinstance(result, WalletError):
         if isinstance(result, OutcomeUnknown):
             outcome = "unknown"
@@ -259,6 +263,15 @@ def show_summary(
         typer.secho(f"skipped: {escape_controls(error)}", fg="yellow", err=True)
     results_note = f"Results for each line: {job.results_file}. " if was_written else ""
     typer.echo(f"{results_note}Run the same command again to resume or refresh the results.")
+    approval_outcomes = (
+        ("awaits approval", ApprovalPending.code),
+        ("refused", RejectReason.DECLINED.code),
+    )
+    notes = (
+        row["detail"] for row in rows if (row["outcome"], row.get("reason")) in approval_outcomes
+    )
+    for note in dict.fromkeys(notes):
+        typer.echo(escape_controls(note))
     if any(row["outcome"] == "held" for row in rows):
         typer.echo(
             "Held payments await manual review, with their funds reserved. Do not pay them again."

@@ -3,7 +3,7 @@ pages.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -237,6 +237,19 @@ class PaymentSubmitter:
         """Return how many signatures the ledger now requires for a transaction."""
         async with Wallet(self.network, token=token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):
             return await wallet.signatures_required(transaction)
+
+    async def send_many(self, transactions: Sequence[Signed], token: str) -> int:
+        """Submit transactions in bulk, and return the height of the latest receipt, or 0."""
+        async with Wallet(self.network, token=token) as wallet:
+            results = await wallet.submit_many(
+                transactions,
+                sent_before=frozenset(range(len(transactions))),
+                timeout_s=PAYMENT_TIMEOUT_S,
+                wait="ordered",
+            )
+        outcomes = (result.outcome if isinstance(result, Held) else result for result in results)
+        receipts = (getattr(outcome, "receipt", None) for outcome in outcomes)
+        return max((receipt.outcome.height for receipt in receipts if receipt), default=0)
 
     async def send(self, signed: Signed, token: str) -> Outcome:
         """Submit a signed transaction and return its outcome.

@@ -27,7 +27,12 @@ from tallystick.services.books.governance import pages as limits_and_roles
 from tallystick.services.books.history import account_detail, account_list, downloads, search
 from tallystick.services.books.history import pages as payments
 from tallystick.services.books.payments import approval_pages as approvals
-from tallystick.services.books.payments import control_signing, issuance, signed_actions
+from tallystick.services.books.payments import (
+    batch_pages,
+    control_signing,
+    issuance,
+    signed_actions,
+)
 from tallystick.services.books.payments import form as payment_form
 from tallystick.services.books.payments.form import TransactionSubmitter
 from tallystick.services.books.payments.pending import deal_pages as deals
@@ -90,6 +95,7 @@ PAGES: Final[tuple[Page, ...]] = (
     *request_form.PAGES,
     *payment_requests.PAGES,
     *approvals.PAGES,
+    *batch_pages.PAGES,
     *pending_payments.PAGES,
     *deals.PAGES,
     *issuance.PAGES,

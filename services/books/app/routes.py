@@ -20,6 +20,7 @@ from tallystick.services.books.compliance.holds import routes as holds
 from tallystick.services.books.governance import routes as governance
 from tallystick.services.books.history import receipt_routes
 from tallystick.services.books.history import routes as history
+from tallystick.services.books.payments.approvals import batch_routes as approval_batches
 from tallystick.services.books.payments.approvals import routes as approvals
 from tallystick.services.books.payments.pending import routes as pending
 from tallystick.services.books.payments.requests import routes as payment_requests
@@ -49,6 +50,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *returns.ROUTES,
     *pending.ROUTES,
     *approvals.ROUTES,
+    *approval_batches.ROUTES,
     *queues.ROUTES,
     *controls.ROUTES,
     *cases.ROUTES,
@@ -67,6 +69,7 @@ _PATH: Final[Mapping[str, str]] = {
     "id": "^(0x)?[0-9a-fA-F]{64}$",
     "commitment": "^(0x)?[0-9a-fA-F]{64}$",
     "approval": "^(0x)?[0-9a-fA-F]{12,64}$",
+    "batch": "^(0x)?[0-9a-fA-F]{12,64}$",
     "place": _PLACE,
     "number": "^[0-9]{1,9}$",
     "payee": _PAYEE,
@@ -79,6 +82,7 @@ _QUERY: Final[Mapping[str, str | tuple[str, ...]]] = {
     "after": (f"{_PLACE}|{_ACCOUNT}", _LEG_CURSOR),
     "older_than": _PAYEE,
     "ended": "^(true|false)$",
+    "grouped": "^(true|false)$",
     "judged": "^(true|false)$",
     "order": "^(newest|oldest)$",
     "receipts": "^(true|false)$",

@@ -10,20 +10,19 @@ from typing import Final, cast
 import structlog
 from aiohttp import web
 
-from tallystick.network.proofs.payment_details import is_free_text_reference, to_payment_id
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_int_param
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store import payment_references
+from tallystick.services.books.database.store.approvals import build_signed_transaction
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.approvals.actions import (
     REASON_MAX,
     SIGNING_RULES,
     ApprovalActions,
-    build_signed_transaction,
 )
 from tallystick.services.books.payments.approvals.preparation import describe_for_viewer
 from tallystick.services.books.payments.approvals.queries import (
@@ -45,9 +44,14 @@ from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.wallet.core.approval_terms import Approvable, Description
 from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.errors import WalletError
+from tallystick.wallet.history.approval_messages import (
+    MessageSummary,
+    add_message_facts,
+    summarize_message,
+)
 from tallystick.wallet.submission.attached_credential import attach_payee_credential
 
-_ERROR_STATUSES: Final = {RejectReason.FORBIDDEN: 403, RejectReason.NOT_READY: 503}
+ERROR_STATUSES: Final = {RejectReason.FORBIDDEN: 403, RejectReason.NOT_READY: 503}
 
 log = structlog.get_logger("tallystick.books.pages")
 
@@ -62,13 +66,19 @@ async def show_approvals_page(page_request: PageRequest) -> web.StreamResponse:
         text = page_request.query_parameter(name)
         cursor = parse_int_param(text, name) if text else None
         page = await page_request.run_query(
-            list_approvals, name == "open", cursor, page_request.now_ms
+            list_approvals, name == "open", cursor, page_request.now_ms, True
         )
         rows = await page_request.run_query(
             _describe_approvals, page.approvals, page_request.pages.zone
         )
         values[name] = {"rows": rows, "next": page.next, "is_later": cursor is not None}
-    return page_request.render_page("approvals.html", page.as_of, 200, **values)
+    return page_request.render_page(
+        "approvals.html",
+        page.as_of,
+        200,
+        can_submit=can_submit_transactions(page_request),
+        **values,
+    )
 
 
 @PAGES.add("GET /approvals/{approval}")
@@ -81,7 +91,7 @@ async def show_approval_page(page_request: PageRequest) -> web.StreamResponse:
 async def prepare_approval(page_request: PageRequest) -> web.StreamResponse:
     """Store a transaction with the preparer's signature, and redirect to its approval."""
     form = await read_submit_form(page_request)
-    actions = _build_actions(page_request)
+    actions = build_actions(page_request)
     try:
         draft = decode(bytes.fromhex(form.get("transaction", "")))
     except ValueError:
@@ -96,22 +106,23 @@ async def prepare_approval(page_request: PageRequest) -> web.StreamResponse:
 async def handle_approval_form(page_request: PageRequest) -> web.StreamResponse:
     """Approve, decline or resubmit an approval."""
     form = await read_submit_form(page_request)
-    actions = _build_actions(page_request)
+    actions = build_actions(page_request)
     view = await actions.get(page_request.request.match_info["approval"])
     try:
         if "reason" in form:
             view = await actions.decline(view.id, form["reason"])
         elif "signature" in form:
             key, signature = recover_signer(form["signature"], view.stored.digest)
-            view = await actions.approve(view.id, key, signature)
+            commitment = get_payment_reference(view.stored.transaction)
+            view = await actions.approve(view.id, key, signature, commitment)
     except Refused as error:
         return await _render_approval(
             page_request,
-            _ERROR_STATUSES.get(error.reason, 400),
+            ERROR_STATUSES.get(error.reason, 400),
             error_message=error.detail,
             typed_reason=form.get("reason", ""),
         )
-    if view.state is ApprovalState.APPROVED:
+    if view.state is ApprovalState.APPROVED and view.stored.message is None:
         return await _submit_transaction(page_request, actions, view)
     return redirect(f"/approvals/{view.id}")
 
@@ -150,8 +161,8 @@ async def _render_approval(
     described_views = await page_request.run_query(
         _describe_approvals, [view], page_request.pages.zone
     )
-    _, description = described_views[0]
-    pseudonym = await _build_actions(page_request).get_pseudonym()
+    _, description, _ = described_views[0]
+    pseudonym = await build_actions(page_request).get_pseudonym()
     signers = [step.author for step in view.stored.signing_steps]
     return page_request.render_page(
         "approval.html",
@@ -173,30 +184,21 @@ async def _render_approval(
 
 def _describe_approvals(
     snapshot: ReadSnapshot, viewer: Viewer, views: Sequence[ApprovalView], zone: Zone
-) -> list[tuple[ApprovalView, Description]]:
+) -> list[tuple[ApprovalView, Description, MessageSummary | None]]:
     rows = []
     for view in views:
         transaction = cast("Approvable", view.stored.transaction)
         description = describe_for_viewer(snapshot, viewer, transaction, zone)
-        if reference := _find_signed_reference(snapshot, transaction):
-            facts = (("Reference", reference), *description.facts)
-            description = Description(description.title, facts)
-        rows.append((view, description))
+        summary = None
+        if view.stored.message is not None:
+            summary = summarize_message(view.stored.message.document)
+            description = add_message_facts(description, summary)
+        rows.append((view, description.with_reference(view.reference), summary))
     return rows
 
 
-def _find_signed_reference(snapshot: ReadSnapshot, transaction: Approvable) -> str:
-    """Return the stored reference if the transaction's id is its hash, so that it is signed."""
-    if snapshot.vault is None:
-        return ""
-    key = bytes(transaction.account), bytes(transaction.id)
-    text = payment_references.load_references(snapshot.connection, snapshot.vault, [key]).get(
-        key, ""
-    )
-    return text if is_free_text_reference(text) and to_payment_id(text) == transaction.id else ""
-
-
-def _build_actions(page_request: PageRequest) -> ApprovalActions:
+def build_actions(page_request: PageRequest) -> ApprovalActions:
+    """Return the actions of the signed-in user."""
     return ApprovalActions(
         page_request.pages.books,
         page_request.request.app.get(SIGNING_RULES),

@@ -90,6 +90,12 @@ class TransactionSubmitter(Protocol):
         """
         ...
 
+    async def send_many(self, transactions: Sequence[Signed], token: str) -> int:
+        """Submit transactions that may have been sent before. Return the height of the latest
+        receipt, or 0 if there is none yet.
+        """
+        ...
+
     async def verify_payee_credential(self, badge: PayeeCredential, token: str) -> None:
         """Verify a payee credential against its bank's current keys. Raises `NotSent` if it is
         invalid, or another `WalletError` if the keys cannot be fetched.

@@ -9,8 +9,7 @@ from sqlalchemy import ColumnElement, Connection, Row, Table, delete, select, tu
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.database.shard import load_shard
-from tallystick.services.books.database.store import notes, payment_references
-from tallystick.services.books.database.store.approvals import decrypt_approvals
+from tallystick.services.books.database.store import approvals, notes, payment_references
 from tallystick.services.books.database.store.encryption import (
     REFERENCE_PURPOSE,
     WEBHOOK_PURPOSE,
@@ -44,6 +43,7 @@ from tallystick.services.personal_data.record_kinds import (
     RecordKind,
     Separation,
 )
+from tallystick.services.personal_data.tables import LINKS, find_linked_records
 from tallystick.services.personal_data.vault import Vault
 
 TOKEN_BATCH_ROWS: Final = 1_000
@@ -153,15 +153,21 @@ def _export_approvals(
 ) -> Iterator[Record]:
     query = select(APPROVALS).where(APPROVALS.c.account.in_(subject.accounts))
     rows = connection.execute(query.order_by(APPROVALS.c.number))
-    for approval in decrypt_approvals(vault, rows):
+    own_approvals = approvals.decrypt_approvals(vault, rows)
+    linked_digests = set(find_linked_records(connection, approvals.KIND, subject.ids))
+    linked_digests -= {approval.digest for approval in own_approvals}
+    for approval in (*own_approvals, *approvals.load_approvals(connection, vault, linked_digests)):
         for step in approval.steps:
             fields = {"approval": approval.digest.hex(), "action": step.action.value}
             yield Record(step.time_ms, fields | ({"reason": step.reason} if step.reason else {}))
 
 
 def _erase_approvals(connection: Connection, subject: DataSubject) -> int:
-    statement = delete(APPROVALS).where(_subject_condition(APPROVALS, subject))
-    return connection.execute(statement).rowcount
+    query = select(APPROVALS.c.digest).where(_subject_condition(APPROVALS, subject))
+    digests = set(connection.scalars(query))
+    digests.update(find_linked_records(connection, approvals.KIND, subject.ids))
+    approvals.delete_approvals(connection, list(digests))
+    return len(digests)
 
 
 def _find_webhook_rows(connection: Connection, subject: DataSubject) -> Sequence[Row[Any]]:
@@ -257,7 +263,12 @@ def _reassign_notes(connection: Connection, vault: Vault, separation: Separation
 
 
 def _reassign_approvals(connection: Connection, vault: Vault, separation: Separation) -> None:
-    _reassign_rows(connection, vault, separation, APPROVALS, approval_associated_data)
+    """Reassign approvals, except those that the gateway reassigns with their messages."""
+    linked_digests = select(LINKS.c.record).where(LINKS.c.kind == approvals.KIND)
+    has_no_message = APPROVALS.c.digest.not_in(linked_digests)
+    _reassign_rows(
+        connection, vault, separation, APPROVALS, approval_associated_data, has_no_message
+    )
 
 
 def _reassign_rows(
@@ -266,11 +277,14 @@ def _reassign_rows(
     separation: Separation,
     table: Table,
     get_associated_data: Callable[[bytes, bytes], str],
+    *conditions: ColumnElement[bool],
 ) -> None:
     """Re-encrypt each account's rows with the key of the account's owner after a separation."""
     for account in DataSubject((), tuple(separation.owners)).accounts:
         owner = separation.owners[ledger_account_identifier(account)]
-        query = select(table).where(table.c.account == account, table.c.people != owner)
+        query = select(table).where(
+            table.c.account == account, table.c.people != owner, *conditions
+        )
         for row in connection.execute(query).all():
             associated_data = get_associated_data(account, row.id)
             plaintext = vault.open(decode_person_ids(row.people), row.sealed, associated_data)

@@ -32,6 +32,7 @@ from tallystick.services.books.database.cursor import (
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import notes, payment_references
+from tallystick.services.books.database.store.approvals import visibility_condition
 from tallystick.services.books.database.store.payment_references import BATCH_MAX
 from tallystick.services.books.database.store.tables import NOTE_MAX, TEXT_MAX
 from tallystick.services.books.database.visibility import Viewer
@@ -88,7 +89,7 @@ class NewWebhook(Model):
     """Start after this position; null to start with new payments. A `cursor` starts with all events
     of its payment.
     """
-    events: list[Literal["payment", "authorization", "deal"]] = ["payment"]
+    events: list[Literal["payment", "authorization", "deal", "approval"]] = ["payment"]
     """The kinds of events to send."""
 
 
@@ -124,6 +125,7 @@ class Undelivered(Model):
     id: str
     """The value of the event's `webhook-id` header."""
     place: PlaceText
+    """The event's ledger position, or 0-0 for an approval's event."""
     attempts: int
     next_ms: int | None
     """Time of the next attempt; null if automatic retries have stopped."""
@@ -233,6 +235,11 @@ async def create_webhook(request: web.Request) -> WebhookSecret:
             require_readable_account(snapshot, viewer, account)
         return LedgerPosition(snapshot.as_of.height, INDEX_MAX)
 
+    ledger_kinds = [kind for kind in body.events if kind != subscriptions.APPROVAL]
+    if len(ledger_kinds) < len(body.events):
+        visibility_condition(viewer)
+    else:
+        parse_event_kinds(ledger_kinds)
     latest_position = await run_query(request, read_latest_position)
     after = (
         latest_position if body.after is None else parse_cursor(body.after).last_complete_position
@@ -244,7 +251,7 @@ async def create_webhook(request: web.Request) -> WebhookSecret:
         account,
         after.position,
         request.app[BOOKS].now_ms(),
-        parse_event_kinds(body.events),
+        frozenset(body.events),
     )
     return WebhookSecret(**_serialize_webhook(webhook), secret=webhook.secrets[0])
 
@@ -295,7 +302,7 @@ async def list_undelivered_events(request: web.Request) -> UndeliveredEvents:
     events = [
         Undelivered(
             id=subscriptions.format_event_id(event.position, event.side),
-            place=str(decode_position(event.position)),
+            place=str(decode_position(0 if event.side < 0 else event.position)),
             attempts=event.attempts,
             next_ms=event.next_ms,
             why=event.why,

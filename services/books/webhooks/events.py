@@ -1,4 +1,6 @@
-"""Builds webhook events: the same events as in streams, in the Standard Webhooks envelope."""
+"""Builds webhook events in the Standard Webhooks envelope: the same events as in streams, and those
+of approvals. None contains a name or a reference.
+"""
 
 import json
 from collections.abc import Sequence
@@ -6,16 +8,27 @@ from datetime import UTC, datetime
 from typing import Final
 
 import msgspec
+from sqlalchemy import ColumnElement, select
 
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
+from tallystick.network.wire.errors import require_present
 from tallystick.services.books.api.events import StreamSubscription, read_subscribed_events
 from tallystick.services.books.api.serializers import serialize_history_entry
 from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.approval_events import read_last_event_number
+from tallystick.services.books.database.store.approvals import (
+    StoredApproval,
+    load_approvals,
+    visibility_condition,
+)
+from tallystick.services.books.database.store.tables import APPROVAL_EVENTS, APPROVALS
 from tallystick.services.books.database.view_models import Line, Page
 from tallystick.services.books.queries.limit_findings import omit_screening
 from tallystick.services.books.queries.pending_events import PendingEvent
-from tallystick.services.books.webhooks.subscriptions import Webhook
+from tallystick.services.books.webhooks.subscriptions import APPROVAL_SIDE, Webhook
 from tallystick.services.books.webhooks.worker import Event
+from tallystick.wallet.core.tx_builder import Terms
 
 PAYMENT_EVENT_TYPE: Final = "payment"
 
@@ -40,6 +53,14 @@ class LedgerEvents:
         """
         return await self._books.run_query(_read_events_after, webhook, most)
 
+    async def read_approval_events(
+        self, webhook: Webhook, most: int
+    ) -> tuple[Sequence[Event], int]:
+        """Return a webhook's next events of approvals, and the number up to which they are
+        complete.
+        """
+        return await self._books.run_query(_read_next_approval_events, webhook, most)
+
     async def read_event_at(self, webhook: Webhook, position: int, side: int) -> Event | None:
         """Reload a single payment event to retry its delivery. Return None if the webhook's owner
         may no longer see it.
@@ -60,7 +81,12 @@ def _read_events_after(
 def _read_event_at(
     snapshot: ReadSnapshot, webhook: Webhook, position: int, side: int
 ) -> Event | None:
-    events = _build_events(_read_page(snapshot, webhook, position - 1, 4).lines)
+    if side == APPROVAL_SIDE:
+        events, _ = _read_approval_events(
+            snapshot, webhook, APPROVAL_EVENTS.c.number == position, 1
+        )
+    else:
+        events = _build_events(_read_page(snapshot, webhook, position - 1, 4).lines)
     return next(
         (event for event in events if (event.position, event.side) == (position, side)), None
     )
@@ -97,3 +123,59 @@ def _build_events(sources: Sequence[Line | PendingEvent]) -> list[Event]:
         document = {"type": event_type, **event_time_fields(source.time_ms), "data": data}
         events.append(Event(position, side, json.dumps(document, ensure_ascii=False).encode()))
     return events
+
+
+def _read_next_approval_events(
+    snapshot: ReadSnapshot, webhook: Webhook, limit: int
+) -> tuple[Sequence[Event], int]:
+    last_number = read_last_event_number(snapshot.connection)
+    if last_number <= webhook.approval_event:
+        return (), webhook.approval_event
+    is_new = APPROVAL_EVENTS.c.number.between(webhook.approval_event + 1, last_number)
+    events, numbers = _read_approval_events(snapshot, webhook, is_new, limit)
+    return events, numbers[-1] if len(numbers) == limit else last_number
+
+
+def _read_approval_events(
+    snapshot: ReadSnapshot, webhook: Webhook, condition: ColumnElement[bool], limit: int
+) -> tuple[list[Event], list[int]]:
+    """Return the matching events that a webhook's owner may see, and the numbers of those read."""
+    query = (
+        select(APPROVAL_EVENTS)
+        .join(APPROVALS, APPROVALS.c.digest == APPROVAL_EVENTS.c.digest)
+        .where(condition, visibility_condition(webhook.viewer))
+    )
+    if webhook.account is not None:
+        query = query.where(APPROVALS.c.account == webhook.account)
+    rows = snapshot.connection.execute(query.order_by(APPROVAL_EVENTS.c.number).limit(limit)).all()
+    vault = require_present(snapshot.vault, "approvals require the key database")
+    approvals = load_approvals(snapshot.connection, vault, {row.digest for row in rows})
+    terms = Terms.of(snapshot.genesis)
+    fields = {approval.digest: _serialize_approval(approval, terms) for approval in approvals}
+    events = []
+    for row in rows:
+        if row.digest in fields:
+            data = fields[row.digest] | {"missing": row.missing}
+            document = {
+                "type": f"approval.{row.type}",
+                **event_time_fields(row.time_ms),
+                "data": data,
+            }
+            events.append(Event(row.number, APPROVAL_SIDE, json.dumps(document).encode()))
+    return events, [row.number for row in rows]
+
+
+def _serialize_approval(approval: StoredApproval, terms: Terms) -> dict[str, object]:
+    transaction = approval.transaction
+    uetr_id = parse_uetr_id(transaction.id)
+    totals = transaction.totals_by_asset()
+    return {
+        "approval": approval.digest.hex(),
+        "batch": None if approval.batch is None else approval.batch.hex(),
+        "account": transaction.account.hex(),
+        "id": transaction.id.hex(),
+        "uetr": None if uetr_id is None else uetr_id.uetr,
+        "amounts": {asset: terms.text(total, asset) for asset, total in totals.items()},
+        "valid_until_ms": transaction.valid_until_ms,
+        "threshold": approval.threshold,
+    }

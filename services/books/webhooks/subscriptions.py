@@ -4,6 +4,7 @@ The worker that processes them and the HTTP client are in other modules.
 """
 
 import json
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -14,6 +15,7 @@ from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import decode_position, parse_position
+from tallystick.services.books.database.store.approval_events import read_last_event_number
 from tallystick.services.books.database.store.encryption import (
     BANK_PERSON_MARK,
     WEBHOOK_PURPOSE,
@@ -38,6 +40,11 @@ No delay exceeds 30 minutes, because a receiver that recovers from a long outage
 the next retry once `RETRY_QUEUE_MAX` events are queued.
 """
 
+APPROVAL: Final = "approval"
+"""The kind of the events of approvals. They are not on the ledger, so streams do not have them."""
+APPROVAL_SIDE: Final = -1
+"""The `side` of an approval's event, whose `position` is its number in `APPROVAL_EVENTS`."""
+
 ACTIVE: Final = "active"
 PAUSED: Final = "paused"
 """The receiver sent `Retry-After`. The column `held_ms` contains the end of the pause."""
@@ -60,6 +67,7 @@ class Webhook:
     given_up: int = 0
     state: str = ACTIVE
     kinds: frozenset[str] = PAYMENTS_ONLY
+    approval_event: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +114,7 @@ def create_webhook(
         "position": position,
         "made_ms": now_ms,
         "held_ms": 0,
+        "approval_event": read_last_event_number(connection),
         "events": ",".join(sorted(kinds)),
     }
     webhook_id = connection.execute(insert(WEBHOOKS).returning(WEBHOOKS.c.number), row).scalar_one()
@@ -311,8 +320,16 @@ def record_delivery_results(
         )
 
 
+def save_approval_cursor(connection: Connection, webhook: Webhook) -> None:
+    """Store how far the events of approvals have been sent or queued."""
+    statement = update(WEBHOOKS).where(WEBHOOKS.c.number == webhook.number)
+    connection.execute(statement.values(approval_event=webhook.approval_event))
+
+
 def format_event_id(position: int, side: int) -> str:
     """Return the `webhook-id` of an event, such as `48210-17-0`. Receivers deduplicate on it."""
+    if side == APPROVAL_SIDE:
+        return f"{APPROVAL}-{position}"
     return f"{decode_position(position)}-{side}"
 
 
@@ -322,6 +339,8 @@ def parse_event_id(text: str) -> tuple[int, int]:
 
     Raises `Refused(BAD_REQUEST)` if the id is malformed.
     """
+    if match := re.fullmatch(f"{APPROVAL}-([0-9]{{1,18}})", text):
+        return int(match[1]), APPROVAL_SIDE
     position_text, _, side = text.rpartition("-")
     if side not in map(str, range(EVENT_NUMBER_MAX)) or "-" not in position_text:
         raise Refused(
@@ -391,6 +410,7 @@ def _build_webhook(row: Row[Any], plaintext: bytes) -> Webhook:
         row.position,
         state=row.state,
         kinds=frozenset(row.events.split(",")),
+        approval_event=row.approval_event,
     )
 
 

@@ -55,6 +55,14 @@ class EventSource(Protocol):
         """
         ...
 
+    async def read_approval_events(
+        self, webhook: Webhook, most: int
+    ) -> tuple[Sequence[Event], int]:
+        """Return up to `most` new events of approvals, and the number up to which the list is
+        complete.
+        """
+        ...
+
     async def read_event_at(self, webhook: Webhook, position: int, side: int) -> Event | None:
         """Return the event at a position for a retry, or None if the webhook's owner may no longer
         see it.
@@ -126,16 +134,16 @@ class WebhookWorker:
             while time.monotonic() < deadline:
                 try:
                     had_retries = await self._send_retries(webhook)
-                    position = await self._send_new_events(webhook)
+                    advanced = await self._send_new_events(webhook)
                 except Refused as refusal:
                     log.warning(
                         "webhook delivery delayed", webhook=webhook.number, why=refusal.detail
                     )
                     await asyncio.sleep(self._retry_s)
                     continue
-                if not had_retries and position == webhook.position:
+                if not had_retries and advanced == webhook:
                     await asyncio.sleep(POLL_INTERVAL_S)
-                webhook = replace(webhook, position=position)
+                webhook = advanced
             await self._database.write(subscriptions.release_lease, webhook.number)
         except _Suspended as suspended:
             log.warning("webhook suspended", webhook=webhook.number, why=str(suspended))
@@ -145,17 +153,21 @@ class WebhookWorker:
         if self._delivery_tasks.get(webhook.number) is asyncio.current_task():
             del self._delivery_tasks[webhook.number]
 
-    async def _send_new_events(self, webhook: Webhook) -> int:
-        """Send the next batch of new events. Return the position up to which all were sent or
-        queued for retry.
+    async def _send_new_events(self, webhook: Webhook) -> Webhook:
+        """Send the next batch of new events. Return the webhook with the cursors up to which all
+        were sent or queued for retry.
         """
         if not await self._database.read(subscriptions.has_queue_capacity, webhook.number):
-            return webhook.position
+            return webhook
         events, position = await self._events.read_events_after(webhook, CONCURRENT_DELIVERIES)
-        if position != webhook.position:
+        advanced = replace(webhook, position=position)
+        if subscriptions.APPROVAL in webhook.kinds:
+            more, number = await self._events.read_approval_events(webhook, CONCURRENT_DELIVERIES)
+            events, advanced = (*events, *more), replace(advanced, approval_event=number)
+        if advanced != webhook:
             deliveries = [Delivery(event.position, event.side, 0, None, "") for event in events]
-            await self._send_batch(webhook, list(zip(deliveries, events, strict=True)), position)
-        return position
+            await self._send_batch(webhook, list(zip(deliveries, events, strict=True)), advanced)
+        return advanced
 
     async def _send_retries(self, webhook: Webhook) -> bool:
         """Retry the deliveries that are due. Return False if there were none."""
@@ -171,9 +183,15 @@ class WebhookWorker:
         return bool(pairs)
 
     async def _send_batch(
-        self, webhook: Webhook, batch: Sequence[tuple[Delivery, Event | None]], position: int | None
+        self,
+        webhook: Webhook,
+        batch: Sequence[tuple[Delivery, Event | None]],
+        advanced: Webhook | None,
     ) -> None:
-        """Send events and store the results. Raises `_Suspended` if the receiver asks to stop."""
+        """Send events and store the results, with the cursors of `advanced` if they are new.
+
+        Raises `_Suspended` if the receiver asks to stop.
+        """
 
         async def deliver_event(event: Event | None) -> DeliveryAttempt:
             if event is None:
@@ -200,6 +218,9 @@ class WebhookWorker:
         now_ms = self._now_ms()
 
         def store_results(connection: Connection) -> None:
+            position = None if advanced is None else advanced.position
+            if advanced is not None and advanced.approval_event != webhook.approval_event:
+                subscriptions.save_approval_cursor(connection, advanced)
             subscriptions.record_delivery_results(
                 connection, webhook.number, position, successes, failures, now_ms
             )

@@ -1,9 +1,10 @@
 """Answers status requests (pacs.028), recalls (camt.056) and queries (camt.018, camt.060).
 
 Every payment without a final response in the store is looked up on the ledger. A recalled payment
-that is held, queued or not yet on the ledger is cancelled there (`refusal_markers`). If it has
-settled, the recall is forwarded to the payee's bank, and is answered finally when the funds are
-returned or that bank declines (`recall_responses`). Otherwise it waits for the payment's outcome.
+that is held, queued, awaiting approval or otherwise not on the ledger is cancelled there
+(`refusal_markers`). If it has settled, the recall is forwarded to the payee's bank, and is answered
+finally when the funds are returned or that bank declines (`recall_responses`). Otherwise it waits
+for the payment's outcome.
 """
 
 from collections.abc import Sequence
@@ -335,6 +336,7 @@ class InquiryHandler:
 
         After a missed value date, the next attempt is cancelled too, because it may be on its way.
         """
+        await self.ledger.approvals.withdraw(key)
         earlier = await self.ledger.refusals.cancel(key)
         row = payment.row
         if row is not None and row.key == key:

@@ -42,7 +42,7 @@ class Verdict:
     entry: str | None = None
     """The reference of the payment's entry in account reports."""
     is_waiting: bool = False
-    """The payment is on the ledger, where it is held for review or queued."""
+    """The payment awaits approval, or is on the ledger, where it is held for review or queued."""
     is_warning: bool = False
     """This PDNG is sent even if the payment already has one."""
 
@@ -90,9 +90,14 @@ _PENDING_TEXTS: Final[dict[RejectReason | None, str | None]] = {
 NEEDS_SECOND_SIGNATURE: Final = Verdict(
     REJECTED,
     "AM14",
-    "The payment exceeds what the gateway's key may pay alone. Two people must approve it on the "
-    "Approvals page or with the command line.",
+    "The payment exceeds what the gateway's key may pay alone. Set request_approval in iso.toml, so "
+    "that such payments wait for a second person.",
 )
+AWAITS_APPROVAL: Final = Verdict(
+    PENDING, None, "The payment awaits approval by a second person.", is_waiting=True
+)
+APPROVAL_DECLINED: Final = Verdict(REJECTED, "DS04", "The bank did not approve the payment.")
+APPROVAL_EXPIRED: Final = Verdict(REJECTED, TOO_LATE, "The payment was not approved in time.")
 RECALLED: Final = Verdict(REJECTED, "DS02", "The payment was recalled before it was made.")
 DATE_WITHDRAWN: Final = Verdict(
     REJECTED,
@@ -191,6 +196,8 @@ def decode_refusal_note(note: bytes) -> Verdict | None:
     code = note.removeprefix(REJECTION_PREFIX).rstrip(b"\0").decode(errors="replace")[:4]
     if code == RECALLED.reason:
         return RECALLED
+    if code == APPROVAL_DECLINED.reason:
+        return APPROVAL_DECLINED
     if code == _ISO_REASON_CODES[RejectReason.DECLINED]:
         return ledger_rejection_status(RejectReason.DECLINED)
     if code == AFTER_CUTOFF:

@@ -13,6 +13,7 @@ signed bytes are in the database.
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass, replace
 from datetime import datetime, tzinfo
 from itertools import chain
@@ -21,29 +22,26 @@ from typing import Protocol
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Return
-from tallystick.network.iso20022.xml_element import Amount
-from tallystick.network.proofs.uetr_ids import list_attempt_ids
-from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.books.database.store.approvals import (
+    StoredApproval,
+)
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment
 from tallystick.services.iso.messages.bank_codes import is_same_bank
-from tallystick.services.iso.messages.execution_dates import value_date
-from tallystick.services.iso.messages.message_ids import (
-    derive_conflict_key,
-    derive_message_key,
-    is_payment_message,
-)
 from tallystick.services.iso.messages.payment_status import (
+    AWAITS_APPROVAL,
     BANK_UNREACHABLE,
     PENDING,
     Verdict,
     gateway_rejection_status,
 )
-from tallystick.services.iso.messages.queue_terms import NOT_DUE
-from tallystick.services.iso.payment.amounts import get_currency
+from tallystick.services.iso.payment.approval_requests import (
+    PaymentApprovals,
+    status_for_approval,
+)
+from tallystick.services.iso.payment.approval_stage import ApprovalStage
 from tallystick.services.iso.payment.customer_check import CustomerCheck, OutgoingPayment
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.duplicate_check import (
@@ -51,9 +49,10 @@ from tallystick.services.iso.payment.duplicate_check import (
     DuplicateCheck,
     EarlierTransaction,
 )
+from tallystick.services.iso.payment.early_payments import should_accept_early
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.ledger_status import LedgerStatus
-from tallystick.services.iso.payment.network_rules import QUEUES_LEVEL, NetworkRules
+from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.pacs008_builder import build_pacs008
 from tallystick.services.iso.payment.payment_routes import (
     PaymentWithRow,
@@ -66,24 +65,12 @@ from tallystick.services.iso.payment.payment_signer import PaymentSigner, Signin
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver
+from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.payment.value_dates import ValueDates
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.tables import State
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.external import run_batch_signing
-
-
-@dataclass(frozen=True, slots=True)
-class RoutedPayment:
-    """A payment that is about to be signed."""
-
-    row: message_store.MessageRow
-    message: Message
-    amount: Amount
-    route: Route
-    terms: SigningTerms
-    root: bytes = ZERO
 
 
 class PaymentMessageSender(Protocol):
@@ -107,6 +94,7 @@ class Ledger:
     rules: NetworkRules
     restrictions: CustomerRestrictions
     customers: CustomerCheck
+    approvals: PaymentApprovals
 
 
 class PaymentProcessor:
@@ -138,8 +126,15 @@ class PaymentProcessor:
         self._database = database
         self._statuses = LedgerStatus(ledger.wallet, ledger.before, database, routing)
         self._submitter = PaymentSubmitter(
-            ledger.wallet, ledger.before, ledger.refusals, self._statuses, database, give_up_ms
+            ledger.wallet,
+            ledger.before,
+            ledger.refusals,
+            self._statuses,
+            database,
+            ledger.approvals,
+            give_up_ms,
         )
+        self._approval_stage = ApprovalStage(ledger.approvals, ledger.signing)
         self._value_dates = ValueDates(ledger.rules, ledger.refusals, zone)
         self._sender = sender
         self._own_bank = bank
@@ -155,16 +150,38 @@ class PaymentProcessor:
 
         The caller must pass a payment again later unless it has received a final status for it.
         """
+        approvals = await self._ledger.approvals.load([row.key for row, _ in payments])
+        digests = {
+            row.number: approvals[row.key].digest for row, _ in payments if row.key in approvals
+        }
+        async with aclosing(self._advance_payments(payments, approvals)) as reports:
+            async for verdicts in reports:
+                await self._ledger.approvals.close(
+                    {
+                        digests[number]: verdict
+                        for number, verdict in verdicts.items()
+                        if number in digests and verdict.is_final
+                    }
+                )
+                yield verdicts
+
+    async def _advance_payments(
+        self, payments: Sequence[PaymentWithRow], approvals: Mapping[bytes, StoredApproval]
+    ) -> AsyncGenerator[StatusesByMessage, None]:
         # Deadlines count from before the lookup, so the ledger still reserves any id used since.
         lookup_ms = self._wallet.now_ms()
         used = await self._statuses.find_earlier_transactions(payments)
-        on_ledger, unsigned, signed = [], [], []
+        on_ledger, unsigned, signed, unapproved = [], [], [], []
         for row, message in payments:
             earlier = used.get(row.key)
             if earlier is not None and not (earlier.is_unknown and row.signed):
                 on_ledger.append((row, message))
             elif row.signed is None:
-                unsigned.append((row, message))
+                approval = approvals.get(row.key)
+                if approval and (verdict := status_for_approval(approval, lookup_ms)):
+                    unapproved.append(((row, message), verdict))
+                else:
+                    unsigned.append((row, message))
             elif earlier is None and not self._has_our_signature(row.signed):
                 await self._database.write_durably(
                     message_store.discard_signed_transaction, row.number, row.signed, lookup_ms
@@ -179,6 +196,7 @@ class PaymentProcessor:
             yield blocked
         unsigned = [payment for payment in unsigned if payment[0].number not in blocked]
         by_bank, refusals = await self._route_payments(unsigned, lookup_ms)
+        by_bank = await self._approval_stage.apply(by_bank, approvals, refusals)
         reports = asyncio.Queue[StatusesByMessage | None]()
         report = reports.put_nowait
         # Each bank's payments proceed on their own, so a slow bank delays no others.
@@ -186,7 +204,7 @@ class PaymentProcessor:
             self._send_payments_to_bank(bank, bank_payments, lookup_ms, report)
             for bank, bank_payments in by_bank.items()
         ]
-        jobs.append(self._report_unpaid(refusals, lookup_ms, report))
+        jobs.append(self._report_unpaid([*refusals, *unapproved], lookup_ms, report))
         jobs.append(self._submitter.submit(signed, report, is_repeat=True))
         task = asyncio.create_task(_run_concurrently(jobs))
         task.add_done_callback(lambda _: reports.put_nowait(None))
@@ -201,10 +219,13 @@ class PaymentProcessor:
             task.cancel()
 
     async def status(self, payment: PaymentWithRow) -> Verdict | None:
-        """Return a payment's status on the ledger, or None if its id is unused."""
+        """Return a payment's status, or None if its id is unused and it awaits no approval."""
         row, _ = payment
-        used = await self._statuses.find_earlier_transactions([payment])
-        return (await self._resolve_used_id_statuses([payment], used))[row.number] if used else None
+        if used := await self._statuses.find_earlier_transactions([payment]):
+            return (await self._resolve_used_id_statuses([payment], used))[row.number]
+        approval = (await self._ledger.approvals.load([row.key])).get(row.key)
+        verdict = approval and status_for_approval(approval, self._wallet.now_ms())
+        return AWAITS_APPROVAL if verdict is AWAITS_APPROVAL else None
 
     async def _resolve_used_id_statuses(
         self, payments: Sequence[PaymentWithRow], used: Mapping[bytes, EarlierTransaction]
@@ -222,51 +243,9 @@ class PaymentProcessor:
         }
 
     async def should_accept_early(self, message: Message) -> bool:
-        """Return whether to accept a future-dated message, instead of rejecting its file.
-
-        It is accepted if the ledger can queue it. It is also accepted if it may have been queued
-        before, because the rejection would tell the sender that nothing was paid.
-
-        Raises:
-            OperationalError: The nodes cannot be reached, so neither is known.
-        """
+        """Return whether to accept a future-dated message. See `early_payments`."""
         ledger = self._ledger
-        if (await ledger.rules.get_capabilities()).level < QUEUES_LEVEL:
-            return False
-        if not is_payment_message(message):  # the summary of orders that have been accepted
-            return True
-        now_ms = self._wallet.now_ms()
-        terms = await ledger.signing.compute_terms(message, get_currency(message), now_ms)
-        if terms is not NOT_DUE:
-            return True
-        return await self._may_be_duplicate(message)
-
-    async def _may_be_duplicate(self, message: Message) -> bool:
-        """Return whether a message is stored, or its attempt's id is stored or used.
-
-        Attempts that missed an earlier date are skipped, so that a later attempt's date is checked
-        like a first one's.
-        """
-        duplicate_check = self._ledger.before
-        first_id = derive_message_key(message)
-        if await self._database.read(
-            message_store.find_messages, [derive_conflict_key(first_id, message)]
-        ):
-            return True
-        for id_ in list_attempt_ids(first_id):
-            row = (await self._database.read(message_store.find_messages, [id_])).get(id_)
-            if row is not None and row.state is not State.ENDED:
-                return True
-            earlier = (await duplicate_check.find_earlier_transactions([id_])).get(id_)
-            if earlier is not None and earlier.is_unknown and row is None:
-                reason = earlier.verdict.text
-                raise OperationalError(f"cannot check a future-dated payment: {reason}")
-            if earlier is None or not earlier.verdict.has_missed_date:
-                return row is not None or earlier is not None
-            missed_date = (await duplicate_check.fetch_missed_value_dates([id_])).get(id_)
-            if missed_date is None or value_date(message) <= missed_date:
-                return True
-        return True
+        return await should_accept_early(ledger.signing, ledger.before, self._database, message)
 
     def _has_our_signature(self, raw: bytes) -> bool:
         """Return whether a stored transaction was signed with the gateway's current key."""
@@ -354,11 +333,16 @@ class PaymentProcessor:
     async def _send_payments_to_bank(
         self, bank: int, routed: Sequence[RoutedPayment], lookup_ms: int, report: Report
     ) -> None:
-        """Screen, send, sign, store and submit new payments to one bank."""
+        """Screen, send, sign, store and submit new payments to one bank.
+
+        One that needs approval is only sent and signed. The other steps follow its approval.
+        """
         ready, stopped = await self._reserve_returns(routed)
-        until_ms = max(payment.terms.until_ms for payment in routed)
-        messages = [(payment.row, payment.message) for payment in ready]
+        until_ms = max(payment.until_ms for payment in routed)
+        messages = [(item.row, item.message) for item in ready if not item.needs_approval]
         await self._screening.screen_outgoing(self._wallet.account, messages, until_ms)
+        approved = [payment for payment in ready if payment.approval]
+        ready = [payment for payment in ready if not payment.approval]
         if self._sender is not None and bank != self._own_bank and ready:
             roots = await self._deliver_messages(self._sender, bank, ready)
             deliveries = list(zip(ready, roots, strict=True))
@@ -375,7 +359,13 @@ class PaymentProcessor:
                 for payment, failure in deliveries
                 if isinstance(failure, DeliveryFailure)
             ]
-        raw_by_row = await run_batch_signing(self._wallet.signer, self._sign_payments, ready)
+        if large := [payment for payment in ready if payment.needs_approval]:
+            await self._approval_stage.request(bank, large)
+            stopped += [((payment.row, payment.message), AWAITS_APPROVAL) for payment in large]
+        ready = [payment for payment in ready if not payment.needs_approval] + approved
+        raw_by_row = await run_batch_signing(
+            self._wallet.signer, self._approval_stage.sign_payments, ready
+        )
         missing_rows: set[int] = set()
         if raw_by_row:
             missing_rows = await self._database.write_durably(
@@ -471,16 +461,6 @@ class PaymentProcessor:
         return Verdict(
             PENDING, None, f"The payee's bank has not accepted the message yet: {failure.message}"
         )
-
-    def _sign_payments(self, routed: Sequence[RoutedPayment]) -> dict[int, bytes]:
-        """Sign payments, and return their bytes by row number."""
-        sign = self._ledger.signing.sign
-        return {
-            payment.row.number: sign(
-                payment.row.key, payment.route.payee, payment.amount, payment.root, payment.terms
-            ).raw
-            for payment in routed
-        }
 
 
 async def _run_concurrently(jobs: Sequence[Coroutine[object, object, None]]) -> None:

@@ -80,9 +80,11 @@ class PaymentSigner:
     allow_past_dates: bool
 
     async def compute_terms(
-        self, message: Message, asset: str, now_ms: int
+        self, message: Message, asset: str, now_ms: int, approval_ms: int = 0
     ) -> SigningTerms | Verdict:
         """Return how to sign a payment at `now_ms`, or why it cannot be signed.
+
+        `approval_ms` is how long it may await approval. Its time in the queue comes on top of that.
 
         Raises:
             OperationalError: The protocol level or the calendar cannot be read.
@@ -90,7 +92,7 @@ class PaymentSigner:
         rules = await self.rules.get_signing_capabilities(now_ms)
         now = datetime.fromtimestamp(now_ms / 1_000, self.zone)
         hold_ms = self.hold_for_ms if rules.level >= HOLDS_LEVEL else None
-        wait_ms = hold_ms or self.queue_for_ms
+        wait_ms = (hold_ms or self.queue_for_ms) + approval_ms
         if rules.may_queue:
             queue = await self._resolve_queue_terms(message, asset, now, wait_ms)
         elif find_future_date_error(message, now):  # accepted while the account could still queue
@@ -100,10 +102,11 @@ class PaymentSigner:
             queue = compute_queue_terms(message, now, NO_CALENDAR, wait_ms)
             queue = queue if isinstance(queue, Verdict) else replace(queue, earliest_ms=0)
         else:
-            return SigningTerms(now_ms, hold_ms or self.valid_for_ms, hold_ms is not None)
+            valid_for_ms = approval_ms or hold_ms or self.valid_for_ms
+            return SigningTerms(now_ms, valid_for_ms, hold_ms is not None)
         if isinstance(queue, Verdict):
             return queue
-        valid_for_ms = self.valid_for_ms
+        valid_for_ms = min(approval_ms, queue.settle_by_ms - now_ms) or self.valid_for_ms
         if queue.next_opening_ms is not None:
             valid_for_ms = max(1, min(valid_for_ms, queue.next_opening_ms - now_ms - 1))
         return SigningTerms(now_ms, valid_for_ms, hold_ms is not None, queue)

@@ -17,6 +17,7 @@ from tallystick.services.iso.messages.payment_status import (
     gateway_rejection_status,
     pending_status,
 )
+from tallystick.services.iso.payment.approval_requests import PaymentApprovals
 from tallystick.services.iso.payment.duplicate_check import (
     DuplicateCheck,
     status_for_outcome,
@@ -49,6 +50,7 @@ class PaymentSubmitter:
     refusals: RefusalRecorder
     statuses: LedgerStatus
     database: Database
+    approvals: PaymentApprovals
     give_up_ms: int
     """The age at which a payment that has not reached the ledger is rejected."""
 
@@ -95,12 +97,14 @@ class PaymentSubmitter:
             is_void = reason in _NOT_AUTHORISED or (
                 isinstance(outcome, Expired) and not outcome.receipt
             )
-            if isinstance(outcome, NotAccepted) and await self._needs_second_signature(
-                row, outcome
-            ):
+            is_refused = isinstance(outcome, NotAccepted)
+            error = outcome.reason if isinstance(outcome, NotAccepted) else reason
+            if error is RejectReason.WRONG_KEYS and await self._sign_again_for_approval(row):
+                verdicts[row.number] = Verdict(PENDING, None, "The payment needs approval.")
+            elif is_refused and await self._needs_second_signature(row, error):
                 abandoned.append(payment)
                 refusals[row.key] = NEEDS_SECOND_SIGNATURE
-            elif (is_void or isinstance(outcome, NotAccepted)) and self.is_overdue(row):
+            elif (is_void or is_refused) and self.is_overdue(row):
                 abandoned.append(payment)
             elif isinstance(outcome, Held):
                 verdicts[row.number] = pending_status(outcome.outcome.reason)
@@ -132,14 +136,32 @@ class PaymentSubmitter:
         on_ledger = [payment for payment in (*abandoned, *duplicates) if payment[0].key in used]
         return verdicts | await self.statuses.resolve_statuses(on_ledger, used)
 
+    async def _sign_again_for_approval(self, row: message_store.MessageRow) -> bool:
+        """Discard a transaction that was refused for its signatures, if the payment can await
+        approval instead. Its replacement has the same id, so at most one of them settles.
+        """
+        raw = row.signed or b""
+        if len(decode(raw).witnesses) > 1:  # the keys have changed since it was approved
+            digest = decode_signed(raw, self.wallet.digester).reference.digest
+            await self.approvals.mark_outdated(digest)
+        elif not self.approvals.is_enabled or not await self._needs_second_signature(
+            row, RejectReason.WRONG_KEYS
+        ):
+            return False
+        self.approvals.forget_limits()
+        await self.database.write_durably(
+            message_store.discard_signed_transaction, row.number, raw, self.wallet.now_ms()
+        )
+        return True
+
     async def _needs_second_signature(
-        self, row: message_store.MessageRow, refusal: NotAccepted
+        self, row: message_store.MessageRow, reason: RejectReason | None
     ) -> bool:
         """Return whether a payment was refused because it exceeds the account's signing limits.
 
         A bulk response has only the reason code, which is the same after a change of keys.
         """
-        if refusal.reason is not RejectReason.WRONG_KEYS:
+        if reason is not RejectReason.WRONG_KEYS:
             return False
         try:
             return await self.wallet.signatures_required(decode(row.signed or b"")) > 1
@@ -147,5 +169,10 @@ class PaymentSubmitter:
             return False
 
     def is_overdue(self, row: message_store.MessageRow) -> bool:
-        """Return whether a payment that cannot reach the ledger should now be rejected."""
+        """Return whether a payment that cannot reach the ledger should now be rejected.
+
+        An approved payment has until its own deadline, however long its approval took.
+        """
+        if row.signed is not None and len((transaction := decode(row.signed)).witnesses) > 1:
+            return self.wallet.now_ms() > transaction.valid_until_ms
         return self.wallet.now_ms() - row.came_ms > self.give_up_ms

@@ -30,6 +30,7 @@ from tallystick.services.iso.payment.duplicate_check import (
     EarlierTransaction,
     unknown_result,
 )
+from tallystick.services.iso.payment.pending_cancellation import PendingCanceller
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Interim, Outcome, Rejected
@@ -44,8 +45,15 @@ RECORD_TIMEOUT_S: Final = 10.0
 class RefusalRecorder:
     """Records rejections and cancellations of one account's payments on the ledger."""
 
-    def __init__(self, wallet: Wallet, duplicate_check: DuplicateCheck, valid_for_ms: int) -> None:
+    def __init__(
+        self,
+        wallet: Wallet,
+        duplicate_check: DuplicateCheck,
+        valid_for_ms: int,
+        canceller: PendingCanceller,
+    ) -> None:
         self._wallet = wallet
+        self._canceller = canceller
         self._duplicate_check = duplicate_check
         self._valid_for_ms = valid_for_ms
 
@@ -140,7 +148,7 @@ class RefusalRecorder:
                 if held is None:
                     held = await wallet.fetch_outcome(wallet.account, PaymentId(id_))
                 if isinstance(held, Interim):
-                    await wallet.cancel(held, timeout_s=RECORD_TIMEOUT_S)
+                    await self._canceller.cancel(held, RECORD_TIMEOUT_S)
             transactions = await self._duplicate_check.find_earlier_transactions([id_])
             earlier = transactions.get(id_, earlier)
         if not earlier.has_left_queue or earlier.verdict.has_missed_date:

@@ -163,6 +163,18 @@ def store_signed(connection: Connection, signed: Mapping[int, bytes]) -> set[int
     return signed.keys() - unsigned
 
 
+def lock_unsigned_messages(connection: Connection, keys: Iterable[bytes]) -> dict[bytes, int]:
+    """Lock those of these messages that are released and have no signed transaction, and return the
+    number of each one's file by its key.
+    """
+    query = select(MESSAGES.c.key, MESSAGES.c.file).where(MESSAGES.c.state == State.RELEASED)
+    return {
+        row.key: row.file
+        for chunk in _iter_chunks(keys)
+        for row in connection.execute(query.where(MESSAGES.c.key.in_(chunk)).with_for_update())
+    }
+
+
 def discard_signed_transaction(
     connection: Connection, number: int, signed: bytes, now_ms: int
 ) -> None:

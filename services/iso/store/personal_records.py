@@ -5,13 +5,16 @@ The ledger and the books service keep payment ids permanently, so erasing a mess
 payment to be made again.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
+from msgspec import structs
 from sqlalchemy import Connection, select, update
 
+from tallystick.services.books.database.store.approvals import load_approvals_by_id, save_approvals
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.message_index import has_stale_tokens, recompute_search_tokens
+from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.iso.store.stored_messages import (
     ANSWER_PURPOSE,
     PURPOSE,
@@ -27,7 +30,7 @@ from tallystick.services.personal_data.record_kinds import (
     Separation,
 )
 from tallystick.services.personal_data.tables import find_linked_records, relink_record
-from tallystick.services.personal_data.vault import Vault
+from tallystick.services.personal_data.vault import PersonId, Vault
 
 
 def _list_subject_records(
@@ -76,6 +79,19 @@ def _reassign_messages(connection: Connection, vault: Vault, separation: Separat
                 update(ANSWERS).where(ANSWERS.c.id == response.id).values(sealed=sealed)
             )
         relink_record(connection, message_store.KIND, key, new_subjects)
+        _reassign_approvals(connection, vault, key, new_subjects)
+
+
+def _reassign_approvals(
+    connection: Connection, vault: Vault, key: bytes, subjects: Sequence[PersonId]
+) -> None:
+    """Re-encrypt the approvals that contain a copy of a message."""
+    if (gateway := owner(connection)) is None:
+        return
+    for approval in load_approvals_by_id(connection, vault, gateway.account, [key]):
+        if approval.message is not None:
+            message = structs.replace(approval.message, subjects=tuple(subjects))
+            save_approvals(connection, vault, [structs.replace(approval, message=message)])
 
 
 GATEWAY_RECORDS: Final = RecordKind(

@@ -64,6 +64,7 @@ WEBHOOKS: Final = Table(
     Column("made_ms", Number, nullable=False),
     Column("held_ms", Number, nullable=False),
     Column("events", String(128), nullable=False, server_default="payment"),
+    Column("approval_event", Number, nullable=False, server_default="0"),
 )
 """Webhook subscriptions.
 
@@ -71,7 +72,8 @@ WEBHOOKS: Final = Table(
 sent. `maker` is a search token for listing a creator's webhooks. `account` restricts events to one
 account, or is NULL for all the creator's accounts. `position` is how far events have been queued.
 `held_ms` is the end of the lease that ensures only one server sends. `events` lists the kinds of
-events to send, separated by commas.
+events to send, separated by commas. `approval_event` is the last of `APPROVAL_EVENTS` that has been
+queued.
 """
 
 DELIVERIES: Final = Table(
@@ -98,12 +100,29 @@ APPROVALS: Final = Table(
     Column("open_until_ms", Number, nullable=False),
     Column("people", LargeBinary, nullable=False),
     Column("sealed", LargeBinary, nullable=False),
+    Column("batch", LargeBinary),
+    Column("expires_ms", Number),
 )
 """Transactions that were prepared for approval, with their encrypted signatures and history.
 
 `open_until_ms` is the transaction's deadline while signatures are missing, and 0 afterwards.
+`batch` groups the payments of one file. `expires_ms` is the deadline while an expiry may still have
+to be reported.
 """
 Index("approvals_digest", APPROVALS.c.digest, unique=True)
 Index("approvals_bank", APPROVALS.c.bank, APPROVALS.c.number)
 Index("approvals_open", APPROVALS.c.bank, APPROVALS.c.open_until_ms)
 Index("approvals_payment", APPROVALS.c.account, APPROVALS.c.id)
+Index("approvals_batch", APPROVALS.c.batch, APPROVALS.c.number)
+Index("approvals_expiry", APPROVALS.c.expires_ms)
+
+APPROVAL_EVENTS: Final = Table(
+    "approval_events",
+    STORE_METADATA,
+    Column("number", Number, primary_key=True, autoincrement=False),
+    Column("digest", LargeBinary, nullable=False),
+    Column("type", String(16), nullable=False),
+    Column("missing", SmallInteger, nullable=False),
+    Column("time_ms", Number, nullable=False),
+)
+"""What happened to approvals, in commit order. See `approval_events`."""

@@ -6,50 +6,52 @@ approval and a decline cannot both succeed.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
 from aiohttp import web
 from msgspec import structs
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, column, func, select, table, update
 
 from tallystick.network.card_numbers import refuse_card_numbers
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.eip712 import Digester, Domain
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
-from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Transaction, Witness
+from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.services.books.database.officer import get_user_name
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import (
-    Access,
-    AccessAction,
-    append_access_log_entry,
     lock_access_log_head,
 )
 from tallystick.services.books.database.store.approvals import (
     Step,
     StepAction,
     StoredApproval,
-    decrypt_approvals,
-    save_approval,
+    load_approvals,
+    load_approvals_by_id,
+    record_last_steps,
+    visibility_condition,
 )
 from tallystick.services.books.database.store.tables import APPROVALS
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.approvals.queries import (
     ApprovalState,
     ApprovalView,
-    build_view,
+    build_views,
     get_approval,
-    visibility_condition,
 )
 from tallystick.services.books.queries.name_lookup import (
     lookup_account_bank,
     require_readable_account,
 )
 from tallystick.services.personal_data.authors import pseudonymize_subject
+from tallystick.services.personal_data.person_keys import batched
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approval_terms import Approvable
 from tallystick.wallet.core.payee_credential import PayeeCredential
@@ -58,7 +60,7 @@ from tallystick.wallet.core.tx_builder import Terms, has_same_intent
 from tallystick.wallet.errors import WalletError
 
 OPEN_APPROVALS_MAX: Final = 1_000
-"""Maximum number of one account's approvals that await signatures."""
+"""Maximum number of one account's approvals that await signatures, not counting batches."""
 STEPS_MAX: Final = 100
 """Length of a history beyond which the same transaction cannot be prepared again."""
 REASON_MAX: Final = 500
@@ -69,8 +71,11 @@ _NOT_WAITING: Final = {
     ApprovalState.EXPIRED: "This approval has expired.",
     ApprovalState.OUTDATED: "The account's keys changed after this approval was prepared.",
     ApprovalState.SUPERSEDED: "Another transaction has already used this approval's ID.",
+    ApprovalState.CLOSING: "This approval was declined, recalled or has expired.",
 }
 _ALREADY_APPROVED: Final = "This approval already has all its signatures."
+_GATEWAY_MESSAGES: Final = table("iso_messages", column("key"), column("due_ms"))
+"""When the ISO 20022 gateway next looks at each payment. The gateway owns the table."""
 
 
 class AccountKeys(NamedTuple):
@@ -123,58 +128,95 @@ class ApprovalActions:
 
         If the same operation is already listed under the same id, return that approval instead.
         """
-        unsigned_tx = structs.replace(transaction, witnesses=())
-        digest = self._validate_transaction(unsigned_tx)
-        bank = await self.books.run_query(_require_own_account, self.viewer, unsigned_tx.account)
-        account_keys = await self._fetch_keys(unsigned_tx.account)
+        bank, account_keys = await self.check_account(transaction.account)
+        draft = self.build_draft(transaction, bank, account_keys)
+        draft = structs.replace(draft, payee_credential=_normalize_credential(payee_credential))
+        (step,) = await self.build_signing_steps(StepAction.PREPARED, [draft], key, [signature])
+        approval = await self.books.database.write_durably(self._store_new_approval, draft, step)
+        return (await self.books.run_query(build_views, [approval], self.now_ms))[0]
+
+    async def check_account(self, account: bytes) -> tuple[int, AccountKeys]:
+        """Return the bank and the keys of an account for which the user may prepare approvals."""
+        bank = await self.books.run_query(_require_own_account, self.viewer, account)
+        account_keys = await self._fetch_keys(account)
         if account_keys.threshold == 1:
             raise Refused(
                 RejectReason.BAD_FIELD, "This account needs only one signature. Send it directly."
             )
-        draft = StoredApproval(
-            digest=digest,
-            bank=bank,
-            raw=encode(unsigned_tx),
-            keys=account_keys.keys,
-            threshold=account_keys.threshold,
-            steps=(),
-            payee_credential=_normalize_credential(payee_credential),
-        )
-        step = await self._build_signing_step(StepAction.PREPARED, draft, key, signature)
-        approval = await self.books.database.write_durably(self._store_new_approval, draft, step)
-        return await self.books.run_query(build_view, self.viewer, approval, self.now_ms)
+        return bank, account_keys
 
-    async def approve(self, id_text: str, key: bytes, signature: bytes) -> ApprovalView:
-        """Add a signature. Approving again, or after the last signature, changes nothing."""
+    def build_draft(self, transaction: Transaction, bank: int, keys: AccountKeys) -> StoredApproval:
+        """Validate a transaction, and return its approval without any steps."""
+        unsigned_tx = structs.replace(transaction, witnesses=())
+        digest = self._validate_transaction(unsigned_tx)
+        return StoredApproval(digest, bank, encode(unsigned_tx), keys.keys, keys.threshold, ())
+
+    async def approve(
+        self, id_text: str, key: bytes, signature: bytes, commitment: bytes = b""
+    ) -> ApprovalView:
+        """Add a signature. Approving again, or after the last signature, changes nothing.
+
+        `commitment` is that of the ISO 20022 message which the user was shown. A client that cannot
+        show messages does not send it.
+        """
         view = await self.get(id_text)
-        if view.state in _NOT_WAITING:
-            raise Refused(RejectReason.BAD_FIELD, _NOT_WAITING[view.state])
-        step = await self._build_signing_step(StepAction.APPROVED, view.stored, key, signature)
-        if view.state is not ApprovalState.WAITING:
+        _require_no_file(view.stored)
+        if view.stored.message and commitment != get_payment_reference(view.stored.transaction):
+            raise Refused(
+                RejectReason.BAD_FIELD,
+                "This payment has an ISO 20022 message, which your client did not show. Approve it "
+                "in the web interface or with a newer release.",
+            )
+        return (await self.sign([view], key, [signature]))[0]
+
+    async def sign(
+        self, views: Sequence[ApprovalView], key: bytes, signatures: Sequence[bytes]
+    ) -> list[ApprovalView]:
+        """Add a signature to each of one account's approvals, or to none of them."""
+        for view in views:
+            if view.state in _NOT_WAITING:
+                raise Refused(RejectReason.BAD_FIELD, _NOT_WAITING[view.state])
+        stored = [view.stored for view in views]
+        steps = await self.build_signing_steps(StepAction.APPROVED, stored, key, signatures)
+        changes = []
+        for view, step in zip(views, steps, strict=True):
             _require_different_approver(view.stored, step)
-            return view
-        current_keys = await self._fetch_keys(view.stored.transaction.account)
-        if current_keys != (view.stored.keys, view.stored.threshold):
-            outdated_step = Step(StepAction.OUTDATED, step.author, self.now_ms)
-            await self._append_step(view.stored, outdated_step, _require_open)
+            if view.state is ApprovalState.WAITING:
+                changes.append((view.stored, step))
+        if not changes:
+            return list(views)
+        current_keys = await self._fetch_keys(stored[0].transaction.account)
+        outdated_step = Step(StepAction.OUTDATED, steps[0].author, self.now_ms)
+        if outdated := [
+            (approval, outdated_step)
+            for approval, _ in changes
+            if current_keys != (approval.keys, approval.threshold)
+        ]:
+            await self._append_steps(outdated, _require_open)
             raise Refused(RejectReason.BAD_FIELD, _NOT_WAITING[ApprovalState.OUTDATED])
-        return await self._append_step(view.stored, step, _is_new_signature)
+        return await self._append_steps(changes, _is_new_signature)
 
     async def decline(self, id_text: str, reason: str) -> ApprovalView:
         """Close an approval that still lacks signatures. The preparer may also do so."""
-        reason = plain(reason)
-        if not reason or len(reason) > REASON_MAX or not reason.isprintable():
-            raise Refused(
-                RejectReason.BAD_FIELD, f"Give a reason of 1 to {REASON_MAX} printable characters."
-            )
-        refuse_card_numbers([reason], "a reason")
+        reason = normalize_reason(reason)
         view = await self.get(id_text)
-        if view.state is ApprovalState.DECLINED:
-            return view
-        if view.state is not ApprovalState.WAITING:
-            raise Refused(RejectReason.BAD_FIELD, _NOT_WAITING.get(view.state, _ALREADY_APPROVED))
+        _require_no_file(view.stored)
+        return (await self.close([view], reason))[0]
+
+    async def close(self, views: Sequence[ApprovalView], reason: str) -> list[ApprovalView]:
+        """Decline all of these approvals or none. `reason` comes from `normalize_reason`."""
         step = Step(StepAction.DECLINED, await self.get_pseudonym(), self.now_ms, reason=reason)
-        return await self._append_step(view.stored, step, _require_open)
+        changes = []
+        for view in views:
+            if view.state is ApprovalState.WAITING:
+                changes.append((view.stored, step))
+            elif view.stored.steps[-1].action is not StepAction.DECLINED or view.state not in (
+                ApprovalState.DECLINED,
+                ApprovalState.CLOSING,
+            ):
+                message = _NOT_WAITING.get(view.state, _ALREADY_APPROVED)
+                raise Refused(RejectReason.BAD_FIELD, message)
+        return await self._append_steps(changes, _require_open) if changes else list(views)
 
     async def get_pseudonym(self) -> str:
         """Return the user's pseudonym, as it appears in an approval's history."""
@@ -210,45 +252,36 @@ class ApprovalActions:
                 RejectReason.NOT_READY, f"The account's keys cannot be read right now. {cause}"
             ) from None
 
-    async def _build_signing_step(
-        self, action: StepAction, approval: StoredApproval, key: bytes, signature: bytes
-    ) -> Step:
-        """Verify a signature, and return the step that records it in its normalized form."""
-        if key not in approval.keys:
-            raise Refused(
-                RejectReason.BAD_FIELD,
-                "The signature is not from one of the account's keys, or is for other terms. Sign "
-                "again with your own key for this account.",
+    async def build_signing_steps(
+        self,
+        action: StepAction,
+        drafts: Sequence[StoredApproval],
+        key: bytes,
+        signatures: Sequence[bytes],
+    ) -> list[Step]:
+        """Verify one key's signatures, and return the steps that record them in normalized form."""
+        author = await self.get_pseudonym()
+
+        def build_step(approval: StoredApproval, signature: bytes) -> Step:
+            return Step(
+                action, author, self.now_ms, key, _verify_signature(approval, key, signature)
             )
-        empty_approval = approvals.create_approval(
-            approval.transaction, self.digester, approval.keys, approval.threshold
-        )
-        try:
-            ((_, normalized_signature),) = approvals.add_signature(
-                empty_approval, key, signature
-            ).signatures
-        except Refused:
-            raise Refused(
-                RejectReason.BAD_FIELD, "The signature is invalid, or is for other terms."
-            ) from None
-        return Step(action, await self.get_pseudonym(), self.now_ms, key, normalized_signature)
+
+        return await asyncio.to_thread(list, map(build_step, drafts, signatures))
 
     def _store_new_approval(
         self, connection: Connection, draft: StoredApproval, step: Step
     ) -> StoredApproval:
         """Store a new approval, or return the live one with the same id and intent."""
         lock_access_log_head(connection, draft.bank)
-        transaction = draft.transaction
-        columns = APPROVALS.c
-        same_account = columns.account == transaction.account
-        rows = connection.execute(
-            select(APPROVALS).where(same_account, columns.id == transaction.id)
-        )
+        transaction, vault = draft.transaction, self.books.keys
         history: tuple[Step, ...] = ()
-        for approval in decrypt_approvals(self.books.keys, rows):
-            if approval.is_closed or approval.transaction.valid_until_ms <= self.now_ms:
+        for approval in load_approvals_by_id(
+            connection, vault, transaction.account, [transaction.id]
+        ):
+            if not approval.is_live(self.now_ms):
                 if approval.digest == draft.digest:
-                    history = approval.steps
+                    history = carry_history(approval)
             elif has_same_intent(approval.transaction, transaction):
                 return approval
             else:
@@ -257,63 +290,112 @@ class ApprovalActions:
                     f"Approval {approval.digest.hex()[:16]} has the same id or reference, but "
                     "other terms. Decline it first, or use another id or reference.",
                 )
-        open_query = select(func.count()).where(same_account, columns.open_until_ms > self.now_ms)
+        columns = APPROVALS.c
+        open_query = select(func.count()).where(
+            columns.account == transaction.account,
+            columns.open_until_ms > self.now_ms,
+            columns.batch.is_(None),
+        )
         if connection.execute(open_query).scalar_one() >= OPEN_APPROVALS_MAX:
             raise Refused(
                 RejectReason.BAD_FIELD,
                 f"This account already has {OPEN_APPROVALS_MAX:,} open approvals. Decline some.",
             )
-        if len(history) >= STEPS_MAX:
-            raise Refused(RejectReason.BAD_FIELD, "This transaction was declined too often.")
-        return self._save_step(connection, structs.replace(draft, steps=history), step)
+        prepared = structs.replace(draft, steps=(*history, step))
+        record_last_steps(connection, vault, [prepared])
+        return prepared
 
-    async def _append_step(
+    async def _append_steps(
         self,
-        approval: StoredApproval,
-        step: Step,
+        changes: Sequence[tuple[StoredApproval, Step]],
         is_needed: Callable[[StoredApproval, Step], bool],
-    ) -> ApprovalView:
-        """Append a step if `is_needed` accepts it for the approval as it is under the lock."""
+    ) -> list[ApprovalView]:
+        """Append each step that `is_needed` accepts for its approval as it is under the lock."""
+        vault = self.books.keys
 
-        def append(connection: Connection) -> StoredApproval:
-            lock_access_log_head(connection, approval.bank)
-            query = select(APPROVALS).where(APPROVALS.c.digest == approval.digest)
-            matches = decrypt_approvals(self.books.keys, connection.execute(query))
-            if not matches:
-                raise Refused(RejectReason.NOT_FOUND, "This approval has been erased.")
-            locked_approval = matches[0]
-            if (locked_approval.keys, locked_approval.threshold) != (
-                approval.keys,
-                approval.threshold,
-            ):
-                raise Refused(RejectReason.BAD_FIELD, "This approval has changed. Open it again.")
-            if not is_needed(locked_approval, step):
-                return locked_approval
-            return self._save_step(connection, locked_approval, step)
+        def append_steps(connection: Connection) -> list[StoredApproval]:
+            lock_access_log_head(connection, changes[0][0].bank)
+            digests = [approval.digest for approval, _ in changes]
+            current = {item.digest: item for item in load_approvals(connection, vault, digests)}
+            changed = []
+            for approval, step in changes:
+                if (locked := current.get(approval.digest)) is None:
+                    raise Refused(RejectReason.NOT_FOUND, "This approval has been erased.")
+                if _get_terms(locked) != _get_terms(approval):
+                    raise Refused(
+                        RejectReason.BAD_FIELD, "This approval has changed. Open it again."
+                    )
+                if is_needed(locked, step):
+                    current[locked.digest] = locked.with_step(step)
+                    changed.append(current[locked.digest])
+            record_last_steps(connection, vault, changed)
+            return [current[digest] for digest in digests]
 
-        updated_approval = await self.books.database.write_durably(append)
-        return await self.books.run_query(build_view, self.viewer, updated_approval, self.now_ms)
+        updated = await self.books.database.write_durably(append_steps)
+        if ids := [approval.transaction.id for approval in updated if approval.message]:
+            with suppress(OperationalError):  # the gateway also checks once a minute
+                await self.books.database.write(_wake_gateway, ids, self.now_ms)
+        return await self.books.run_query(build_views, updated, self.now_ms)
 
-    def _save_step(
-        self, connection: Connection, approval: StoredApproval, step: Step
-    ) -> StoredApproval:
-        changed = structs.replace(approval, steps=(*approval.steps, step))
-        save_approval(connection, self.books.keys, changed)
-        is_preparation = step.action is StepAction.PREPARED
-        action = AccessAction.CHANGE if is_preparation else AccessAction.DECISION
-        subject = f"approval {approval.digest.hex()} {step.action}"
-        append_access_log_entry(
-            connection,
-            Access(approval.bank, step.time_ms, step.author, action, subject, approval.digest),
+
+def normalize_reason(text: str) -> str:
+    """Return the reason for a decline as it is stored. Raises `Refused` if it is invalid."""
+    reason = plain(text)
+    if not reason or len(reason) > REASON_MAX or not reason.isprintable():
+        raise Refused(
+            RejectReason.BAD_FIELD, f"Give a reason of 1 to {REASON_MAX} printable characters."
         )
-        return changed
+    refuse_card_numbers([reason], "a reason")
+    return reason
 
 
-def build_signed_transaction(approval: StoredApproval) -> Transaction:
-    """Return a complete approval's transaction with its signatures."""
-    signatures = sorted((step.key, step.signature) for step in approval.signing_steps)
-    witnesses = tuple(Witness(SUITE_SECP256K1_EIP712, *pair) for pair in signatures)
-    return structs.replace(approval.transaction, witnesses=witnesses)
+def carry_history(closed: StoredApproval) -> tuple[Step, ...]:
+    """Return the steps that are kept when the same transaction is prepared again."""
+    if closed.message is not None:  # it could then be submitted without its names being screened
+        raise Refused(RejectReason.BAD_FIELD, "Only the gateway can prepare this payment.")
+    if len(closed.steps) >= STEPS_MAX:
+        raise Refused(RejectReason.BAD_FIELD, "This transaction was declined too often.")
+    return closed.steps
+
+
+def _get_terms(approval: StoredApproval) -> tuple[object, ...]:
+    return approval.keys, approval.threshold, approval.batch
+
+
+def _wake_gateway(connection: Connection, ids: Sequence[bytes], now_ms: int) -> None:
+    messages = _GATEWAY_MESSAGES.c
+    for part in batched(ids):
+        is_waiting = messages.key.in_(part), messages.due_ms > now_ms
+        connection.execute(update(_GATEWAY_MESSAGES).where(*is_waiting).values(due_ms=now_ms))
+
+
+def _verify_signature(approval: StoredApproval, key: bytes, signature: bytes) -> bytes:
+    """Return a valid signature of one of the account's keys in its normalized form."""
+    if key not in approval.keys:
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            "The signature is not from one of the account's keys, or is for other terms. Sign "
+            "again with your own key for this account.",
+        )
+    unsigned = approvals.Approval(
+        approval.transaction, TxDigest(approval.digest), approval.keys, approval.threshold
+    )
+    try:
+        ((_, normalized_signature),) = approvals.add_signature(unsigned, key, signature).signatures
+    except Refused:
+        raise Refused(
+            RejectReason.BAD_FIELD, "The signature is invalid, or is for other terms."
+        ) from None
+    return normalized_signature
+
+
+def _require_no_file(approval: StoredApproval) -> None:
+    if approval.line is not None and approval.batch is not None:
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            "This is one line of a payment file, which is approved or declined as a whole. Its "
+            f"batch has the id {approval.batch.hex()[:16]}.",
+        )
 
 
 def _normalize_credential(text: str) -> str:
@@ -331,6 +413,8 @@ def _require_own_account(snapshot: ReadSnapshot, viewer: Viewer, account: bytes)
 
 
 def _require_open(approval: StoredApproval, _: Step) -> bool:
+    if approval.ending:
+        raise Refused(RejectReason.BAD_FIELD, "The gateway has already ended this payment.")
     if approval.is_complete:
         raise Refused(RejectReason.BAD_FIELD, _ALREADY_APPROVED)
     if approval.is_closed:

@@ -3,6 +3,8 @@
 Each form calls `render_approval_if_required` before it renders its own signing page.
 """
 
+from collections.abc import Collection
+
 import structlog
 from aiohttp import web
 from msgspec import structs
@@ -78,9 +80,7 @@ def describe_for_viewer(
 ) -> Description:
     """Describe a transaction with the names of banks and of the viewer's payees."""
     terms = Terms.of(snapshot.genesis)
-    parties = load_parties_by_account(snapshot, list_named_accounts(transaction))
-    named_parties = attach_payee_names(snapshot, viewer, dict(enumerate(parties.values())))
-    names = {party.account: _format_party(party, terms) for party in named_parties.values()}
+    names = name_accounts(snapshot, viewer, list_named_accounts(transaction))
     describer = TransactionDescriber(
         terms, lambda account: names.get(account, ""), zone.format_datetime
     )
@@ -92,6 +92,16 @@ def describe_for_viewer(
         )
         return Description(description.title, facts)
     return description
+
+
+def name_accounts(
+    snapshot: ReadSnapshot, viewer: Viewer, accounts: Collection[bytes]
+) -> dict[bytes, str]:
+    """Return the name of each account's bank, with that of its holder if the viewer knows it."""
+    terms = Terms.of(snapshot.genesis)
+    parties = load_parties_by_account(snapshot, accounts)
+    named_parties = attach_payee_names(snapshot, viewer, dict(enumerate(parties.values())))
+    return {party.account: _format_party(party, terms) for party in named_parties.values()}
 
 
 def _describe_target_payment(

@@ -4,29 +4,40 @@ No outcome is stored. An approval therefore shows what the ledger recorded even 
 submitted it crashed, or if a restore lost the last signature.
 """
 
-from dataclasses import dataclass
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from string import hexdigits
-from typing import Final
+from typing import Any, Final, NamedTuple
 
-from sqlalchemy import ColumnElement, not_, select
+from sqlalchemy import ColumnElement, func, not_, or_, select
 
+from tallystick.network.proofs.payment_details import is_free_text_reference, to_payment_id
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.approvals import (
     StepAction,
     StoredApproval,
     decrypt_approvals,
+    visibility_condition,
 )
+from tallystick.services.books.database.store.payment_references import load_references
 from tallystick.services.books.database.store.tables import APPROVALS
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import AsOf, IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.payments.duplicate_check import find_payment_by_key
+from tallystick.services.books.index.projection.decoded_transactions import SEIZE
+from tallystick.services.books.payments.duplicate_check import (
+    KEY_NOT_CONSUMED_REASONS,
+    find_payment_by_key,
+)
+from tallystick.services.books.queries.name_lookup import lookup_account_number
 from tallystick.services.personal_data.authors import resolve_pseudonyms
+from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 PAGE_SIZE: Final = 25
@@ -50,6 +61,25 @@ class ApprovalState(StrEnum):
     """The account's keys or threshold changed after it was prepared."""
     SUPERSEDED = "superseded"
     """Another transaction has used its id. That transaction may have made the same payment."""
+    CLOSING = "closing"
+    """A gateway payment was declined or has expired, but the gateway has not confirmed that its id
+    is used up. A restored database could still reopen it.
+    """
+
+
+_LEDGER_STATES: Final[dict[int, ApprovalState]] = {
+    Status.SETTLED: ApprovalState.SETTLED,
+    Status.REJECTED: ApprovalState.REJECTED,
+    Status.EXPIRED: ApprovalState.EXPIRED,
+}
+
+
+class IdUse(NamedTuple):
+    """The latest outcome of the ledger transaction that has used an id."""
+
+    place: LedgerPosition
+    digest_end: int
+    status: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,11 +88,17 @@ class ApprovalView:
 
     stored: StoredApproval
     state: ApprovalState
-    payment: IndexedPayment | None
-    """The ledger's record of the transaction that used the id, if there is one."""
+    place: LedgerPosition | None
+    """The position of the transaction that used the id, if there is one."""
     author_names: dict[str, str]
     """The user name for each pseudonym in the history."""
     as_of: AsOf
+    reference: str
+    """The text whose hash is the transaction's id, or empty if it is not known."""
+    payment: IndexedPayment | None = None
+    """The ledger's record at `place`. Only `get_approval` loads it."""
+    batch_size: int = 1
+    """In a grouped list, how many approvals of its batch this one stands for."""
 
     @property
     def id(self) -> str:
@@ -78,100 +114,183 @@ class ApprovalPage:
     as_of: AsOf
 
 
-def visibility_condition(viewer: Viewer) -> ColumnElement[bool]:
-    """Return the condition that selects a viewer's approvals: those of their bank, or of the
-    accounts that their token is bound to. Raise `Refused(FORBIDDEN)` for a supervisor.
-    """
-    if viewer.is_customer:
-        return APPROVALS.c.account.in_(sorted(viewer.accounts))
-    if viewer.staff_bank is None:
-        raise Refused(
-            RejectReason.FORBIDDEN,
-            "Approvals are visible only to a bank's own staff and to the account's holders.",
-        )
-    return APPROVALS.c.bank == viewer.staff_bank
-
-
 def list_approvals(
-    snapshot: ReadSnapshot, viewer: Viewer, is_open: bool, cursor: int | None, now_ms: int
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    is_open: bool,
+    cursor: int | None,
+    now_ms: int,
+    is_grouped: bool = False,
 ) -> ApprovalPage:
-    """Return a page of the approvals that still lack signatures, or of all the others."""
-    open_condition = APPROVALS.c.open_until_ms > now_ms
-    query = select(APPROVALS).where(
-        visibility_condition(viewer), open_condition if is_open else not_(open_condition)
-    )
+    """Return a page of the approvals that still lack signatures, or of all the others.
+
+    If `is_grouped`, a batch is represented by its last approval.
+    """
+
+    def is_listed(open_until_ms: ColumnElement[int]) -> ColumnElement[bool]:
+        return open_until_ms > now_ms if is_open else not_(open_until_ms > now_ms)
+
+    columns, others = APPROVALS.c, APPROVALS.alias("others").c
+    query = select(APPROVALS).where(visibility_condition(viewer), is_listed(columns.open_until_ms))
+    if is_grouped:
+        later = select(others.number).where(
+            others.batch == columns.batch,
+            others.number > columns.number,
+            is_listed(others.open_until_ms),
+        )
+        query = query.where(~later.exists())
     if cursor is not None:
-        query = query.where(APPROVALS.c.number < cursor)
+        query = query.where(columns.number < cursor)
     rows = snapshot.connection.execute(
-        query.order_by(APPROVALS.c.number.desc()).limit(PAGE_SIZE + 1)
+        query.order_by(columns.number.desc()).limit(PAGE_SIZE + 1)
     ).all()
-    views = tuple(
-        build_view(snapshot, viewer, approval, now_ms)
-        for approval in decrypt_approvals(_require_vault(snapshot), rows[:PAGE_SIZE])
-    )
+    views = _read_views(snapshot, rows[:PAGE_SIZE], now_ms)
+    for index, view in enumerate(views):
+        if is_grouped and view.stored.batch is not None:
+            size_query = select(func.count()).where(
+                columns.batch == view.stored.batch, is_listed(columns.open_until_ms)
+            )
+            views[index] = replace(view, batch_size=snapshot.connection.scalar(size_query) or 1)
     next_cursor = rows[PAGE_SIZE - 1].number if len(rows) > PAGE_SIZE else None
-    return ApprovalPage(views, next_cursor, snapshot.as_of)
+    return ApprovalPage(tuple(views), next_cursor, snapshot.as_of)
+
+
+def list_payment_approvals(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, payment_id: bytes, now_ms: int
+) -> list[ApprovalView]:
+    """Return the approvals of a payment that the viewer may see, oldest first."""
+    if not viewer.is_customer and viewer.staff_bank is None:
+        return []
+    query = select(APPROVALS).where(
+        visibility_condition(viewer), APPROVALS.c.account == account, APPROVALS.c.id == payment_id
+    )
+    rows = snapshot.connection.execute(query.order_by(APPROVALS.c.number)).all()
+    return _read_views(snapshot, rows, now_ms) if rows else []
 
 
 def get_approval(snapshot: ReadSnapshot, viewer: Viewer, id_text: str, now_ms: int) -> ApprovalView:
     """Return the approval whose id starts with `id_text`, or raise `Refused`."""
+    query = select(APPROVALS).where(
+        visibility_condition(viewer), APPROVALS.c.digest.between(*_parse_id_range(id_text))
+    )
+    matches = _read_views(snapshot, snapshot.connection.execute(query.limit(2)).all(), now_ms)
+    _require_one_match(len(matches))
+    (view,) = matches
+    if view.place is None:
+        return view
+    transaction = view.stored.transaction
+    payer, payment_id = AccountId(transaction.account), PaymentId(transaction.id)
+    return replace(view, payment=find_payment_by_key(snapshot, viewer, payer, payment_id))
+
+
+def get_batch(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    id_text: str,
+    now_ms: int,
+    offset: int = 0,
+    limit: int | None = None,
+) -> list[ApprovalView]:
+    """Return the approvals of the batch whose id starts with `id_text`, in order. Raise `Refused`
+    if there are none.
+    """
+    conditions = visibility_condition(viewer), APPROVALS.c.batch.between(*_parse_id_range(id_text))
+    batches = select(APPROVALS.c.batch).where(*conditions).distinct().limit(2)
+    _require_one_match(len(snapshot.connection.execute(batches).all()))
+    query = select(APPROVALS).where(*conditions).order_by(APPROVALS.c.number)
+    rows = snapshot.connection.execute(query.offset(offset).limit(limit)).all()
+    views = _read_views(snapshot, rows, now_ms)
+    _require_one_match(min(len(views), 1))
+    return views
+
+
+def _parse_id_range(id_text: str) -> tuple[bytes, bytes]:
+    """Return the lowest and the highest id that start with `id_text`."""
     prefix = id_text.strip().lower().removeprefix("0x")
     is_hex = all(character in hexdigits for character in prefix)
     if not is_hex or not ID_DIGITS_MIN <= len(prefix) <= 64:
         raise Refused(
             RejectReason.BAD_FIELD, f"An approval's id has {ID_DIGITS_MIN} to 64 hex digits."
         )
-    min_digest = bytes.fromhex(prefix.ljust(64, "0"))
-    max_digest = bytes.fromhex(prefix.ljust(64, "f"))
-    query = select(APPROVALS).where(
-        visibility_condition(viewer), APPROVALS.c.digest.between(min_digest, max_digest)
-    )
-    matches = decrypt_approvals(
-        _require_vault(snapshot), snapshot.connection.execute(query.limit(2))
-    )
-    if not matches:
+    return bytes.fromhex(prefix.ljust(64, "0")), bytes.fromhex(prefix.ljust(64, "f"))
+
+
+def _require_one_match(count: int) -> None:
+    if not count:
         raise Refused(RejectReason.NOT_FOUND, "None of your approvals has this id.")
-    if len(matches) > 1:
+    if count > 1:
         raise Refused(RejectReason.BAD_FIELD, "Several approvals match. Give the whole id.")
-    return build_view(snapshot, viewer, matches[0], now_ms)
 
 
-def build_view(
-    snapshot: ReadSnapshot, viewer: Viewer, approval: StoredApproval, now_ms: int
-) -> ApprovalView:
-    """Look up an approval's outcome on the ledger, and return it with its state."""
-    transaction = approval.transaction
-    payment = find_payment_by_key(
-        snapshot, viewer, AccountId(transaction.account), PaymentId(transaction.id)
-    )
-    if payment is not None:
-        state = _state_on_ledger(snapshot, approval, payment)
-    elif approval.is_complete:
-        # Only a block after the deadline proves that the transaction can no longer be ordered.
-        has_expired = snapshot.as_of.time_ms > transaction.valid_until_ms
-        state = ApprovalState.EXPIRED if has_expired else ApprovalState.APPROVED
-    elif approval.is_closed:
-        is_declined = approval.steps[-1].action is StepAction.DECLINED
-        state = ApprovalState.DECLINED if is_declined else ApprovalState.OUTDATED
-    else:
-        has_expired = max(now_ms, snapshot.as_of.time_ms) >= transaction.valid_until_ms
-        state = ApprovalState.EXPIRED if has_expired else ApprovalState.WAITING
-    names = resolve_pseudonyms(snapshot.vault, (step.author for step in approval.steps))
-    return ApprovalView(approval, state, payment, names, snapshot.as_of)
+def _read_views(snapshot: ReadSnapshot, rows: Sequence[Any], now_ms: int) -> list[ApprovalView]:
+    return build_views(snapshot, decrypt_approvals(_require_vault(snapshot), rows), now_ms)
 
 
-def _state_on_ledger(
-    snapshot: ReadSnapshot, approval: StoredApproval, payment: IndexedPayment
-) -> ApprovalState:
+def build_views(
+    snapshot: ReadSnapshot, approvals: Sequence[StoredApproval], now_ms: int
+) -> list[ApprovalView]:
+    """Look up the outcomes of approvals on the ledger, and return each with its state."""
+    transactions = [approval.transaction for approval in approvals]
+    keys = [(bytes(transaction.account), bytes(transaction.id)) for transaction in transactions]
+    uses = {
+        account: find_id_uses(snapshot, account, [id_ for payer, id_ in keys if payer == account])
+        for account in {account for account, _ in keys}
+    }
+    references = load_references(snapshot.connection, _require_vault(snapshot), keys)
+    authors = {step.author for approval in approvals for step in approval.steps}
+    names = resolve_pseudonyms(snapshot.vault, authors)
+    views = []
+    for approval, (account, id_) in zip(approvals, keys, strict=True):
+        use = uses[account].get(id_)
+        text = approval.line.id_text if approval.line else references.get((account, id_), "")
+        reference = text if is_free_text_reference(text) and to_payment_id(text) == id_ else ""
+        state = _derive_state(approval, use, snapshot.as_of.time_ms, now_ms)
+        place = None if use is None else use.place
+        views.append(ApprovalView(approval, state, place, names, snapshot.as_of, reference))
+    return views
+
+
+def find_id_uses(
+    snapshot: ReadSnapshot, account: bytes, ids: Collection[bytes]
+) -> dict[bytes, IdUse]:
+    """Return the outcome for each of these ids that an account has used."""
     payments = snapshot.tables.payments.c
-    query = select(payments.digest_end).where(payments.position == payment.place.position)
-    if snapshot.connection.scalar(query.limit(1)) != id_suffix(approval.digest):
+    query = select(payments.id, payments.position, payments.digest_end, payments.status).where(
+        payments.payer == lookup_account_number(snapshot, account),
+        payments.reason.not_in([reason.number for reason in KEY_NOT_CONSUMED_REASONS]),
+        or_(payments.kind != SEIZE, payments.asset.is_(None)),  # the id is not the holder's
+    )
+    uses = {}
+    for part in batched(ids):
+        has_id = payments.id_end.in_([id_suffix(id_) for id_ in part]), payments.id.in_(part)
+        rows = snapshot.connection.execute(query.where(*has_id))
+        for row in sorted(rows, key=lambda row: row.position):
+            uses[row.id] = IdUse(decode_position(row.position), row.digest_end, row.status)
+    return uses
+
+
+def _derive_state(
+    approval: StoredApproval, use: IdUse | None, block_ms: int, now_ms: int
+) -> ApprovalState:
+    if approval.ending:
+        return ApprovalState(approval.ending)
+    if use is not None and use.digest_end == id_suffix(approval.digest):
+        return _LEDGER_STATES.get(use.status, ApprovalState.PENDING)
+    is_outdated = approval.steps[-1].action is StepAction.OUTDATED
+    if approval.message is not None:
+        if is_outdated:
+            return ApprovalState.OUTDATED
+        if use is not None or not approval.is_live(max(now_ms, block_ms)):
+            return ApprovalState.CLOSING
+    if use is not None:
         return ApprovalState.SUPERSEDED
-    if payment.status == Status.SETTLED:
-        return ApprovalState.SETTLED
-    if payment.status == Status.REJECTED:
-        return ApprovalState.REJECTED
-    return ApprovalState.EXPIRED if payment.status == Status.EXPIRED else ApprovalState.PENDING
+    deadline_ms = approval.transaction.valid_until_ms
+    if approval.is_complete:
+        # Only a block after the deadline proves that the transaction can no longer be ordered.
+        return ApprovalState.EXPIRED if block_ms > deadline_ms else ApprovalState.APPROVED
+    if approval.is_closed:
+        return ApprovalState.OUTDATED if is_outdated else ApprovalState.DECLINED
+    return ApprovalState.EXPIRED if max(now_ms, block_ms) >= deadline_ms else ApprovalState.WAITING
 
 
 def _require_vault(snapshot: ReadSnapshot) -> Vault:

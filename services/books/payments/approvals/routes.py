@@ -1,7 +1,8 @@
 """Routes, models and handlers for approvals.
 
 A response contains signatures only once the approval has all of them. The client then submits the
-transaction to the nodes and verifies the receipt itself.
+transaction to the nodes and verifies the receipt itself. A gateway payment's signatures are never
+returned, because only the gateway may submit it.
 """
 
 from typing import Annotated, Final
@@ -11,6 +12,7 @@ from pydantic import Field
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.schemas import Hex
@@ -25,11 +27,10 @@ from tallystick.services.books.api.route_terms import (
 )
 from tallystick.services.books.api.schemas import AsOf, Model
 from tallystick.services.books.api.serializers import serialize_as_of
-from tallystick.services.books.database.store.approvals import StepAction
+from tallystick.services.books.database.store.approvals import StepAction, build_signed_transaction
 from tallystick.services.books.payments.approvals.actions import (
     SIGNING_RULES,
     ApprovalActions,
-    build_signed_transaction,
 )
 from tallystick.services.books.payments.approvals.queries import (
     ApprovalState,
@@ -46,6 +47,13 @@ class ApprovalStep(Model):
     time_ms: int
     key: Hex | None
     reason: str | None
+
+
+class ApprovalMessage(Model):
+    """The ISO 20022 message of a gateway payment. The transaction commits to its salted hash."""
+
+    document: str
+    salt: Hex
 
 
 class Approval(Model):
@@ -65,6 +73,19 @@ class Approval(Model):
     """The credential to submit with the transaction, once it has all signatures."""
     place: str | None
     """The position of the ledger's outcome for the transaction's id, if there is one."""
+    account: Hex | None = None
+    payment_id: Hex | None = None
+    """The transaction's id, by which its receipt is found."""
+    reference: str | None = None
+    """The text whose hash is the transaction's id."""
+    message: ApprovalMessage | None = None
+    batch: Hex | None = None
+    """The batch of the payments that came in the same file."""
+    batch_size: int = 1
+    """In a grouped list, the number of the batch's approvals that this one stands for."""
+    file_name: str | None = None
+    """The payment file, if this is one of its lines. They are approved only as a batch."""
+    line: int | None = None
 
 
 class PageOfApprovals(Model):
@@ -89,6 +110,8 @@ class ApprovalSignature(Model):
 
     key: Annotated[str, Field(pattern="^[0-9a-fA-F]{66}$")]
     signature: Annotated[str, Field(pattern="^[0-9a-fA-F]{128}$")]
+    commitment: Annotated[str, Field(pattern="^([0-9a-fA-F]{64})?$")] = ""
+    """Required if the approval has a message: the commitment to the message that you reviewed."""
 
 
 class ApprovalDecline(Model):
@@ -97,8 +120,8 @@ class ApprovalDecline(Model):
     reason: str
 
 
-_READERS: Final = frozenset({Scope.READ_OWN, Scope.READ_ACCOUNTS})
-_SIGNERS: Final = frozenset({Scope.SUBMIT})
+READERS: Final = frozenset({Scope.READ_OWN, Scope.READ_ACCOUNTS})
+SIGNERS: Final = frozenset({Scope.SUBMIT})
 
 ROUTES: Final = BooksRouteTable(refusals=LOOKUP_REFUSALS)
 
@@ -106,9 +129,10 @@ ROUTES: Final = BooksRouteTable(refusals=LOOKUP_REFUSALS)
 @ROUTES.add(
     "list_approvals",
     "GET /v1/approvals",
-    _READERS,
+    READERS,
     query={
         "ended": "true to list the approvals that no longer accept signatures.",
+        "grouped": "true to list only the last approval of each batch.",
         "cursor": "The value of `next` in the previous page.",
     },
     refusals=SEARCH_REFUSALS,
@@ -117,29 +141,31 @@ ROUTES: Final = BooksRouteTable(refusals=LOOKUP_REFUSALS)
 async def get_approvals(request: web.Request) -> PageOfApprovals:
     """List the transactions that await approval."""
     query = request[QUERY]
-    if query.get("ended", "false") not in ("true", "false"):
-        raise Refused(RejectReason.BAD_REQUEST, "ended must be true or false")
+    for name in ("ended", "grouped"):
+        if query.get(name, "false") not in ("true", "false"):
+            raise Refused(RejectReason.BAD_REQUEST, f"{name} must be true or false")
     cursor = parse_int_param(query["cursor"], "cursor") if "cursor" in query else None
     is_open = query.get("ended") != "true"
     now_ms = request.app[BOOKS].now_ms()
-    page = await run_query(request, list_approvals, get_viewer(request), is_open, cursor, now_ms)
+    viewer, is_grouped = get_viewer(request), query.get("grouped") == "true"
+    page = await run_query(request, list_approvals, viewer, is_open, cursor, now_ms, is_grouped)
     return PageOfApprovals(
-        approvals=[_serialize_approval(view) for view in page.approvals],
+        approvals=[serialize_approval(view) for view in page.approvals],
         next=None if page.next is None else str(page.next),
         as_of=serialize_as_of(page.as_of),
     )
 
 
-@ROUTES.add("get_approval", "GET /v1/approvals/{approval}", _READERS, query={}, logs_access=True)
+@ROUTES.add("get_approval", "GET /v1/approvals/{approval}", READERS, query={}, logs_access=True)
 async def get_approval(request: web.Request) -> Approval:
     """Get an approval by its id, or by at least 12 digits of it."""
-    return _serialize_approval(await _build_actions(request).get(request.match_info["approval"]))
+    return serialize_approval(await build_actions(request).get(request.match_info["approval"]))
 
 
 @ROUTES.add(
     "prepare_approval",
     "POST /v1/approvals",
-    _SIGNERS,
+    SIGNERS,
     request=NewApproval,
     refusals=ACCOUNT_REFUSALS,
 )
@@ -148,61 +174,71 @@ async def prepare_approval(request: web.Request) -> Approval:
     read:accounts.
     """
     body = await parse_json_body(request, NewApproval)
-    try:
-        transaction = decode(bytes.fromhex(body.transaction))
-    except Refused as error:
-        raise Refused(RejectReason.BAD_FIELD, f"transaction: {error}") from None
-    if len(transaction.witnesses) != 1:
-        raise Refused(RejectReason.BAD_FIELD, "transaction must have exactly one signature")
+    transaction = decode_prepared_transaction(body.transaction)
     (witness,) = transaction.witnesses
-    actions = _build_actions(request)
+    actions = build_actions(request)
     view = await actions.prepare(transaction, witness.key, witness.signature, body.payee_credential)
-    return _serialize_approval(view)
+    return serialize_approval(view)
 
 
 @ROUTES.add(
-    "sign_approval", "POST /v1/approvals/{approval}/signatures", _SIGNERS, request=ApprovalSignature
+    "sign_approval", "POST /v1/approvals/{approval}/signatures", SIGNERS, request=ApprovalSignature
 )
 async def sign_approval(request: web.Request) -> Approval:
     """Add your signature. If it is the last, submit the returned transaction. Also requires
     read:own or read:accounts.
     """
     body = await parse_json_body(request, ApprovalSignature)
-    view = await _build_actions(request).approve(
-        request.match_info["approval"], bytes.fromhex(body.key), bytes.fromhex(body.signature)
+    view = await build_actions(request).approve(
+        request.match_info["approval"],
+        *map(bytes.fromhex, (body.key, body.signature, body.commitment)),
     )
-    return _serialize_approval(view)
+    return serialize_approval(view)
 
 
 @ROUTES.add(
-    "decline_approval", "POST /v1/approvals/{approval}/decline", _SIGNERS, request=ApprovalDecline
+    "decline_approval", "POST /v1/approvals/{approval}/decline", SIGNERS, request=ApprovalDecline
 )
 async def decline_approval(request: web.Request) -> Approval:
     """Decline an approval that still lacks signatures. Also requires read:own or read:accounts."""
     body = await parse_json_body(request, ApprovalDecline)
-    view = await _build_actions(request).decline(request.match_info["approval"], body.reason)
-    return _serialize_approval(view)
+    view = await build_actions(request).decline(request.match_info["approval"], body.reason)
+    return serialize_approval(view)
 
 
-def _build_actions(request: web.Request) -> ApprovalActions:
+def decode_prepared_transaction(text: str) -> Transaction:
+    """Decode a transaction in hex that has its preparer's signature. Raises `Refused`."""
+    try:
+        transaction = decode(bytes.fromhex(text))
+    except Refused as error:
+        raise Refused(RejectReason.BAD_FIELD, f"transaction: {error}") from None
+    if len(transaction.witnesses) != 1:
+        raise Refused(RejectReason.BAD_FIELD, "transaction must have exactly one signature")
+    return transaction
+
+
+def build_actions(request: web.Request) -> ApprovalActions:
+    """Return the actions of the request's user."""
     deps = request.app[BOOKS]
     token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")[2].strip()
     rules = request.app.get(SIGNING_RULES)
     return ApprovalActions(deps.books, rules, get_viewer(request), token, deps.now_ms())
 
 
-def _serialize_approval(view: ApprovalView) -> Approval:
+def serialize_approval(view: ApprovalView) -> Approval:
+    """Convert an approval to its model."""
     approval = view.stored
-    encoded_transaction = (
-        encode(build_signed_transaction(approval)) if approval.is_complete else approval.raw
-    )
+    transaction, message, line = approval.transaction, approval.message, approval.line
+    encoded_transaction = approval.raw
+    if approval.is_complete and message is None:
+        encoded_transaction = encode(build_signed_transaction(approval))
     return Approval(
         id=view.id,
         state=view.state,
         transaction=encoded_transaction.hex(),
         keys=[key.hex() for key in approval.keys],
         threshold=approval.threshold,
-        missing=approval.threshold - len(approval.signing_steps),
+        missing=approval.missing,
         history=[
             ApprovalStep(
                 action=step.action,
@@ -214,5 +250,15 @@ def _serialize_approval(view: ApprovalView) -> Approval:
             for step in approval.steps
         ],
         payee_credential=(approval.payee_credential or None) if approval.is_complete else None,
-        place=None if view.payment is None else str(view.payment.place),
+        place=None if view.place is None else str(view.place),
+        account=transaction.account.hex(),
+        payment_id=transaction.id.hex(),
+        reference=view.reference or None,
+        message=None
+        if message is None
+        else ApprovalMessage(document=message.document.decode(), salt=message.salt.hex()),
+        batch=None if approval.batch is None else approval.batch.hex(),
+        batch_size=view.batch_size,
+        file_name=None if line is None else line.file_name,
+        line=None if line is None else line.number,
     )

@@ -1,20 +1,38 @@
-/* Asks the browser wallet to sign the payment or decision on this page (EIP-712), then submits the form with the signature. */
+/* Signs the payment or decision on this page (EIP-712) with a browser wallet or a keystore file, then submits the form with the signature. */
 (() => {
   "use strict";
 
   const form = document.getElementById("sign");
   const statusElement = document.getElementById("said");
-  const wallet = window.ethereum;
+  /* A wallet would ask separately for each payment of a batch. */
+  const wallet = form.dataset.digests ? undefined : window.ethereum;
   const showStatus = (text) => {
     statusElement.textContent = text;
   };
+  const createElement = (tag, properties, ...children) => {
+    const element = Object.assign(document.createElement(tag), properties);
+    element.append(...children);
+    return element;
+  };
 
-  if (!wallet) {
-    showStatus(
-      `No wallet was found in this browser. Install one that holds your key, or use the command ${form.dataset.command || "tallystick pay"}.`,
-    );
-    return;
-  }
+  /* These fields have no names and are outside the form, so the browser never submits them. */
+  const fileInput = createElement("input", { id: "keystore", type: "file" });
+  const passwordInput = createElement("input", { id: "keystore-password", type: "password", autocomplete: "off" });
+  const createField = (label, input) => createElement("div", {}, createElement("label", { htmlFor: input.id }, label), input);
+  const keystoreFields = createElement(
+    "details",
+    { open: !wallet },
+    createElement("summary", {}, "Sign with a keystore file"),
+    createElement(
+      "div",
+      { className: "form" },
+      createField("Keystore file", fileInput),
+      createField("Keystore password", passwordInput),
+      createElement("p", { className: "small soft" }, "The file is decrypted in this browser. Neither it nor its password is uploaded."),
+    ),
+  );
+  form.before(keystoreFields);
+  passwordInput.addEventListener("keydown", (event) => event.key === "Enter" && form.requestSubmit());
   showStatus("");
 
   /* Wallets sign only for their active chain. Switching fails with error 4902 if the wallet does not know this one. */
@@ -23,19 +41,29 @@
     await wallet.request({ method: "wallet_switchEthereumChain", params: [{ chainId }] });
   }
 
+  async function sign() {
+    const [file] = fileInput.files;
+    if (file) {
+      showStatus("Decrypting the keystore…");
+      const { signWithKeystore } = await import("/static/keystore.js");
+      return signWithKeystore(form, file, passwordInput.value, showStatus);
+    }
+    if (!wallet) throw new Error(`choose your keystore file${form.dataset.command ? `, or use the command ${form.dataset.command}` : ""}.`);
+    showStatus("Confirm the request in your wallet.");
+    const [address] = await wallet.request({ method: "eth_requestAccounts" });
+    await switchChain(form.dataset.chain);
+    return wallet.request({ method: "eth_signTypedData_v4", params: [address, form.dataset.typed] });
+  }
+
   form.addEventListener("submit", async (event) => {
     if (form.elements.signature.value) return;
     event.preventDefault();
     const button = form.querySelector("button");
+    if (button.disabled) return;
     button.disabled = true;
     try {
-      showStatus("Confirm the request in your wallet.");
-      const [address] = await wallet.request({ method: "eth_requestAccounts" });
-      await switchChain(form.dataset.chain);
-      form.elements.signature.value = await wallet.request({
-        method: "eth_signTypedData_v4",
-        params: [address, form.dataset.typed],
-      });
+      form.elements.signature.value = await sign();
+      passwordInput.value = "";
       showStatus("Signed. Submitting…");
       form.requestSubmit();
     } catch (error) {

@@ -11,7 +11,7 @@ from tallystick.services.books.database.store.approvals import (
     Step,
     StepAction,
     StoredApproval,
-    save_approval,
+    save_approvals,
 )
 from tallystick.services.books.database.store.tables import APPROVALS
 from tallystick.services.books.index.rebuild import rebuild_tables
@@ -29,7 +29,7 @@ async def store_approval(site: Installation, number: int) -> StoredApproval:
         raw = encode(Transfer(*envelope, site.max.account, "USD", 100))
         step = Step(StepAction.PREPARED, "anna", now_ms, b"a", b"signature")
         approval = StoredApproval(digest, BANK_VIEWER.bank, raw, (b"a", b"b"), 2, (step,))
-        await books.database.write_durably(save_approval, books.keys, approval)
+        await books.database.write_durably(save_approvals, books.keys, [approval])
         return approval
 
 

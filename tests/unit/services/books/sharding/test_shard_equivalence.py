@@ -154,6 +154,7 @@ def _list_path_values(path: str) -> list[dict[str, str]]:
         ][::2],
         "commitment": [settlement.REQUEST.hex()],
         "approval": ["0" * 64],
+        "batch": ["0" * 64],
         "number": ["1"],
         "table": ["alerts"],
         "payee": ["0" * 32],

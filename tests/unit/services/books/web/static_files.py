@@ -6,6 +6,7 @@ OWN_FILES = {
     "books.js",
     "cases.css",
     "controls.css",
+    "keystore.js",
     "mark.svg",
     "notices.css",
     "pay.js",

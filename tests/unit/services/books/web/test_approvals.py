@@ -83,7 +83,8 @@ def test_payment_settles_only_after_second_person_approves(tmp_path: Path, url: 
     with bank.serve():
         path = prepare_in_form(bank, id="<b>invoice 7</b>")
         ben, id_ = bank.sign_in(BEN), path.rpartition("/")[2]
-        assert "Pay 2,500.00 USD to Birch & Sons <Bank> anna" in ben.open("/approvals").text
+        row = "Pay 2,500.00 USD to Birch & Sons <Bank> <b>invoice 7</b> anna"
+        assert row in ben.open("/approvals").text
         assert "Reference <b>invoice 7</b>" in ben.open(path).text
         assert (bank.state(id_), bank.nodes.received) == ("waiting", [])
         form = sign_form(ben.open(path), BEN)

@@ -11,6 +11,7 @@ from tests.unit.services.books.web.static_files import OWN_FILES
 
 PAGES = Path(__file__).resolve().parents[5] / "services/books/web"
 PINNED_HASHES = {
+    "ethers.umd.min.js": "532950515fd29ae9f7a21ceb2b68100815024d7944c3d5a92246d5b900bd703b",
     "htmx.min.js": "d6fdc75f204e6bdefa99b69bf1e6d4ac69b8a364f77929f45c13476b4000f717",
     "uPlot.iife.min.js": "19c8d4c6ad88929a79f4ae49d6f7161566dfd0ba3d15cc495e974f787eb78f1f",
     "uPlot.min.css": "df630c6a8d6f8eeaff264b50f73ce5b114f646ffd9a0bb74f049b0a00135fa04",
@@ -26,7 +27,9 @@ def test_vendored_files_are_pinned_and_licensed() -> None:
     file_names = {path.name for path in static.iterdir()}
     licences = {name for name in file_names if name.endswith(".LICENSE.txt")}
     assert file_names == OWN_FILES | licences | PINNED_HASHES.keys()
-    assert licences == {f"{name}.LICENSE.txt" for name in ("htmx", "uPlot", "ibm-plex-sans")}
+    assert licences == {
+        f"{name}.LICENSE.txt" for name in ("ethers", "htmx", "uPlot", "ibm-plex-sans")
+    }
     assert {
         name: sha256((static / name).read_bytes()).hexdigest() for name in PINNED_HASHES
     } == PINNED_HASHES

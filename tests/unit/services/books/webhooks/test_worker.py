@@ -325,3 +325,34 @@ async def test_retry_after_header_delays_retries_and_new_events(database, vault,
 )
 def test_retry_after_header_accepts_seconds_or_date(header, seconds):
     assert parse_retry_after(header, now_s=1_000) == seconds
+
+
+async def test_approval_events_are_retried_and_go_only_to_their_subscribers(
+    database, vault, receiver
+):
+    class Source(FakeEventSource):
+        async def read_approval_events(self, webhook, most):
+            assert "approval" in webhook.kinds
+            return [await self.read_event_at(webhook, 7, -1)][: webhook.approval_event < 7], 7
+
+        async def read_event_at(self, webhook, position, side):
+            return Event(position, side, b'{"n": %d}' % position)
+
+    await add_webhook(database, vault, receiver)
+    arguments = vault, BANK, receiver.url, None, 0, 1, frozenset({"approval"})
+    webhook = await database.write(subscriptions.create_webhook, *arguments)
+    receiver.secrets, receiver.status, clock = webhook.secrets, 500, [1_000]
+    worker = make_worker(database, vault, receiver, Source(0), lambda: clock[0])
+    await worker.start()
+    async with asyncio.timeout(120):
+        while not await database.read(
+            subscriptions.list_undelivered, vault, BANK, webhook.number, 9
+        ):
+            await asyncio.sleep(0.02)
+    receiver.status, clock[0] = 200, 7_000
+    await receiver.until(lambda: receiver.told)
+    await worker.stop()
+    assert (receiver.told, receiver.refused) == ([("approval-7", 7)], 1)
+    assert subscriptions.parse_event_id("approval-7") == (7, -1)
+    hooks = await database.read(subscriptions.list_webhooks, vault, BANK)
+    assert [hook.approval_event for hook in hooks] == [0, 7]

@@ -1,0 +1,61 @@
+"""Records an event for each approval that has expired, once a later block proves it.
+
+The gateway records the expiry of its own payments, after it has used up their ids.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from sqlalchemy import Connection, select, update
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.approval_events import (
+    EventType,
+    NewEvent,
+    append_events,
+)
+from tallystick.services.books.database.store.approvals import load_approvals
+from tallystick.services.books.database.store.tables import APPROVALS
+from tallystick.services.books.payments.approvals.queries import build_views
+from tallystick.services.personal_data.vault import Vault
+
+POLL_INTERVAL_S: Final = 1.0
+CHECKED_MAX: Final = 500
+"""Maximum number of approvals per transaction."""
+
+
+async def run_expiry_loop(books: Books) -> None:
+    """Record expiries until cancelled. Several servers may do so at once."""
+    while True:
+        with suppress(OperationalError, Refused):  # `/readyz` reports an unavailable database
+            await record_expiries(books)
+        await asyncio.sleep(POLL_INTERVAL_S)
+
+
+async def record_expiries(books: Books) -> None:
+    """Check the next approvals whose deadlines are before the latest indexed block."""
+    digests, events, block_ms = await books.run_query(_find_expired, books.keys)
+
+    def store(connection: Connection) -> None:
+        is_unchecked = APPROVALS.c.digest.in_(digests), APPROVALS.c.expires_ms.is_not(None)
+        claim = update(APPROVALS).where(*is_unchecked).values(expires_ms=None)
+        claimed = set(connection.scalars(claim.returning(APPROVALS.c.digest)))
+        append_events(connection, [event for event in events if event.digest in claimed], block_ms)
+
+    if digests:
+        await books.database.write_durably(store)
+
+
+def _find_expired(snapshot: ReadSnapshot, vault: Vault) -> tuple[list[bytes], list[NewEvent], int]:
+    block_ms = snapshot.as_of.time_ms
+    query = select(APPROVALS.c.digest).where(APPROVALS.c.expires_ms < block_ms).limit(CHECKED_MAX)
+    digests = list(snapshot.connection.scalars(query))
+    approvals = load_approvals(snapshot.connection, vault, digests) if digests else []
+    events = [
+        NewEvent(view.stored.digest, EventType.EXPIRED, view.stored.missing)
+        for view in (build_views(snapshot, approvals, block_ms) if approvals else ())
+        if view.place is None
+    ]
+    return digests, events, block_ms

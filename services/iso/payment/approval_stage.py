@@ -1,0 +1,117 @@
+"""Decides which routed payments await approval, and gives each payment its signatures."""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import chain
+
+from tallystick.network.iso20022.canonical_form import content_hash
+from tallystick.network.iso20022.message_commitment import message_root
+from tallystick.network.proofs.payment_events import own_legs
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions.codec import encode
+from tallystick.services.books.database.store.approvals import (
+    StoredApproval,
+    build_signed_transaction,
+)
+from tallystick.services.iso.messages.payment_status import (
+    Verdict,
+)
+from tallystick.services.iso.payment.approval_requests import (
+    PaymentApprovals,
+    commit_to_message,
+)
+from tallystick.services.iso.payment.payment_routes import (
+    PaymentWithRow,
+)
+from tallystick.services.iso.payment.payment_signer import PaymentSigner
+from tallystick.services.iso.payment.routed_payment import RoutedPayment
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.keys.external import run_batch_signing
+
+
+@dataclass(frozen=True, slots=True)
+class ApprovalStage:
+    """The steps of the payment processor in which approvals take part."""
+
+    approvals: PaymentApprovals
+    signing: PaymentSigner
+
+    async def apply(
+        self,
+        by_bank: Mapping[int, Sequence[RoutedPayment]],
+        approvals: Mapping[bytes, StoredApproval],
+        unpayable: list[tuple[PaymentWithRow, Verdict]],
+    ) -> dict[int, list[RoutedPayment]]:
+        """Give approved payments their approvals, and longer deadlines to those that need one.
+
+        A payment that cannot have such a deadline is moved to `unpayable`.
+        """
+        requests = self.approvals
+        routed = sorted(chain(*by_bank.values()), key=lambda payment: payment.row.number)
+        approved = {}
+        for payment in routed:
+            if (approval := approvals.get(payment.row.key)) is None:
+                continue
+            if self._matches_approval(payment, approval):
+                approved[payment.row.number] = approval
+            else:
+                await requests.mark_outdated(approval.digest)
+        large = await requests.select_large(
+            {item.row.number: item.amount for item in routed if item.row.number not in approved}
+        )
+        result: dict[int, list[RoutedPayment]] = defaultdict(list)
+        for payment in routed:
+            if payment.row.number not in large:
+                approval = approved.get(payment.row.number)
+                result[payment.route.bank].append(replace(payment, approval=approval))
+                continue
+            terms = await self.signing.compute_terms(
+                payment.message, payment.amount.currency, payment.terms.now_ms, requests.validity_ms
+            )
+            if isinstance(terms, Verdict):
+                unpayable.append(((payment.row, payment.message), terms))
+            else:
+                result[payment.route.bank].append(
+                    replace(payment, terms=terms, needs_approval=True)
+                )
+        return result
+
+    async def request(self, bank: int, routed: Sequence[RoutedPayment]) -> None:
+        """Sign payments with a commitment to their messages, and list them for approval."""
+        approvals = self.approvals
+        delivered_ids = [payment.row.key for payment in routed if payment.root != ZERO]
+        sent = await approvals.read_sent_messages(bank, delivered_ids)
+        committed, messages = [], []
+        for payment in routed:
+            message = commit_to_message(payment.row, payment.message, sent.get(payment.row.key))
+            root = message_root(message.salt, content_hash(message.document))
+            if payment.root in (ZERO, root):  # otherwise the sent copy has just been erased
+                committed.append(replace(payment, root=root))
+                messages.append(message)
+        signed = await run_batch_signing(self.signing.wallet.signer, self._sign_each, committed)
+        await approvals.request(list(zip(signed, messages, strict=True)))
+
+    def sign_payments(self, routed: Sequence[RoutedPayment]) -> dict[int, bytes]:
+        """Sign the payments that have no approval, and return the bytes of all by row number."""
+        return {
+            payment.row.number: encode(build_signed_transaction(payment.approval))
+            if payment.approval
+            else self._sign_payment(payment).raw
+            for payment in routed
+        }
+
+    def _sign_each(self, routed: Sequence[RoutedPayment]) -> list[Signed]:
+        return [self._sign_payment(payment) for payment in routed]
+
+    def _sign_payment(self, payment: RoutedPayment) -> Signed:
+        return self.signing.sign(
+            payment.row.key, payment.route.payee, payment.amount, payment.root, payment.terms
+        )
+
+    def _matches_approval(self, payment: RoutedPayment, approval: StoredApproval) -> bool:
+        """Return whether the payee's account and the gateway's key are still the approved ones."""
+        (leg,) = own_legs(approval.transaction)
+        signer = self.signing.wallet.signer
+        has_same_key = signer is not None and approval.signing_steps[0].key == signer.key
+        return has_same_key and leg.creditor == payment.route.payee

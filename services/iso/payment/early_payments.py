@@ -1,0 +1,68 @@
+"""Decides whether a future-dated payment is accepted, or rejected with its file."""
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.proofs.uetr_ids import list_attempt_ids
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.messages.execution_dates import value_date
+from tallystick.services.iso.messages.message_ids import (
+    derive_conflict_key,
+    derive_message_key,
+    is_payment_message,
+)
+from tallystick.services.iso.messages.queue_terms import NOT_DUE
+from tallystick.services.iso.payment.amounts import get_currency
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.network_rules import QUEUES_LEVEL
+from tallystick.services.iso.payment.payment_signer import PaymentSigner
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.tables import State
+
+
+async def should_accept_early(
+    signing: PaymentSigner, duplicate_check: DuplicateCheck, database: Database, message: Message
+) -> bool:
+    """Return whether to accept a future-dated message, instead of rejecting its file.
+
+    It is accepted if the ledger can queue it. It is also accepted if it may have been queued
+    before, because the rejection would tell the sender that nothing was paid.
+
+    Raises:
+        OperationalError: The nodes cannot be reached, so neither is known.
+    """
+    if (await signing.rules.get_capabilities()).level < QUEUES_LEVEL:
+        return False
+    if not is_payment_message(message):  # the summary of orders that have been accepted
+        return True
+    now_ms = signing.wallet.now_ms()
+    terms = await signing.compute_terms(message, get_currency(message), now_ms)
+    if terms is not NOT_DUE:
+        return True
+    return await _may_be_duplicate(duplicate_check, database, message)
+
+
+async def _may_be_duplicate(
+    duplicate_check: DuplicateCheck, database: Database, message: Message
+) -> bool:
+    """Return whether a message is stored, or its attempt's id is stored or used.
+
+    Attempts that missed an earlier date are skipped, so that a later attempt's date is checked
+    like a first one's.
+    """
+    first_id = derive_message_key(message)
+    if await database.read(message_store.find_messages, [derive_conflict_key(first_id, message)]):
+        return True
+    for id_ in list_attempt_ids(first_id):
+        row = (await database.read(message_store.find_messages, [id_])).get(id_)
+        if row is not None and row.state is not State.ENDED:
+            return True
+        earlier = (await duplicate_check.find_earlier_transactions([id_])).get(id_)
+        if earlier is not None and earlier.is_unknown and row is None:
+            reason = earlier.verdict.text
+            raise OperationalError(f"cannot check a future-dated payment: {reason}")
+        if earlier is None or not earlier.verdict.has_missed_date:
+            return row is not None or earlier is not None
+        missed_date = (await duplicate_check.fetch_missed_value_dates([id_])).get(id_)
+        if missed_date is None or value_date(message) <= missed_date:
+            return True
+    return True

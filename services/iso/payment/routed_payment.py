@@ -1,0 +1,39 @@
+"""A payment between its routing and its signature."""
+
+from dataclasses import dataclass
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.wire.digest import ZERO
+from tallystick.services.books.database.store.approvals import (
+    StoredApproval,
+)
+from tallystick.services.iso.payment.payment_routes import (
+    Route,
+)
+from tallystick.services.iso.payment.payment_signer import SigningTerms
+from tallystick.services.iso.store import message_store
+
+
+@dataclass(frozen=True, slots=True)
+class RoutedPayment:
+    """A payment that is about to be signed."""
+
+    row: message_store.MessageRow
+    message: Message
+    amount: Amount
+    route: Route
+    terms: SigningTerms
+    root: bytes = ZERO
+    needs_approval: bool = False
+    approval: StoredApproval | None = None
+    """Its approval, which has all signatures."""
+
+    @property
+    def until_ms(self) -> int:
+        """The latest time at which the payment can settle."""
+        if self.approval is None:
+            return self.terms.until_ms
+        transaction = self.approval.transaction
+        settle_by_ms: int = getattr(transaction, "settle_by_ms", 0)
+        return max(transaction.valid_until_ms, settle_by_ms)
