@@ -192,7 +192,7 @@ def _verify_backup(folder: Path, backup: BankBackup) -> None:
             pass
     config = folder / SETTINGS_FILES[BOOKS]
     store = open_backup_store(database_url(load_books(config), config.parent))
-    secret = None
+    secret: bytes | None = None
     with suppress(OperationalError):  # the backup matters most when the database is down
         _, secret = store.try_read(read_database_identity) or (None, None)
     if store.engine != manifest.engine or secret not in (None, manifest.store_secret):

@@ -29,7 +29,7 @@ from tallystick.cli.bank.ledger_checks import (
 )
 from tallystick.cli.bank.root_key_files import list_root_key_files
 from tallystick.cli.bank.services import BOOKS, GATEWAY, NODE, PROBE_TIMEOUT_S, list_services
-from tallystick.cli.bank.settings import read_bank_settings, to_login
+from tallystick.cli.bank.settings import SettingsFile, to_login
 from tallystick.cli.compliance.checks import check_bank
 from tallystick.cli.doctor.account_seeds import diagnose_seeds
 from tallystick.cli.doctor.clock import diagnose_clock
@@ -52,6 +52,7 @@ from tallystick.services.books.config import load_config as load_books
 from tallystick.services.iso.commands import GatewayAdmin, open_gateway_admin
 from tallystick.services.iso.config import load_config as load_gateway
 from tallystick.services.iso.delivery.local_identity import LocalGateway
+from tallystick.services.iso.interbank.bank_file import read_bank_file
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
@@ -61,7 +62,11 @@ from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_conte
 CAPABILITIES: Final = (SEND, RECEIVE, SCREEN, APPROVE, RESTORE)
 EXPIRY_WARNING_S: Final = 30 * DAY_S
 _PAYMENTS: Final = (SEND, RECEIVE, SCREEN, APPROVE)
-_DEPENDENT_CAPABILITIES: Final = {NODE: _PAYMENTS, BOOKS: _PAYMENTS, GATEWAY: (SEND, RECEIVE)}
+_DEPENDENT_CAPABILITIES: Final[dict[str, tuple[str, ...]]] = {
+    NODE: _PAYMENTS,
+    BOOKS: _PAYMENTS,
+    GATEWAY: (SEND, RECEIVE),
+}
 """What fails without each service. The compliance checks cover the fraud service."""
 
 
@@ -70,7 +75,9 @@ class BankChecks:
 
     def __init__(self, folder: Path) -> None:
         self._folder = BankFolder(folder)
-        self._settings = read_bank_settings(folder)
+        self._file = SettingsFile(folder)
+        self._file.raise_problems()
+        self._settings = self._file.settings
         self._services = list_services(folder)
         self._gateway = load_gateway(self._folder.gateway_config)
         self._books = load_books(self._folder.books_config)
@@ -120,13 +127,17 @@ class BankChecks:
 
         async def fetch_state() -> LedgerState:
             async with Wallet.connect(network, token=load_token_file(token)) as wallet:
-                return await fetch_ledger_state(wallet, self._gateway.account)
+                state = await fetch_ledger_state(wallet, self._gateway.account)
+                self._file.resolve_assets(wallet.terms.exponents)
+                self._file.raise_problems()
+                return state
 
         if not self._gateway.account:
             message = "The gateway pays from the root account."
             yield (SEND, APPROVE), error_finding("account", message, self._setup)
             return
-        yield from check_ledger_state(asyncio.run(fetch_state()), self._settings, self._setup)
+        state = asyncio.run(fetch_state())
+        yield from check_ledger_state(state, self._file.settings, self._setup)
         for finding in (*diagnose_seeds(network, token), *diagnose_bank_access(network, token)):
             if finding.severity is not Verdict.OK:
                 yield (), finding
@@ -166,7 +177,9 @@ class BankChecks:
                 return warning_finding(name, problem, "Contact that bank.")
             return ok_finding(name, f"Its gateway is ready at {descriptor.url}.")
 
-        known = {name: descriptor.bank for descriptor, name in await admin.known()}
+        files = self._folder.bank_files.glob("*.json")  # a descriptor outlives its bank file
+        listed = {read_bank_file(path).gateway.bank for path in files}
+        known = {name: card.bank for card, name in await admin.known() if card.bank in listed}
         findings = list(await asyncio.gather(*(check(bank, name) for name, bank in known.items())))
         findings += [
             warning_finding(name, "Its gateway is unknown.", remedy)
@@ -205,17 +218,27 @@ class BankChecks:
             yield (RESTORE,), finding
 
     def check_files(self) -> Iterator[Result]:
-        """Check for root keys, an unfinished set-up, and tokens and certificates that expire."""
+        """Check for root keys, disabled controls, an unfinished set-up and expiring credentials."""
         if root_keys := list_root_key_files(self._folder.path):
             message = f"They are still on this machine: {', '.join(map(str, root_keys))}."
             remedy = "Move them offline: no service or daily task needs them."
             yield (), warning_finding("root keys", message, remedy)
         else:
             yield (), ok_finding("root keys", "None is in the places that this folder names.")
+        if not self._gateway.request_approval:
+            message = "A payment above the gateway's limits is rejected instead of waiting."
+            remedy = "Set request_approval = true in iso/iso.toml."
+            yield (APPROVE,), error_finding("approvals", message, remedy)
+        if not self._gateway.hold_back_hits:
+            message = "An incoming payment with a sanctions hit is delivered to your payment hub."
+            remedy = "Set hold_back_hits = true in iso/iso.toml."
+            yield (SCREEN,), error_finding("incoming", message, remedy)
         if self._folder.approval_file.exists():
             message = f"{self._folder.approval_file} has not been applied."
             yield (), warning_finding("set-up", message, f"Have it signed, and run: {self._setup}")
         staff = set(map(to_login, (*self._settings.approvers, *self._settings.reviewers)))
+        affected: dict[str, tuple[str, ...]] = dict.fromkeys(staff, (APPROVE,))
+        affected[HUB_TOKEN] = (SEND,)
         credentials = [
             (CredentialKind.CERTIFICATE, BOOKS, self._books.tls_certificate),
             *((CredentialKind.TOKEN, path.stem, path) for path in self._list_tokens()),
@@ -229,7 +252,7 @@ class BankChecks:
                     if name in (*staff, GATEWAY_TOKEN, FRAUD_TOKEN, HUB_TOKEN):
                         remedy = self._setup
                     finding = build_finding("expiry", message, remedy)
-                    yield (APPROVE,) if name in staff else (), finding
+                    yield affected.get(name, ()), finding
 
     def _list_tokens(self) -> list[Path]:
         return sorted((self._folder.path / "tokens").glob("*.jwt"))

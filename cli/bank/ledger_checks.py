@@ -1,13 +1,20 @@
 """The checks of `tallystick bank check` that read the ledger, with the gateway's token."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from decimal import Decimal
 from typing import Final
 
-from tallystick.cli.bank.settings import BankSettings
+from tallystick.cli.bank.settings import AssetSettings, BankSettings
 from tallystick.cli.doctor.findings import Finding, error_finding, ok_finding, warning_finding
-from tallystick.network.proofs.governance_records import APPOINTMENT, ROLE, SETTLEMENT_ACCOUNT
+from tallystick.network.proofs.governance_records import (
+    APPOINTMENT,
+    LIMIT_AUTHOR,
+    ROLE,
+    SETTLEMENT_ACCOUNT,
+)
 from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.signing_limits import SigningAllowance
@@ -48,15 +55,25 @@ class LedgerState:
     """All `RestrictionFlag`s on the account."""
     allowances: Sequence[SigningAllowance]
     reviewer_keys: Sequence[bytes]
+    two_reviewers_above: Mapping[str, Decimal]
+    """If it is empty, one reviewer releases any amount. Otherwise an unlisted asset needs two."""
+    has_limit_author: bool
 
 
 async def fetch_ledger_state(wallet: Wallet, account_id: str) -> LedgerState:
     """Read the state. Raises `WalletError` if the ledger cannot be read."""
     account = await wallet.balance(account_id)
     bank = account.participant
-    role = (await wallet.state_record(f"bank-role/{bank}/{SETTLEMENT_ACCOUNT}")).value
-    appointment = (await wallet.state_record(f"appointed/{bank}")).value
-    reviewers = () if appointment is None else APPOINTMENT.decode(appointment).deciders
+    await wallet.learn_assets()
+
+    async def fetch_holder(role: str) -> bytes:
+        record = (await wallet.state_record(f"bank-role/{bank}/{role}")).value
+        return NO_ACCOUNT if record is None else ROLE.decode(record).holder
+
+    record = (await wallet.state_record(f"appointed/{bank}")).value
+    appointment = None if record is None else APPOINTMENT.decode(record)
+    reviewers = () if appointment is None else appointment.deciders
+    thresholds = () if appointment is None else appointment.two_above
     restrictions = 0
     for restriction in (await wallet.controls(account_id)).restrictions:
         restrictions |= restriction.flags
@@ -65,7 +82,12 @@ async def fetch_ledger_state(wallet: Wallet, account_id: str) -> LedgerState:
         status=(await wallet.bank_standing(bank)).status,
         account=account,
         root_account=await wallet.balance(wallet.terms.root_account(ParticipantId(bank))),
-        is_settlement_account=role is not None and ROLE.decode(role).holder == account.account,
+        is_settlement_account=await fetch_holder(SETTLEMENT_ACCOUNT) == account.account,
+        has_limit_author=await fetch_holder(LIMIT_AUTHOR) != NO_ACCOUNT,
+        two_reviewers_above={
+            entry.asset: Decimal(wallet.terms.text(entry.amount_minor, entry.asset))
+            for entry in thresholds
+        },
         restrictions=restrictions,
         allowances=await wallet.signing_limits(account_id),
         reviewer_keys=[
@@ -75,10 +97,22 @@ async def fetch_ledger_state(wallet: Wallet, account_id: str) -> LedgerState:
 
 
 def check_ledger_state(state: LedgerState, settings: BankSettings, setup: str) -> Iterator[Result]:
-    """Compare the ledger with `bank.toml`. `setup` is the command that applies that file."""
+    """Compare the ledger with `bank.toml`. `setup` is the command that applies that file.
+
+    The assets in `settings` must have been resolved.
+    """
     yield from _check_account(state, setup)
     for asset in settings.asset:
-        yield (SEND,), _check_funds(state, asset.code.strip().upper(), setup)
+        yield (SEND,), _check_funds(state, asset.code, setup)
+        yield from (((APPROVE,), finding) for finding in _check_limits(state, asset, setup))
+    if not state.has_limit_author:
+        message = "One reviewer alone can change or delete the bank's screening rules."
+        remedy = 'See "Require two people for a change" in docs/guides/aml-controls.md.'
+        yield (SCREEN,), warning_finding("limit author", message, remedy)
+    codes = {asset.code for asset in settings.asset}
+    if unlisted := {entry.asset for entry in state.allowances} - codes:
+        message = f"One key can pay {', '.join(sorted(unlisted))}, which bank.toml does not list."
+        yield (APPROVE,), error_finding("limits", message, setup)
     yield (APPROVE,), _check_people("approvers", settings.approvers, state.account.keys, setup)
     yield (APPROVE,), _check_people("reviewers", settings.reviewers, state.reviewer_keys, setup)
     if state.account.threshold < 2:
@@ -129,6 +163,22 @@ def _check_funds(state: LedgerState, asset: str, setup: str) -> Finding:
         return warning_finding("funds", f"The settlement account has no {asset}.", remedy)
     message = f"{balance:,} {asset}. The gateway can pay {allowance.remaining:,} more alone."
     return ok_finding("funds", message)
+
+
+def _check_limits(state: LedgerState, asset: AssetSettings, setup: str) -> Iterator[Finding]:
+    """Report each amount that differs from `bank.toml`: as an error if the ledger allows more."""
+    unlisted = Decimal(0) if state.two_reviewers_above else Decimal("Infinity")
+    amounts = {"two_reviewers_above": state.two_reviewers_above.get(asset.code, unlisted)}
+    for allowance in state.allowances:
+        if allowance.asset == asset.code:
+            amounts |= {"per_payment": allowance.per_payment, "per_day": allowance.per_day}
+    for name, amount in amounts.items():
+        if amount != (wanted := Decimal(getattr(asset, name))):
+            actual = f"{amount:,}" if amount.is_finite() else "unlimited"
+            message = (
+                f"{name} of {asset.code} is {actual} on the ledger, but {wanted:,} in bank.toml."
+            )
+            yield (error_finding if amount > wanted else warning_finding)("limits", message, setup)
 
 
 def _check_people(role: str, people: dict[str, str], keys: Sequence[bytes], setup: str) -> Finding:

@@ -53,7 +53,7 @@ class ServiceProcess:
         code = self.exit_code or 0
         if code < 0:
             return f"was ended by signal {-code} ({signal.strsignal(-code)})"
-        lines = []
+        lines: list[str] = []
         with suppress(OSError), self.log.open("rb") as file:
             file.seek(max(self._log_offset, self.log.stat().st_size - _LOG_TAIL_BYTES))
             lines = file.read().decode(errors="replace").strip().splitlines()

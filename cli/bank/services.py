@@ -112,7 +112,7 @@ def find_addresses(folder: Path) -> dict[str, str | None]:
     """Return the URLs of the web pages and of the payment hub's route, and the message folder."""
     books = load_books(folder / SETTINGS_FILES[BOOKS])
     gateway = load_gateway(folder / SETTINGS_FILES[GATEWAY])
-    public_host = None
+    public_host: str | None = None
     with suppress(OSError, Refused):
         public_host = urlsplit(decode_descriptor(gateway.card.read_bytes()).url).hostname
 

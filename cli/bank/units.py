@@ -8,7 +8,7 @@ from stat import S_IROTH
 
 from tallystick.cli.bank.root_key_files import WALLETS, list_root_key_files
 from tallystick.cli.bank.runner import lock_run_folder
-from tallystick.cli.bank.services import BOOKS, FRAUD, NODE, BankService, list_services
+from tallystick.cli.bank.services import BOOKS, FRAUD, GATEWAY, NODE, BankService, list_services
 from tallystick.cli.founding.node_process import is_node_running
 from tallystick.cli.systemd import service_requirements as requirements
 from tallystick.cli.systemd.installer import find_installed_unit
@@ -50,9 +50,13 @@ def build_units(folder: Path, name: str, root: Path, *, with_node: bool) -> list
             unit=find_installed_unit(unit, root) or unit.unit,
             after=tuple(after),
             private=unit.private if is_config_public else (*unit.private, unit.config),
-            hidden=tuple(path for path in hidden if not _uses_path(unit, path)),
         )
-    return list(units.values())
+    # The books service's user also runs the two services that sign.
+    hidden += tuple(path for key in (FRAUD, GATEWAY) if key in units for path in units[key].private)
+    return [
+        replace(unit, hidden=tuple(path for path in hidden if not _uses_path(unit, path)))
+        for unit in units.values()
+    ]
 
 
 def check_not_running(folder: Path, units: Sequence[Service], root: Path) -> None:

@@ -301,6 +301,8 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
     if settings.customers is not None:
         readable_paths += (resolve_symlinks_safely(settings.customers),)
     secrets = list_key_files(settings.keystore, settings.password_file)
+    if settings.token is not None:
+        secrets.append(settings.token)
     return Service(
         unit=unit_name(name or config.parent.name),
         kind="fraud",

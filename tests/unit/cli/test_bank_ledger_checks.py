@@ -18,12 +18,14 @@ SETTINGS = BankSettings(
     "bank.example:7691",
     approvers={"Anna": ANNA.hex()},
     reviewers={"Carla": CARLA.hex(), "Dev": DEV.hex()},
-    asset=(AssetSettings("usd", "10", "100"),),
+    asset=(AssetSettings("USD", "10", "100", "10"),),
 )
 ACCOUNT = Balance(b"s" * 20, 9, 0, {"USD": Decimal(50)}, {}, 2, 1, 3, 2, (GATEWAY, ANNA))
 ROOT = replace(ACCOUNT, account=b"r" * 20, amounts={"USD": Decimal(0)})
 ALLOWANCE = SigningAllowance("USD", *map(Decimal, (10, 100, 0, 100)))
-HEALTHY = LedgerState(8, "active", ACCOUNT, ROOT, True, 0, [ALLOWANCE], [CARLA, DEV])
+HEALTHY = LedgerState(
+    8, "active", ACCOUNT, ROOT, True, 0, [ALLOWANCE], [CARLA, DEV], {"USD": Decimal(10)}, True
+)
 
 
 def list_problems(state: LedgerState) -> list[str]:
@@ -65,6 +67,18 @@ def test_healthy_bank_has_no_problem():
             {"account": replace(ACCOUNT, keys=(GATEWAY, ANNA, STRANGER))},
             "ERROR approve: The ledger has a key that",
         ),
+        (
+            {"allowances": [replace(ALLOWANCE, per_payment=Decimal(11))]},
+            "ERROR approve: per_payment",
+        ),
+        ({"allowances": [replace(ALLOWANCE, per_day=Decimal(101))]}, "ERROR approve: per_day"),
+        ({"allowances": [replace(ALLOWANCE, per_day=Decimal(99))]}, "WARNING approve: per_day"),
+        (
+            {"allowances": [ALLOWANCE, replace(ALLOWANCE, asset="EUR")]},
+            "ERROR approve: One key can",
+        ),
+        ({"two_reviewers_above": {}}, "ERROR approve: two_reviewers_above of USD is unlimited"),
+        ({"has_limit_author": False}, "WARNING screen: One reviewer alone"),
         ({"reviewer_keys": [CARLA]}, "ERROR approve: The ledger lacks the key of Dev"),
         ({"reviewer_keys": [CARLA, DEV, STRANGER]}, "ERROR approve: The ledger has a key that"),
     ],
