@@ -134,4 +134,9 @@ def test_bank_check_finds_no_error(production: ProductionNetwork) -> None:
     for bank in production.banks:
         backups = bank.folder.parent / "backups" / bank.name
         bank.run("bank", "backup", f"--to={backups / 'data'}", f"--keys-to={backups / 'keys'}")
-        print(bank.run("bank", "check", exit_code=(0, 3)))
+        report = bank.query("bank", "check", exit_code=(0, 1, 3))
+        assert [entry for entry in report["findings"] if entry["severity"] == "error"] == []
+        assert report["can"] == dict.fromkeys(
+            ("send", "receive", "screen", "approve", "restore"), True
+        )
+        print([entry for entry in report["findings"] if entry["severity"] != "ok"])
