@@ -8,9 +8,10 @@ has to send through them. Every name is invented.
 
 import shlex
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Final
 
@@ -19,11 +20,12 @@ from demos.network import format_money, require_settled
 from localnet.consortium import Consortium
 from localnet.gateway import open_root_wallet
 from localnet.network import BOOKS, BUSY_S, wait_until
-from localnet.payment_hub import Booking
+from localnet.payment_hub import Booking, Report, RequestRefused
 from localnet.production import CENTRAL_BANK, OPENING_BALANCE, ProductionNetwork
 from localnet.production_bank import ProductionBank
 from tallystick import BlockingWallet, BusinessDay
 from tallystick.common.clock import unix_ms
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.wire.transactions.queues import date_to_number
 
 SCENES: Final[Sequence[Callable[[production_day.ProductionDay], None]]] = (
@@ -36,7 +38,7 @@ SCENES: Final[Sequence[Callable[[production_day.ProductionDay], None]]] = (
     production_customers.open_structuring_case,
 )
 """The chapters of the business day, in order."""
-CLOSE_DELAY_MS: Final = 2_000
+CLOSE_DELAY_MS: Final = 5_000
 
 _PRINTING: Final = threading.Lock()
 
@@ -102,17 +104,28 @@ class ProductionDemo(production_day.ProductionDay):
             for order in bank.hub.orders:
                 bank.hub.wait_for_status(order)
         issuer, close_ms = self.get_wallet(CENTRAL_BANK), unix_ms() + CLOSE_DELAY_MS
-        day = BusinessDay(date_to_number(self.business_date), self.open_ms, *[close_ms] * 3)
-        require_settled(issuer.set_calendar(issuer.plan_calendar("EUR", [day])))
-        for bank in self.production.banks:
-            self.wait_for_close(bank, close_ms)
-        self.console.print_success(f"the central bank has closed {self.business_date} for EUR")
+        # A date ends at its close only if another business day follows.
+        next_date = self.business_date + timedelta(days=1)
+        days = (
+            BusinessDay(date_to_number(self.business_date), self.open_ms, *[close_ms] * 3),
+            BusinessDay(date_to_number(next_date), close_ms + 1_000, *[close_ms + DAY_MS] * 3),
+        )
+        require_settled(issuer.set_calendar(issuer.plan_calendar("EUR", days)))
+        self.console.print_success(
+            f"the central bank closes {self.business_date} for EUR, and opens {next_date}"
+        )
 
-    def wait_for_close(self, bank: ProductionBank, close_ms: int) -> None:
-        def has_closed() -> bool:
-            return bool(bank.party.status(BOOKS, BUSY_S)["time_ms"] > close_ms)
+    def wait_for_statement(self, bank: ProductionBank) -> Report:
+        def request_statement() -> list[Report]:
+            time.sleep(1)
+            try:
+                return [bank.hub.request_report("camt.053")]
+            except RequestRefused as refusal:
+                if refusal.code != "DT01":  # the day has not ended yet
+                    raise
+                return []
 
-        wait_until(has_closed, f"the books of {bank.name} did not reach the close", BUSY_S)
+        return wait_until(request_statement, f"{bank.name} has no statement", BUSY_S)[0]
 
     def reconcile(self, bank: ProductionBank) -> None:
         hub, held_back_minor = bank.hub, self.held_back_minor[bank.name]
@@ -121,7 +134,7 @@ class ProductionDemo(production_day.ProductionDay):
         own_records = [Booking(order.uetr, -order.amount_minor) for order in sent] + received
         for order in sent:
             hub.wait_for_booking(order)
-        statement = hub.request_report("camt.053")
+        statement = self.wait_for_statement(bank)
 
         def list_notified() -> list[Booking]:
             notified = [entry for file in hub.find_messages("booked") for entry in file.bookings]

@@ -25,6 +25,14 @@ FINAL_STATUSES: Final = ("ACSC", "RJCT")
 _NAMES: Final = ("Émile Blanc", "Lucía Duarte", "Marek Čapek", "Pia Ehrlich", "Tomás Herrera")
 
 
+class RequestRefused(ScriptError):
+    """The gateway answered a message with an admi.002."""
+
+    def __init__(self, message_id: str, code: str, text: str) -> None:
+        super().__init__(f"the gateway refused {message_id} with {code}: {text}")
+        self.code = code
+
+
 class Status(NamedTuple):
     """The codes of a pacs.002."""
 
@@ -245,7 +253,9 @@ class PaymentHub:
     def _raise_if_refused(self, message_id: str) -> None:
         for message in self.find_messages("out", kind="admi.002"):
             if message.find("RltdRef/Ref") == message_id:
-                raise ScriptError(f"the gateway refused {message_id}: {message.find('RsnDesc')}")
+                raise RequestRefused(
+                    message_id, message.find("RjctgPtyRsn"), message.find("RsnDesc")
+                )
 
     def _wait(self, find: Callable[[], T | None], description: str) -> T:
         results: list[T] = []

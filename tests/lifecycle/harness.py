@@ -273,7 +273,7 @@ class LifecycleHarness:
         self, histories: Sequence[History], shared_payer: Account | None = None
     ) -> list[Payment]:
         """Open and fund the accounts of each history. A `shared_payer` is not funded."""
-        payments = self.run(self._open_accounts(histories, shared_payer))
+        payments = self._runner.run(self._open_accounts(histories, shared_payer))
         self.wait_for_ledger()
         accounts = {account for payment in payments for account in payment.accounts}
         for site in self.sites.values():
