@@ -33,7 +33,7 @@ APPROVERS: Final = ("Anna Meier", "Ben Okafor")
 OFFICERS: Final = ("Olga Berg", "Omar Lindt")
 SERVICES: Final = "services"
 """The name of the `bank run` process."""
-SIGNING_ROUNDS_MAX: Final = 5
+SETUP_RUNS_MAX: Final = 10
 """An approval file can expire on a busy machine, and `bank setup` then writes another."""
 START_S_MAX: Final = 3 * BUSY_S
 """`bank run` starts three services in turn."""
@@ -252,16 +252,18 @@ class ProductionBank:
         return file_count
 
     def _run_setup(self, approver: StaffMember | None = None) -> int:
-        for file_count in range(SIGNING_ROUNDS_MAX):
-            command = "bank", "setup", "--yes", "--json", f"--timeout={BUSY_S}"
+        file_count = 0
+        for _ in range(SETUP_RUNS_MAX):
+            command = "bank", "setup", "--yes", "--json", "--timeout=60"
             output = self.party.run(*command, exit_code=(0, _EXIT_WAITING), with_root_keys=True)
             result = json.loads(output)
             if result["status"] == "complete":
                 self.accounts = result["accounts"]
                 self.hub.account = self.settlement_account
                 return file_count
-            if result["status"] != "awaiting_signatures":
-                break
+            if result["status"] == "awaiting_banks":
+                continue
+            file_count += 1
             if approver is None:
                 self.safe.sign(self.layout.approval_file)
             else:
